@@ -2,7 +2,7 @@
 
 Python in a browser (Pyodide) has one thread and no sockets. With JavaScript Promise Integration, it can suspend a stack
 until a promise is resolved. `install` uses this for the primitives from which `threading` builds everything else, so
-threads, queues and futures work as usual. One of them runs at a time, until it waits.
+threads, queues and futures work as usual. Only one thread runs at a time, until it waits.
 """
 
 from __future__ import annotations
@@ -146,7 +146,7 @@ class _Handle:
 
 
 class _Loop(asyncio.BaseEventLoop):
-    """An event loop in a thread. That of the page is slower, and a function that waits would not block it."""
+    """An event loop in a thread. The page's own loop is slower, and a function that waits would not block it."""
 
     def __init__(self) -> None:
         super().__init__()

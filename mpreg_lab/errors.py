@@ -1,4 +1,4 @@
-"""All exceptions of mpreg_lab. `help(mpreg_lab.errors)` shows which of them are special cases of others."""
+"""All exceptions of mpreg_lab. `help(mpreg_lab.errors)` shows their hierarchy."""
 
 from __future__ import annotations
 
@@ -161,7 +161,7 @@ class StepNotFinishedError(RunError):
 
 
 class RunNotFinishedError(RunError):
-    """The run has not finished yet, which the operation requires."""
+    """The operation requires a finished run, but the run is still in progress."""
 
 
 class ReferenceValueError(RunError, LookupError):
@@ -261,7 +261,7 @@ class MagicError(MpregError):
 
 
 class MissingLibraryError(MpregError, ImportError):
-    """A library is not installed that only some parts of the package need."""
+    """An optional library is not installed."""
 
 
 def require(extra: str, *libraries: str, what: str = "this") -> None:

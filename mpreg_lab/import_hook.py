@@ -1,4 +1,4 @@
-"""Runs code after a library is imported that this package does not import itself."""
+"""Run code when the program imports a library, without importing that library here."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ def on_node_loop() -> bool:
 
 
 def uninterrupted(function: Callable[P, T]) -> Callable[P, T]:
-    """Decorator for short methods that an interrupt must not leave half done. It is raised at their end."""
+    """Decorator for short methods that an interrupt must not leave half done. The interrupt is raised afterwards."""
 
     @wraps(function)
     def call(*args: P.args, **kwargs: P.kwargs) -> T:

@@ -125,7 +125,7 @@ _LEND = "mpreg_lend"
 def lend_while_waiting(lend: Lend) -> None:
     """Register a callback that releases the slot of the calling thread while it waits for other steps.
 
-    `lend()` is called when the wait begins, and the function that it returns when the wait ends. Without this, a
+    `lend()` is called when the wait begins. It returns a function, which is called when the wait ends. Without this, a
     cluster would deadlock if all slots waited for other steps.
     """
     vars(runtime.current_thread())[_LEND] = lend

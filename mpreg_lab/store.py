@@ -1,4 +1,4 @@
-"""Store: runs in a folder, which remain when the program has ended.
+"""Store: a folder that keeps runs after the program has ended.
 
 A SQLite database contains the records and small values. Each larger value has its own file.
 """
@@ -46,13 +46,13 @@ WORKFLOW = -1
 CAUSE = -2
 """The key of the exception that ended the whole run, such as a RunTimeoutError."""
 ADDED = -3
-"""The key of steps that were added to a run that grows, if the first of them is step 0. For step 1, it is -4, etc."""
+"""The base key for steps that are added to a growing run. A batch that starts at step n has the key ADDED - n."""
 ARGUMENTS = -(1 << 40)
 """The key of the first large argument of such steps. Further ones have lower keys."""
 
 _FORMAT = 1
 _LARGE_BYTES = 64 << 10
-"""Values of this size have their own file."""
+"""Values of at least this size have their own file."""
 _READ_S = 2.0
 _WRITE_S = 5.0
 """How long to wait for a database that another program has locked."""
@@ -117,7 +117,7 @@ class HasId(Protocol):
 
 
 class KnownSteps(msgspec.Struct, frozen=True):
-    """What is known about the steps of a run before they begin. They are columns, as in StepTable."""
+    """What is known about the steps of a run before they begin. The fields are columns, as in StepTable."""
 
     name: str
     groups: tuple[Group, ...]
@@ -150,7 +150,7 @@ class LoadedRun(NamedTuple):
 
 
 class Store:
-    """Runs in a folder, which remain when the program has ended: `LocalCluster(store="runs")`.
+    """A folder that keeps runs after the program has ended: `LocalCluster(store="runs")`.
 
     Loading a run executes code in it. Therefore, the folder must belong to you, and others must not be able to write to
     it. A missing folder is created when the first run is saved.
@@ -288,7 +288,7 @@ class Store:
         return self.values(run, (key,)).get(key)
 
     def values(self, run: RunId, keys: Iterable[int]) -> dict[int, Payload]:
-        """Return several values of a run, as far as they are in the store. Large ones are read when they are used."""
+        """Return the requested values of a run that are in the store. Large ones are read when they are used."""
         found: dict[int, Payload] = {}
         with self._reading() as db:
             if db is None:
@@ -411,7 +411,7 @@ class Store:
         return status == RunStatus.RUNNING and writer in self._live_writers()
 
     def _live_writers(self) -> set[str]:
-        """Return the writers that have not ended. Each of them holds a lock, which the system releases at its end."""
+        """Return the writers that have not ended. Each holds a lock, which the system releases when it exits."""
         return {path.stem for path in self.folder.glob("*.lock") if _is_locked(path)}
 
 
@@ -457,7 +457,7 @@ class CacheFolder:
     Without the necessary space or permissions, nothing is cached.
 
     Args:
-        max_bytes: When the files exceed this size, those that have not been used for the longest time are removed.
+        max_bytes: When the files exceed this size, the least recently used ones are removed.
     """
 
     def __init__(self, folder: Path, max_bytes: int) -> None:
@@ -686,7 +686,7 @@ def _write(path: Path, parts: Sequence[bytes | memoryview]) -> None:
 def _split(content: memoryview, lengths: Sequence[int]) -> Payload | None:
     """Return the value that consists of parts of these lengths. None if the content is not complete."""
     if not lengths or len(content) != sum(lengths):
-        return None  # The computer has crashed while the file was written.
+        return None  # The computer crashed while the file was being written.
     head, *buffers = (content[end - size : end] for end, size in zip(accumulate(lengths), lengths, strict=True))
     return Payload.packed(head, tuple(buffers))
 

@@ -1,4 +1,4 @@
-"""Debug the function of a step with the arguments that it had, also in another program."""
+"""Debug the function of a step with the arguments that it had, in this program or in another one."""
 
 from __future__ import annotations
 

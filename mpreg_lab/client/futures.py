@@ -232,7 +232,7 @@ def close_after(
     """Close a client or cluster after its calls have ended.
 
     Args:
-        blocks: Whether to return only then.
+        blocks: Whether to block until it is closed.
         cancel: Whether to cancel the calls instead of waiting for them.
     """
 

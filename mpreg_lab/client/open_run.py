@@ -1,4 +1,4 @@
-"""Runs that grow: OpenRun, while its `with` block submits calls and workflows, and GrowingRun, with its results."""
+"""Runs that grow: OpenRun adds steps as its `with` block submits them, and GrowingRun as results arrive."""
 
 from __future__ import annotations
 
@@ -128,7 +128,7 @@ class OpenRun(Run):
         self._members: dict[StepName, dict[StepName, Mapping[str, ParameterValue]]] = {}
         """The steps of the fan-outs to which calls can be added, with their arguments."""
         self._grown: set[StepName] = set()
-        """Those that the record does not contain yet with all their steps."""
+        """The fan-outs that have steps which are not in the record yet."""
         self._record.can_grow = True
         self._cancelled = False
         self._token: Token[OpenRun | None] | None = None
@@ -173,7 +173,7 @@ class OpenRun(Run):
 
         Args:
             group: The fan-out to which the calls belong. See `new_group`.
-            arguments: Those of the calls. Views show the ones that differ within the fan-out.
+            arguments: The arguments of the calls. Views show the ones that differ within the fan-out.
         """
         token, group_token = _current.set(self), _group.set(None if group is None else (group, arguments))
         try:
@@ -497,7 +497,7 @@ class OpenRun(Run):
         self._record.changed(row, runtime.monotonic() - self._began_s)
 
     def _shifted(self, state: StepState, part: Part) -> StepState:
-        """Return a state whose times are relative to the begin of this run."""
+        """Return a state whose times are relative to the start of this run."""
         began_s = part.began_s
         times = {name: t + began_s for name in _TIMES if (t := getattr(state, name)) is not None}
         earlier = tuple(
@@ -636,7 +636,7 @@ class GrowingRun(OpenRun):
             self.close()
 
     def _check_parts(self) -> None:
-        """Raise the exception of a run that was refused, so that its steps have no final status."""
+        """Raise the exception of a rejected run, whose steps never reach a final status."""
         for part in self._parts:
             if part.run is not None and part.run._refused is not None and not part.run.record.failed:
                 raise part.run._refused

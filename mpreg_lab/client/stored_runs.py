@@ -38,13 +38,13 @@ if TYPE_CHECKING:
 SAVE_S = 0.1
 """The interval at which changes are saved."""
 _RETRY_S = 5.0
-"""The interval after the store could not be used."""
+"""The delay before the next attempt if the store could not be used."""
 _FETCH_S = 30.0
 """How long to wait for a result from its node."""
 _MOST_STEPS = 20_000
 """The maximum number of steps of all earlier runs in the history. Loading them takes about a second."""
 _LARGE = 1 << 20
-"""The size of arguments from which on they are compared, so that equal ones are saved once."""
+"""Arguments of at least this size are compared, so that equal ones are saved once."""
 _INTERRUPTED = "the program that ran the workflow ended before the run did"
 
 _logger = logging.getLogger(__name__)
@@ -369,7 +369,7 @@ def _run(loaded: LoadedRun, workflow: Workflow, client: Client, store: Store) ->
     template = workflow if isinstance(workflow, GrowingWorkflow) else None
     plan = _grown(loaded, template, store) if template or not workflow.steps else validate(workflow)
     record, names = loaded.record, tuple(plan.keys)
-    record.table.names = names  # Those in the store have no surrogates.
+    record.table.names = names  # Restore surrogates, which the stored names cannot contain.
     owner = StoredRunOwner(client, store, plan)
     run = Run(loaded.id, plan, owner, timeout=loaded.timeout_s, record=record)
     run.saved, run.template = partial(owner.results, loaded.id), template
@@ -443,6 +443,6 @@ class StoredRunOwner(RunOwner):
         return super().rerun(plan, timeout)
 
     def results(self, run: RunId, steps: Iterable[StepName]) -> dict[StepName, Payload]:
-        """Load the results of several steps, as far as they are in the store."""
+        """Load the results of several steps, omitting those that are not in the store."""
         names = tuple(self._keys)
         return {names[key]: result for key, result in self._store.values(run, [self._keys[s] for s in steps]).items()}

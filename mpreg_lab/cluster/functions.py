@@ -100,7 +100,7 @@ class FunctionRegistry:
 
     def _sent(self, function: Function) -> Function:
         """Return the function to send with a call."""
-        # Other processes receive it when they have a free slot. A loop may have changed its variables until then.
+        # Other processes receive it when they have a free slot. A loop may have changed its variables by then.
         return function if self._location is None else with_current_variables(function)
 
     def _is_everywhere(self, name: FunctionName) -> bool:
@@ -118,7 +118,7 @@ class FunctionRegistry:
         todo: dict[Handle, Awaitable[None]] = {}
         edited = self._versions.edited(name, placed.function)
         if self._location is not None:
-            # It is kept, so large tables and models would need twice the memory.
+            # This copy is kept, so copying large tables and models would double their memory use.
             placed = replace(placed, as_sent=with_current_variables(placed.function, copies_large=False))
         sent = SentFunctions({name: placed}, edited=edited)
         for handle in handles:
@@ -127,7 +127,7 @@ class FunctionRegistry:
             elif any(info.name == name for info in handle.member.functions):
                 todo[handle] = handle.unregister(name)
         before = self._placed.get(name)
-        self._packed = SentFunctions({})  # It would keep the earlier data of the function.
+        self._packed = SentFunctions({})  # Release the data of the previous version.
         # Store the function first, because a node that is currently starting must receive it too.
         self._placed[name] = placed
         try:
@@ -235,7 +235,7 @@ class FunctionRegistry:
         return objects
 
     async def _update_nodes(self) -> None:
-        """Let the nodes follow the location and the modules of this process."""
+        """Update the location and the modules of the nodes to match this process."""
         if self._location is None:
             return
         if self._location != (here := Location.here()):
@@ -252,7 +252,7 @@ class FunctionRegistry:
             alive, payload = self._launcher.alive, _packed({**self._versions.classes, **changed})
             awake = [handle for handle in alive if not handle.paused]
             await self._launcher.on_each({handle: handle.update_classes(payload) for handle in awake})
-            if len(awake) == len(alive):  # Otherwise, they are sent again, so that all nodes have them.
+            if len(awake) == len(alive):  # If a node is paused, the classes are sent again next time.
                 self._versions.classes.update(changed)
 
 
@@ -283,7 +283,7 @@ class Registration:
     nodes: frozenset[str] | None
     """None: all nodes that hold the resources."""
     as_sent: Function | None = None
-    """The function with the variables that it had when it was last sent, for nodes that start later. None: itself."""
+    """A snapshot of the function and its variables as last sent, for nodes that start later. None: use `function`."""
 
     def belongs_on(self, node: NodeSpec) -> bool:
         return self.resources <= node.resources and (self.nodes is None or node.name in self.nodes)
@@ -314,7 +314,7 @@ class SentFunctions:
             # Otherwise it is sent by name, without the variables of modules that the notebook has set.
             yield from self._as_code_of_edited_modules
         yield self._by_name
-        if len(self.functions) == 1:  # Otherwise, only some of them may need this, and they are sent one by one.
+        if len(self.functions) == 1:  # Several functions are retried one by one, as only some may need this.
             yield self._as_code
 
     @functools.cached_property
@@ -357,7 +357,7 @@ class _Known:
     function: Function
     state: FunctionState
     is_alias: bool
-    """Whether it is one such as `fast` after `fast = cache(slow)`. A later `def slow` does not replace it."""
+    """Whether it is an alias, such as `fast` in `fast = cache(slow)`. A later `def slow` does not replace it."""
     is_followed: bool = False
     """Whether its name can refer to another object later: see `FunctionVersions.follow`."""
 
@@ -389,12 +389,12 @@ class FunctionVersions:
             self._known[name] = _Known(function, state, is_alias)
 
     def state(self, name: str) -> FunctionState | None:
-        """Return the stored state of a function. It is another object after each `note`."""
+        """Return the stored state of a function. Each call of `note` creates a new object."""
         known = self._known.get(name)
         return None if known is None else known.state
 
     def loaded_again(self) -> dict[str, _Version]:
-        """Return the new versions of the modules of the user that were edited and loaded again since `note_modules`."""
+        """Return the new versions of user modules that were edited and reloaded since `note_modules`."""
         if self._by_code and self._searched != len(sys.modules):
             self._searched = len(sys.modules)
             for name, module in tuple(sys.modules.items()):
@@ -421,15 +421,15 @@ class FunctionVersions:
         return found
 
     def note_modules(self, modules: dict[str, _Version]) -> None:
-        """Store that other processes have loaded these modules again."""
+        """Record that other processes have reloaded these modules."""
         self._modules |= modules
         self._edited = True
 
     def edited(self, name: str, function: Function) -> bool:
         """Return whether a module of the user has changed after other processes may have imported it.
 
-        It was loaded again, or a variable that the function uses was set. After one such change, this is True for every
-        function.
+        A module has changed if it was reloaded, or if a variable that the function uses was set. After one such change,
+        this is True for every function.
         """
         if not self._edited and self._by_code:
             known = self._known.get(name)
@@ -444,7 +444,7 @@ class FunctionVersions:
         self._known.pop(name, None)
 
     def follow(self, name: FunctionName) -> None:
-        """Let `missing` check whether the name refers to another object later. For plain functions, `changed` does."""
+        """Make `missing` check whether the name is rebound later. `changed` checks this for plain functions."""
         known = self._known[name]
         known.is_followed = type(known.function) not in _FUNCTIONS or known.function.__name__ != name
 

@@ -50,7 +50,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
 
     MIN_IDEAL_BATCH_DURATION = 0.01
     """Tasks that take less time are sent together. joblib's default of 0.2 s is for slower calls, and views and errors
-    would tell less about each task."""
+    would show less about each task."""
 
     default_n_jobs = -1
     supports_retrieve_callback = True
@@ -156,7 +156,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         return _Batch(tasks if self._remote else copied(tasks))
 
     def _find_large(self, value: Any) -> _Large | None:
-        """Return a large argument as it was sent before, or send it. Return None for small ones."""
+        """Return the entry for a large argument, sending it first if necessary. Return None for small ones."""
         if (known := self._large.get(id(value))) is not None:
             return known
         is_array = hasattr(value, "setflags") and not value.dtype.hasobject
@@ -178,7 +178,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             raise RunCancelledError("the tasks were cancelled") from None
         except Exception as error:
             if isinstance(error, MpregError) and not self._cluster.running:
-                # Tasks that began while the cluster stopped have other errors than those that it cancelled.
+                # Tasks that began while the cluster stopped fail with different errors than cancelled tasks.
                 raise RunCancelledError("the cluster was stopped") from None
             if frames := traceback.extract_tb(error.__traceback__)[1:]:
                 # joblib removes the traceback.
@@ -248,7 +248,7 @@ class _Large:
     """A large argument, until the last batch that uses it has ended."""
 
     value: Any
-    """The argument. The reference prevents that another object gets the same id."""
+    """The argument. The reference prevents another object from getting the same id."""
     source: Any
     """What represents it in calls: its future on a node, or itself if the nodes are in this process."""
 
@@ -261,7 +261,7 @@ class _Place(int):
 
 
 class _Shared:
-    """An object that nodes pass to steps by reference. They copy others for each step."""
+    """An object that nodes pass to steps by reference. Other objects are copied for each step."""
 
     def __init__(self, value: Any) -> None:
         self.value = value

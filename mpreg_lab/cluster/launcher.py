@@ -123,7 +123,7 @@ class Handle(Protocol):
         return
 
     async def reload_modules(self) -> None:
-        """Load the modules of the user again whose files have changed, if the node has its own process."""
+        """Reload the user modules whose files have changed, if the node has its own process."""
         return
 
     async def apply_faults(self, network_faults: NetworkFaults) -> None:
@@ -199,12 +199,12 @@ class Launcher(Protocol):
     async def on_each(self, todo: Mapping[Handle, Awaitable[None]]) -> None:
         """Wait for operations on several nodes. Errors of nodes that have ended are ignored.
 
-        Nodes that cannot answer because of a step follow later, and receive no new steps until then.
+        A node that is blocked by a step completes its operation later, and receives no new steps until then.
         """
         await all_done(todo.values())
 
     def expect(self, handle: Handle, function: FunctionInfo) -> None:
-        """Let the steps that need a function wait for a node, if it is being restarted or cannot answer."""
+        """Make the steps that need a function wait for a node, if it is being restarted or cannot answer."""
         return
 
     async def apply_faults(self) -> None:

@@ -101,7 +101,7 @@ async def _live(orders: int, answers: int) -> None:
 
 def _import(modules: Iterable[str]) -> None:
     for name in modules:
-        with suppress(Exception):  # Some can only be imported by others.
+        with suppress(Exception):  # Some modules cannot be imported directly.
             importlib.import_module(name)
 
 
@@ -131,13 +131,13 @@ async def _done(order: Order, handle: InProcessHandle, network: Network) -> Answ
 
 
 _loaded_s: dict[str, float] = {}
-"""When modules were loaded again."""
+"""When each module was last reloaded."""
 _started_s = runtime.time()
 _reloading = runtime.Lock()
 
 
 def _reload_modules() -> None:
-    """Load the modules of the user again whose files have changed, and those that use them.
+    """Reload the user modules whose files have changed, and those that use them.
 
     Raises:
         ClusterError: If one cannot be loaded.
@@ -257,7 +257,7 @@ class ApplyFaults(msgspec.Struct, frozen=True, tag="rewire"):
 
 
 class ReloadModules(msgspec.Struct, frozen=True, tag="reload"):
-    """Load the modules of the user again whose files have changed."""
+    """Reload the user modules whose files have changed."""
 
 
 class Leave(msgspec.Struct, frozen=True, tag="leave"):

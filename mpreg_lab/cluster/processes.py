@@ -86,7 +86,7 @@ _APPLY_FAULTS_S = 1.0
 _BLOCKED_S = 0.1
 """How long to wait for the answer of a node whose step may hold the GIL."""
 _SLOW_S = 0.25
-"""How long a function takes to load until a process is prepared for the next node that must be replaced."""
+"""If a function takes longer than this to load, a spare process is prepared for the next node restart."""
 _SPARE_AFTER_S = 2.0
 """The pause before that process starts, because steps probably follow the registration of a function."""
 
@@ -106,7 +106,7 @@ class ProcessHandle(Handle):
 
     Args:
         dial: Opens a connection to the node.
-        on_slow: Called when a function took long to load.
+        on_slow: Called when a function was slow to load.
 
     Raises:
         ClusterError: If the process cannot be started.
@@ -509,7 +509,7 @@ class ProcessLauncher(Launcher):
         return handle
 
     def _plan_spare(self, like: ProcessHandle) -> None:
-        """Soon start a process that imports the libraries of a node, so that the next node can be replaced quickly."""
+        """Schedule a spare process that imports the libraries of a node, so that the next node can be replaced quickly."""
         self._coordinator.background.spawn(self._start_spare(like))
 
     async def _start_spare(self, like: ProcessHandle) -> None:
@@ -548,7 +548,7 @@ class ProcessLauncher(Launcher):
             self._coordinator.background.spawn(self._restart_crashed(handle))
 
     async def _restart_crashed(self, handle: ProcessHandle) -> None:
-        """Start a node again that has crashed. New steps for it wait."""
+        """Restart a node that has crashed. New steps for it wait."""
         with self._coordinator.without_new_steps(handle.spec.name):
             self._coordinator.peers.process_ended(handle.member)
             # If it does not start, the waiting steps fail.
@@ -588,7 +588,7 @@ class ProcessLauncher(Launcher):
         task.add_done_callback(ended)
 
     def _learn_members(self) -> None:
-        """Tell the coordinating node which functions the nodes have."""
+        """Tell the entry node which functions the nodes have."""
         self._coordinator.peers.learn([each.member for each in (*self.alive, *self.entries)])
 
     def expect(self, handle: Handle, function: FunctionInfo) -> None:
@@ -641,7 +641,7 @@ class ProcessLauncher(Launcher):
                 await self._on_replace(name)
 
     async def _save_results(self, name: NodeName) -> None:
-        """Copy the results that are on a node to the coordinating one, as long as the node responds."""
+        """Copy the results that are on a node to the entry node, as long as the node responds."""
         saving = asyncio.ensure_future(self._coordinator.runs.save_results(name))
         heard_s, before_s = self._coordinator.peers.heard_s(name), None
         try:

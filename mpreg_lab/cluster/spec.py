@@ -99,7 +99,7 @@ def resource_names(resources: Iterable[str] | str, owner: str) -> frozenset[Reso
 
 
 def check_name(name: object, what: str) -> None:
-    """Raise ClusterSpecError if a name is empty, no string, or contains surrogates, which messages cannot contain."""
+    """Raise ClusterSpecError if a name is empty, is not a string, or contains surrogates, which cannot be sent."""
     if not isinstance(name, str) or not name:
         raise ClusterSpecError(f"{what} must be a non-empty string, not {name!r:.40}")
     if has_surrogates(name):

@@ -189,7 +189,7 @@ def read_token(path: Path) -> Secret:
     except (OSError, UnicodeDecodeError) as exc:
         reason = exc.strerror if isinstance(exc, OSError) else "it is no text"
         raise ClusterSpecError(f"cannot read a token from {path}: {reason}") from exc
-    if mode & 0o077 and sys.platform != "win32":  # Files have no such modes there.
+    if mode & 0o077 and sys.platform != "win32":  # Windows has no such file modes.
         raise ClusterSpecError(f"other users can read the token in {path}. Restrict the access: chmod 600 {path}")
     if not token:
         raise ClusterSpecError(f"the token file {path} is empty")

@@ -1,6 +1,6 @@
 """The variables and objects that functions use: whether they have changed, and copies of their current values.
 
-A function that is sent to another process takes them along.
+They are sent to other processes together with the function.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _LARGE_BYTES = 1_000_000
 
 def namesake(function: Any) -> Any:
     """Return what the name of a function refers to now in the module that defines it."""
-    unwrapped = inspect.unwrap(function) if hasattr(function, "__wrapped__") else function  # It is called often.
+    unwrapped = inspect.unwrap(function) if hasattr(function, "__wrapped__") else function  # Check first, for speed.
     return getattr(unwrapped, "__globals__", {}).get(function.__name__)
 
 
@@ -62,10 +62,9 @@ def state_of(function: Callable[..., Any], settings: set[Any] | None = None) -> 
     """Return the state of a function or class.
 
     Args:
-        settings: Receives the classes of the program that the function only uses to read their data, as in
-            `Config.rate`. They can be copied for the function, because nothing can notice the difference: nothing else
-            that it uses refers to them, so there are no instances, and the classes are neither changed nor used as a
-            whole. None: they are not needed.
+        settings: Collects the classes of the program whose attributes the function only reads, as in `Config.rate`. The
+            function does not instantiate, modify or pass on these classes, and nothing else that it uses refers to
+            them, so they are safe to copy. None: do not collect them.
     """
     state = FunctionState([], [])
     todo: list[tuple[Any, bool]] = [(function, False)]
@@ -74,7 +73,7 @@ def state_of(function: Callable[..., Any], settings: set[Any] | None = None) -> 
         value, in_module = todo.pop()
         parts = state.modules if in_module else state.program
         kind = type(value)
-        if kind in CONSTANTS:  # Python uses one object for all equal ones, such as True.
+        if kind in CONSTANTS:  # Equal constants, such as True, can be the same object.
             parts.append((kind, value))
             continue
         if id(value) in seen:
@@ -150,7 +149,7 @@ def used_by(function: FunctionType, apart: Collection[str] = ()) -> Iterator[Any
 
 
 def _used_of_modules(function: FunctionType, used: Iterable[Any]) -> Iterator[Any]:
-    """Yield what a function uses of modules of the user: for `helpers.scale(x)`, only the module is a variable."""
+    """Yield the attributes of user modules that a function uses. In `helpers.scale(x)`, only the module is a variable."""
     modules = [value for value in used if _is_own(value)]
     for module in modules:
         for name in names_in(function.__code__):
@@ -171,7 +170,7 @@ def _data(value: Any) -> Any:
 
 
 def _is_table(value: Any) -> bool:
-    """Whether a value is an array of numpy, or a DataFrame or Series."""
+    """Whether a value is a numpy array, a DataFrame or a Series."""
     kind = type(value)
     return kind.__name__ in ("ndarray", "DataFrame", "Series") and kind.__module__.startswith(("numpy", "pandas"))
 
@@ -213,7 +212,7 @@ class _Itself:
 
 
 def _read_classes(function: FunctionType) -> list[str]:
-    """Return the names of the global classes that a function only uses to read attributes. They have no methods."""
+    """Return the names of the global classes that have no methods and whose attributes a function only reads."""
     known, code = function.__globals__, function.__code__
     if "." in code.co_qualname.rpartition("<locals>.")[2]:
         return []  # A method may use copies and originals, because its class is not copied.
@@ -241,8 +240,8 @@ def _data_of(kind: type) -> dict[str, Any]:
 def with_current_variables(function: Callable[..., Any], *, copies_large: bool = True) -> Callable[..., Any]:
     """Return a copy of a function that keeps the current values of its outer variables, and of those that it uses.
 
-    The program may modify these values in place, so they are copied too, but not functions that other processes can
-    import.
+    The program may modify these values in place, so they are copied too. Functions that other processes can import are
+    not copied.
 
     Args:
         copies_large: Whether large tables and models are copied.

@@ -25,7 +25,7 @@ class Example(NamedTuple):
         summary: A summary on one line.
         tells: Whether `main()` does more than one run of `workflow()`.
         processes: Whether the nodes should run in separate processes.
-        needs: Additional libraries: `pip install 'mpreg-lab[examples]'`.
+        needs: Additional libraries: `pip install ".[examples]"` in a clone of the repository.
     """
 
     summary: str

@@ -2,7 +2,7 @@
 
 A penguin with longer flippers is heavier, but by how much? The fit of `data-pipeline` gives one number per species.
 Here, it is repeated for random samples of the same penguins ("bootstrap"). The results vary as much as they would with
-other penguins. Each step computes for some tenths of a second, so this is work for several processes.
+other penguins. Each step computes for a few tenths of a second, so separate processes speed it up.
 """
 
 from __future__ import annotations

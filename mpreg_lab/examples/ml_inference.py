@@ -5,7 +5,7 @@ the node that holds its resource, and stays there. Only predictions are sent. Th
 averaged. The explanation consists of permutation importances, and of the contribution of each feature for one penguin.
 All accuracies are measured on test data. The same seed gives the same figures.
 
-It needs scikit-learn: `pip install 'mpreg-lab[examples]'`.
+It needs scikit-learn: `pip install ".[examples]"` in a clone of the repository.
 """
 
 from __future__ import annotations

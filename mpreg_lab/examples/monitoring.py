@@ -1,11 +1,11 @@
 """Check the health of nodes, and detect a memory leak and slow, hanging and dead nodes.
 
 Each node reports the state of its process and its machine with psutil. `survey` asks all nodes at once and evaluates
-the replies. A node that replies but has grown, or replies late, is degraded. A node that does not reply but whose
-process exists is hanging. A node without a process is dead. `main` runs a first survey, causes real problems on four of
-five nodes (a memory leak, slow links, SIGSTOP, SIGKILL), and runs a second survey.
+the replies. A node that replies but uses more memory than before, or replies late, is degraded. A node that does not
+reply but whose process exists is hanging. A node without a process is dead. `main` runs a first survey, causes real
+problems on four of five nodes (a memory leak, slow links, SIGSTOP, SIGKILL), and runs a second survey.
 
-It needs psutil: `pip install 'mpreg-lab[examples]'`.
+It needs psutil: `pip install ".[examples]"` in a clone of the repository.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 Each order passes through validate, reserve, charge, settle, ship and confirm. Each service has its own SQLite database,
 and there are no transactions across databases. If a card is declined, `settle` releases the reserved bottle. Every step
-can start several times, because the work of a dead node is unknown. The work is still done once, because each service
-stores its reply under `current_step().key`.
+can start several times, because it is unknown how far a dead node got. The work is still done once, because each
+service stores its reply under `current_step().key`.
 
 `main` kills two nodes in separate processes while it processes orders. One of them dies at the worst moment: after it
 has committed a charge and before it has replied. Then it checks the databases. The orders are real purchases of orange
@@ -111,7 +111,7 @@ def service(name: str) -> Callable[[Callable[..., T]], Callable[..., T]]:
         def once(folder: str, *args: object) -> T:
             key = current_step().key
             with closing(connect(Path(folder) / f"{name}.db", timeout=30, isolation_level=None)) as books, books:
-                # Committed data survives the death of the process at once, and that of the machine after a checkpoint.
+                # Committed data always survives a process crash. It survives a machine crash after a checkpoint.
                 books.execute("PRAGMA synchronous = NORMAL")
                 books.execute("BEGIN IMMEDIATE")
                 books.execute("UPDATE answers SET asked = asked + 1 WHERE key = ?", (key,))

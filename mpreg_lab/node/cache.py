@@ -94,7 +94,7 @@ class Cache:
     `find_now` and `keep` are for worker threads. Everything else must be called on the loop of the node.
 
     Args:
-        folder: Contains all results, also after the cluster was stopped. None: there is no such folder.
+        folder: Keeps all results, even after the cluster has stopped. None: there is no such folder.
     """
 
     def __init__(self, node: Node, folder: CacheFolder | None = None) -> None:

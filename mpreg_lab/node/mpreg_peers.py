@@ -274,7 +274,7 @@ class MpregPeers:
     # --- for MpregServers ---
 
     def server_changed(self, server: MpregServer) -> None:
-        """Called when a server is available, or has other functions than before."""
+        """Called when a server is available, or its functions have changed."""
         self._add_member(server.member, server.call)
 
     def server_lost(self, server: MpregServer) -> None:

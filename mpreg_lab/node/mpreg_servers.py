@@ -1,4 +1,4 @@
-"""Connections to servers of MPREG since January 2026, which the nodes of this process share."""
+"""Connections to MPREG servers (versions from January 2026 on). The nodes of this process share them."""
 
 from __future__ import annotations
 
@@ -198,7 +198,7 @@ class MpregServer:
         self._connections: list[ServerConnection] = []
         self._slots = asyncio.Semaphore(SLOTS)
         self._replied_s = -math.inf
-        """When the server last replied, unless it has received a call since that may block it."""
+        """When the server last replied, unless a later call may be blocking it."""
         self._quick: set[FunctionName] = set()
         """Functions that do not block the server for long."""
 
@@ -246,7 +246,7 @@ class MpregServer:
         return reply.value()
 
     async def is_known(self) -> bool:
-        """Return whether the server that forwards calls lists this one, as it does for two minutes after its end."""
+        """Return whether the server that forwards calls lists this one. A dead server stays listed for two minutes."""
         try:
             async with asyncio.timeout(_KEEP_ALIVE_S):
                 await self.request(ECHO, (1,), {})
@@ -257,7 +257,7 @@ class MpregServer:
         return True
 
     def keep_alive(self) -> None:
-        """Prevent the server from closing connections, also those on which another server executes a forwarded call."""
+        """Prevent the server from closing connections, including those on which another server executes a forwarded call."""
         for connection in self._connections:
             connection.keep_alive(self.status.cluster_id)
 
@@ -424,7 +424,7 @@ class MpregServers:
         pause_s, tries = PAUSE_S, 0
         while tries < TRIES:
             if not server.available.is_set():
-                server.functions.clear()  # It may have restarted with others. The next connection lists them.
+                server.functions.clear()  # It may have restarted with other functions. Reconnecting lists them.
             try:
                 # An available server that does not reply is busy. Only a refused connection shows that it has ended.
                 async with asyncio.timeout(None if server.available.is_set() else ANSWER_S):

@@ -198,7 +198,7 @@ class Suspicion:
 class Comparison:
     """Compares digests with other nodes, to detect that this node or another one has missed rumours.
 
-    Several nodes can have missed the same rumours, so that their digests are equal. Therefore, the share of different
+    Several nodes may have missed the same rumours, so that their digests are equal. Therefore, the share of different
     digests is relevant, not a single one.
     """
 

@@ -113,7 +113,7 @@ def _heard(cluster: Watchable) -> ClusterStatus:
 
 
 def _is_forgetful(status: ClusterStatus, before: ClusterStatus) -> bool:
-    """Return whether the status lacks information that was known before, because nodes take long to answer.
+    """Return whether the status lacks information that was known before, because nodes are slow to answer.
 
     An update would follow soon, but may be too late if the notebook is executed automatically.
     """

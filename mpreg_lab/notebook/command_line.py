@@ -1,4 +1,4 @@
-"""Commands of magics: the arguments of a line, help and completion follow from the signature of a Python function.
+"""Derive the arguments, help and completion of a magic command from the signature of a Python function.
 
 argparse reads the line, but a mistake raises an error and does not end the kernel.
 """
@@ -74,12 +74,12 @@ class Parameter(NamedTuple):
 
     Attributes:
         placeholder: What stands for the value in help. Empty: an option without a value, which means True.
-        text: What help says, unless the docstring of the function describes the parameter.
+        text: The help text, unless the docstring of the function describes the parameter.
         suggests: The field of `KnownNames` with the words that completion suggests.
         read: Converts a word; raises argparse.ArgumentTypeError.
         choices: The allowed words; empty if any word is allowed.
         flags: `("-o", "--out")`; empty for a word without a flag. PARAMETERS has only the short form.
-        nargs: As argparse has it: "" for one word, "?" for at most one, "*" or "+" for several.
+        nargs: As in argparse: "" for one word, "?" for at most one, "*" or "+" for several.
         name: The name of the parameter.
     """
 
@@ -162,13 +162,13 @@ class Command:
 
     Args:
         magic: `%%mpreg_workflow`, `%mpreg start`.
-        function: Its first parameter is what the command works on, and stands on no line.
+        function: Its first parameter is the object that the command acts on, and is not part of the line.
         method: The method that the function calls. It describes the command if the function has no docstring, and the
             `**options` of the function are its options.
-        more: Gives text for the end of the help.
+        more: Returns text for the end of the help.
         examples: Lines, and what they do.
-        commands: The commands that may stand on the line, separated by semicolons. The function is given all words that
-            are not options of its own.
+        commands: The commands that may appear on the line, separated by semicolons. The function is given all words
+            that are not options of its own.
         parameters: What differs from PARAMETERS.
 
     Attributes:
@@ -246,7 +246,7 @@ class Command:
         return shlex.join(words)
 
     def help(self) -> str:
-        """Everything about the command, in 80 columns."""
+        """The full help text, in 80 columns."""
         return "\n".join(self._help())
 
     def _help(self) -> Iterator[str]:
@@ -321,7 +321,7 @@ class _Parser(argparse.ArgumentParser):
             self.add_argument(*(argument.flags or (argument.name,)), default=argument.default, **how)
 
     def error(self, message: str) -> NoReturn:
-        """What argparse calls for a mistake."""
+        """Called by argparse if the line is invalid."""
         unknown = message.removeprefix("unrecognized arguments: ").split()
         near = difflib.get_close_matches(unknown[0], self._flags, 1) if unknown and unknown[0].startswith("-") else []
         hint = f" Did you mean {near[0]}?" if near else ""

@@ -57,9 +57,9 @@ def _command(
 
 
 def _table(rows: Iterable[Sequence[object]], columns: list[str]) -> pd.DataFrame:
-    """Return a DataFrame that a notebook shows with whole texts: pandas cuts them after 50 characters.
+    """Return a DataFrame that a notebook shows without truncating strings, as pandas does after 50 characters.
 
-    A terminal has no cells with several lines, so there the texts are still cut.
+    A terminal cannot wrap table cells, so strings are still truncated there.
     """
     require("notebook", "pandas", what="a table")
     import pandas as pd
@@ -455,12 +455,12 @@ _FORMATS = {
     "svg": ((".svg",), "the graph, as a picture"),
     "mermaid": ((".mmd", ".mermaid"), "the graph, for Markdown pages"),
     "dot": ((".dot", ".gv"), "the graph, for Graphviz"),
-    # Before json: its files have that ending, too.
+    # Before json: its files have that suffix, too.
     "trace": ((".trace.json",), "the timeline, for https://ui.perfetto.dev"),
     "json": ((".json",), "the record of the run, for %mpreg open"),
     "python": ((".py",), "a script that runs the same workflow"),
 }
-"""The formats of files, which `run.to_NAME` writes: the endings of their names, and what they contain."""
+"""The formats of files, which `run.to_NAME` writes: their suffixes, and what they contain."""
 
 
 def _formats_help() -> str:

@@ -264,7 +264,7 @@ _COMMAND_BEGINS = re.compile(r"(.*;)?(\s*at\s+\S+(?=\s))?")
 def complete_command(
     before: str, commands: Mapping[str, Command], known: KnownNames, flags: Iterable[str] = ("--help",)
 ) -> Completions | None:
-    """The words that fit at the end of a line that begins with the name of a command. None if there is no such one."""
+    """The words that fit at the end of a line that begins with the name of a command. None for unknown commands."""
     name, space, rest = before.lstrip().partition(" ")
     if not space:
         return _fitting(name, _words([*commands, *flags]))
@@ -360,13 +360,13 @@ class _Place(NamedTuple):
     """The surroundings of the cursor.
 
     Attributes:
-        brackets: The open brackets, the outermost first. That of a fan-out is not among them.
+        brackets: The open brackets, the outermost first. The bracket of a fan-out is not included.
         fan_out: Whether the cursor is in a fan-out: `name = [`.
         start: Where the step begins.
         operator: The last operator outside of brackets: "", "=", "@", or "|".
-        after: The position behind this operator.
+        after: The position after this operator.
         comment: Whether the cursor is in a comment.
-        string: Where the contents of the string begin that the cursor is in; None if it is in no string.
+        string: The start of the contents of the string at the cursor. None if the cursor is not in a string.
         quote: The quotation mark of the string.
         formatted: Whether it is an f-string.
     """
@@ -387,7 +387,7 @@ class _Place(NamedTuple):
 
     @property
     def takes_resources(self) -> bool:
-        """Whether the cursor is behind `@`, or in a tuple, list or set behind it."""
+        """Whether the cursor is after `@`, or in a tuple, list or set that follows it."""
         if not self.brackets:
             return self.operator == "@"
         return not self.brackets[-1].callee and self.brackets[-1].operator == "@"

@@ -108,7 +108,7 @@ def _mark(cell: str, lines: Mapping[StepName, int], step: str) -> list[str]:
 
 
 def _elsewhere(error: BaseException) -> list[str]:
-    """Point out that the missing object may be on another cluster than the newest."""
+    """Point out that the missing object may be on a cluster other than the newest."""
     names = [plain(cluster.name) for cluster in running_clusters()]
     if len(names) < 2 or not isinstance(error, (RoutingError, UnknownNodeError)):
         return []

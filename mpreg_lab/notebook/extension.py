@@ -26,7 +26,7 @@ _MAGICS = (("cell", "mpreg_workflow"), ("cell", "mpreg_functions"), ("line", "mp
 _CELLS = tuple(f"%%{name}" for kind, name in _MAGICS if kind == "cell")
 
 _installed: dict[InteractiveShell, ExitStack] = {}
-"""What removes the extension from each shell."""
+"""The clean-up that removes the extension from each shell."""
 
 
 def load(shell: InteractiveShell) -> None:
@@ -73,13 +73,13 @@ def _active_calls() -> list[CallFuture]:
 
 
 def _clear_our_frames(error: BaseException) -> None:
-    """Release what the frames of this package in a traceback hold. IPython keeps the last exception."""
+    """Clear the local variables of this package's frames in a traceback. IPython keeps the last exception."""
     chained: BaseException | None = error
     while chained is not None:
         place = chained.__traceback__
         while place is not None:
             if str(place.tb_frame.f_globals.get("__name__")).startswith("mpreg_lab."):
-                with suppress(RuntimeError):  # It is still executed, such as the frame of a callback.
+                with suppress(RuntimeError):  # The frame is still running, for example in a callback.
                     place.tb_frame.clear()
             place = place.tb_next
         chained = chained.__cause__ or chained.__context__

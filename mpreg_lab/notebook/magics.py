@@ -145,7 +145,7 @@ class WorkflowCell:
     def _say_what_ran_here(self, draft: Draft, cluster: AnyCluster) -> None:
         """Report functions that ran in the notebook although the cluster has them too."""
         names = self._notebook.names
-        # `pd.DataFrame(...)` is usually an argument, even if the cluster has the function since it was a step.
+        # `pd.DataFrame(...)` is usually an argument, even if the cluster has the function from an earlier step.
         nested = [call for call in draft.nested() if call.root in names and not _is_of_library(names[call.root])]
         first = {call.function: call for call in reversed(_of_cluster(nested, cluster))}
         for call in reversed(first.values()):
@@ -160,7 +160,7 @@ class WorkflowCell:
         return eval(code, names)  # noqa: S307
 
     def _with_items(self, variable: object, *keys: str) -> object:
-        """Return the variable, or the results of an earlier run, as references if the run was on the same cluster."""
+        """Return the results of a run by key, as references if it ran on this cluster. Other values are unchanged."""
         return {key: self._result(variable, key) for key in keys} if isinstance(variable, Run) else variable
 
     def _result(self, run: Run, key: str) -> object:

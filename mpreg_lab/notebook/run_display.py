@@ -293,11 +293,11 @@ def _bundle(run: Run, said: str) -> dict[str, str]:
 
 LAST_LOOK_S = 2.0
 _MOMENT_S = 0.5
-"""How long calls of a library run, and the submission of a workflow takes, before they are shown."""
+"""Library calls and workflow submissions are shown only if they take longer than this."""
 
 
 def _after_a_moment(show: Callable[[], object]) -> Callable[[], None]:
-    """Call a function soon. Return one that prevents this or, if it is being called, waits for its end."""
+    """Call a function soon. Return a function that cancels the call, or waits for it if it has started."""
     # The context identifies the cell for the kernel.
     timer = threading.Timer(_MOMENT_S, contextvars.copy_context().run, (show,))
     timer.daemon = True
@@ -386,7 +386,7 @@ def watch(
             run.cancel()  # `run.join` does this too, but the view may not have been displayed yet.
         with contextlib.suppress(KeyboardInterrupt):  # Users press Stop twice.
             if live:
-                live.follow(run)  # The interrupt can have arrived before.
+                live.follow(run)  # The interrupt may have arrived before the first `follow`.
             run.join(LAST_LOOK_S)
             if not notebook.silent:
                 show_end(run, live)

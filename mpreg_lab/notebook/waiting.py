@@ -141,7 +141,7 @@ class _NestedLoop:
         self._finish_soon()
         while frame is not None and frame.f_code is not _NestedLoop._run_loop.__code__:
             if frame.f_code in _WAITS:
-                raise KeyboardInterrupt  # A callback waits for the cluster, possibly for long.
+                raise KeyboardInterrupt  # A callback waits for the cluster, possibly for a long time.
             frame = frame.f_back
 
 

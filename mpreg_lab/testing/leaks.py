@@ -34,7 +34,7 @@ _OF_NODES = "mpreg-worker-"
 """The threads that run functions live as long as their server."""
 
 _OF_CLIENTS, _OF_ASYNC_CLIENTS = "mpreg-client", "mpreg reads "
-"""The thread of a Client, and the reader task of an AsyncClient, which is followed by its address."""
+"""The name of a Client's thread, and the prefix of the name of an AsyncClient's reader task."""
 
 
 class LeakWarning(UserWarning):

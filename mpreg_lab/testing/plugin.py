@@ -78,7 +78,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, Any]:
 
 @pytest.fixture
 def no_leaks(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Fail the test if it leaks a server, client, task, thread or socket. All other fixtures include this one."""
+    """Fail the test if it leaks a server, client, task, thread or socket. Most other fixtures include this one."""
     from .leaks import LeakWarning, Watch
 
     marker = request.node.get_closest_marker("mpreg_leaks")

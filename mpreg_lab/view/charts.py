@@ -246,7 +246,7 @@ class FaultBand(msgspec.Struct, frozen=True):
 
 
 class Outage(msgspec.Struct, frozen=True):
-    """A period in which a node was paused, dead, or unreachable for the coordinating node. `tone`: see FaultBand."""
+    """A period in which a node was paused, dead, or unreachable from the entry node. `tone`: see FaultBand."""
 
     kind: OutageKind
     tone: StepStatus
@@ -309,7 +309,7 @@ _OUTAGES: dict[FaultKind, tuple[OutageKind, StepStatus, tuple[FaultKind, ...]]] 
         (FaultKind.RENEW, FaultKind.LOST, FaultKind.KILL, FaultKind.RESTART),
     ),
 }
-"""The outages that faults begin: their kind and tone, and the faults that end them."""
+"""The outages that faults cause: their kind and tone, and the faults that end them."""
 
 
 def fault_before(record: RunRecord, attempt: StepRecord | Attempt) -> str:

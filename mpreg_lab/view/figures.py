@@ -36,7 +36,7 @@ _LEAST_PT = 1.6
 
 
 class RunFigure(Figure):
-    """A figure that notebooks show exactly once, with or without `%matplotlib inline`, unknown to pyplot."""
+    """A figure that is not managed by pyplot. Notebooks show it exactly once, with or without `%matplotlib inline`."""
 
     def __init__(self, title: str, picture: str, head: str) -> None:
         root = ElementTree.fromstring(picture)
@@ -86,7 +86,7 @@ def latency(record: RunRecord) -> RunFigure:
 class _Pen:
     """Draws those parts of SVG that our pictures use.
 
-    Shapes of the same style become one artist, because matplotlib needs some milliseconds for each.
+    Shapes of the same style become one artist, because matplotlib needs a few milliseconds for each.
     """
 
     def __init__(self, axes: Axes, root: ElementTree.Element, scale: float) -> None:

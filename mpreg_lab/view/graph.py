@@ -145,7 +145,7 @@ _FOLD_FROM = (13, 7, 2)
 """Fan-outs with this many steps are folded. The later numbers are used if more than 40 boxes would remain."""
 _TILE_PX = 12.0
 _TILES_PX = 280.0
-"""The greatest width of all tiles of a box. More columns are narrower."""
+"""The greatest width of all tiles of a box. With more columns, the tiles get narrower."""
 _TILES_LEFT, _TILES_BELOW = 9.0, 8.0
 _COLUMNS = 9
 """The number of tiles side by side in the narrowest box."""
@@ -282,7 +282,7 @@ def _is_crowded(before: Drawing, contents: Sequence[_Content]) -> bool:
 
 
 def _placed(sizes: Sequence[Size], edges: Sequence[Edge]) -> Layout:
-    """Return the layout that needs less scaling, preferably the one to the right."""
+    """Return the layout that needs less scaling, preferably the left-to-right one."""
     if len(sizes) > PAGE_BOXES:
         # Without trying both: boxes are wider than high, and pages are scrolled down.
         layer = Counter(layers(len(sizes), edges))

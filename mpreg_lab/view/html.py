@@ -65,8 +65,8 @@ def run_html(record: RunRecord, results: Mapping[str, object], *, begun: bool = 
         record: The run, which may still be in progress.
         results: The results to show, by name of step or group.
         begun: False if the record is the plan of a run that has not started.
-        rich: Whether each result is displayed in its own way, with tables and figures. Otherwise, only the last one is,
-            if it is a figure, because figures are large. All others are previews.
+        rich: Whether each result is displayed in its own way, with tables and figures. Otherwise, results are shown as
+            previews to save space, except the last one if it is a figure.
 
     Returns:
         One `<div class="mpreg-run-static">`. Data that differs between runs is in an `<img class="mpreg-timing" …>` or

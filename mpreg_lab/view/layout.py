@@ -156,7 +156,7 @@ class _Canvas:
             left += width + GAP_X
 
     def add_route(self, source: int, target: int) -> None:
-        """Draw an edge, which passes the layers between in the nearest free line."""
+        """Draw an edge, which crosses the intermediate layers along the nearest free line."""
         a, b = self.boxes[source], self.boxes[target]
         start, end = (round(a.x + a.width / 2, 1), a.y + a.height), (round(b.x + b.width / 2, 1), b.y)
         if end[1] <= start[1]:

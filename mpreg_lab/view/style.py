@@ -172,7 +172,7 @@ def _three(number: float) -> str:
     return f"{number:.2f}" if number < 9.995 else f"{number:.1f}" if number < 99.95 else f"{number:.0f}"
 
 
-# Widths in em. They follow DejaVu Sans, the widest of the common fonts, so estimates are rather too large.
+# Widths in em. They follow DejaVu Sans, the widest of the common fonts, so estimates tend to be too large.
 _CLASSES = {
     0.30: "iIjlJ'|",
     0.36: "ft.,:;/\\ -",

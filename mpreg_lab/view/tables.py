@@ -57,7 +57,7 @@ def usage_texts(step: StepRecord) -> tuple[tuple[str, str], ...]:
     """Return the title and the text of each field of the step's usage that was measured."""
     values = msgspec.structs.asdict(step.usage)
     if (step.ran_s or 0.0) < MEASURED_S:
-        values["cpu_s"] = None  # It is only assumed.
+        values["cpu_s"] = None  # Short calls are not measured.
     return tuple(
         [(column.title, column.format(values[name])) for name, column in USAGE.items() if values[name] is not None]
     )
@@ -96,7 +96,7 @@ def sweep_frame(record: RunRecord, results: Mapping[str, object]) -> pd.DataFram
     """Return the same table, with the parameters and results of all fan-outs as its first columns.
 
     Args:
-        results: The known results, by name of step. Only numbers, texts and booleans are included. If there are none,
+        results: The known results, by name of step. Only numbers, strings and booleans are included. If there are none,
             the column `result` is omitted.
     """
     columns: dict[str, dict[str, object]] = {}
@@ -137,7 +137,7 @@ def _with_columns(table: pd.DataFrame, columns: Mapping[str, Sequence[object]]) 
 
 
 def labelled_results(record: RunRecord, results: Mapping[str, object]) -> dict[str, object]:
-    """Return the results for display. That of a fan-out with parameters is a list of rows: parameters and result."""
+    """Return the results for display. A fan-out with parameters becomes a list of rows: parameters and result."""
     shown = dict(results)
     for group in record.groups:
         values = results.get(group.name)

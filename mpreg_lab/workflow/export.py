@@ -98,7 +98,7 @@ def to_notation(workflow: Workflow) -> str:
     while waiting:
         write_group()
     order: Iterable[str] = lines
-    if fan_outs:  # They are listed after all other steps, also after those that use them.
+    if fan_outs:  # They are listed after all other steps, even after those that use them.
         uses = {name: [used for used in _used(line) if used in lines] for name, line in lines.items()}
         order = TopologicalSorter(uses).static_order()
     text = [f"{_plain(name)} = {lines[name]}" for name in order]

@@ -189,7 +189,7 @@ def _has_result(status: StepStatus | None) -> bool:
 def with_dependents(
     names: Mapping[StepName, StepName], dependents: Mapping[StepName, Sequence[StepName]]
 ) -> dict[StepName, StepName]:
-    """Return the steps and all that depend on them, directly or not, each with the value of the former."""
+    """Return the steps and their direct and indirect dependents, which inherit the value of the step they need."""
     found = dict(names)
     todo = list(names)
     for name in todo:

@@ -21,7 +21,7 @@ _LONGEST = 40
 """The maximum number of characters of a value. Longer texts are numbered."""
 _MOST_ITEMS = 8
 _MOST_OBJECTS = 200
-"""If a parameter has more values that are neither numbers nor short texts, they are numbered without a closer look."""
+"""If a parameter has more than this many values other than numbers and short strings, they are simply numbered."""
 
 
 def parameters_of(
@@ -115,7 +115,8 @@ def step_with(group: Group, key: Sequence[object]) -> StepName:
 def label(parameters: Mapping[str, ParameterValue]) -> str:
     """Return the values as a short text, such as `svc C=10`.
 
-    Names of scikit-learn, such as `pca__n_components`, are reduced to their last part if this is unambiguous.
+    Parameter names from scikit-learn, such as `pca__n_components`, are reduced to their last part if this is
+    unambiguous.
     """
     short = [name.rpartition("__")[2] for name in parameters]
     return " ".join(
@@ -198,7 +199,7 @@ def _equal(value: ParameterValue, wanted: ParameterValue) -> bool:
 
 
 def _without_numpy(value: Any) -> Any:
-    """Return a number of numpy as an ordinary number."""
+    """Return a numpy scalar as a Python number."""
     return value.item() if type(value).__module__ == "numpy" and getattr(value, "shape", None) == () else value
 
 
@@ -247,7 +248,7 @@ def _is_large(value: Any) -> bool:
     if isinstance(value, (list, tuple, set, frozenset, dict)):
         items = value.values() if isinstance(value, dict) else value
         return len(value) > _MOST_ITEMS or not all(map(_is_simple, items))
-    # The length of a pipeline of scikit-learn is the number of its stages.
+    # The length of a scikit-learn pipeline is the number of its stages.
     return hasattr(value, "shape") or (isinstance(value, Sized) and not hasattr(value, "get_params"))
 
 

@@ -176,7 +176,7 @@ WITH_ITEMS = "__with_items__"
 
 It is called for `run["x"]`, because results of earlier runs are sent as references."""
 INNER_STEP = "__inner_step__"
-"""The name of a function that evaluates expressions in arguments that use results. See `notation.InnerStep`."""
+"""The name of a function that evaluates expressions in arguments that use results. See `notation._InnerStep`."""
 PART = "__part__"
 """The name of a function that returns a reference to a part of a result, or evaluates this part in a step."""
 KNOWN = "__known__"
@@ -541,7 +541,7 @@ class Line:
                 self._free_names.add(name.id)
 
     def _note_calls(self, argument: ast.expr) -> None:
-        """Note the calls that run when an argument is evaluated, and so not those inside lambdas."""
+        """Note the calls that run when an argument is evaluated. This excludes calls inside lambdas."""
         outer = {id(name) for name in free_names(argument) if name.id not in self._kinds}
         todo: list[ast.AST] = [argument] if outer else []
         while todo:

@@ -38,7 +38,7 @@ class RunView(View):
     Args:
         workflow: Returns the workflow of the run, which provides the arguments of the steps.
         cancel: Called when Cancel is pressed, on the thread that handles widget messages.
-        fetch: Fetches and renders the result of a step. Called on a separate thread, as `rerun`.
+        fetch: Fetches and renders the result of a step. Called on a separate thread, like `rerun`.
         rerun: Runs the workflow again from a step on.
         debug: Returns the line for a cell that debugs a step.
     """
