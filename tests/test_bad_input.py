@@ -175,7 +175,7 @@ CELLS: dict[str, tuple[str, str]] = {
             3,
             "b = echo(a) | timeout(a)",
             "                      ^",
-            "'a' is a step: its result exists only when the workflow runs, but this must be known before",
+            "'a' is a step: its result exists only when the workflow runs, but this value is needed earlier",
         ),
     ),
     "an unknown option of a step": (
@@ -454,11 +454,11 @@ LINES: dict[str, tuple[str, str]] = {
     "no nodes": ("%mpreg start 0", "ClusterSpecError: a local cluster must have 1 to 200 nodes, not 0"),
     "a number among nodes": (
         "%mpreg start ingest=csv 3",
-        "MagicError: %mpreg start: '3' is no node. Write a number, or name=resource,resource for each",
+        "MagicError: %mpreg start: '3' is not a node. Write a number, or name=resource,resource for each",
     ),
     "a number below 1": (
         "%mpreg start -1",
-        "MagicError: %mpreg start: '-1' is no node. Write a number, or name=resource,resource for each",
+        "MagicError: %mpreg start: '-1' is not a node. Write a number, or name=resource,resource for each",
     ),
     "slots in words": (
         "%mpreg start 3 --slots many",
@@ -467,7 +467,7 @@ LINES: dict[str, tuple[str, str]] = {
     ),
     "an unknown transport": (
         "%mpreg start 3 --transport pigeon",
-        "MagicError: %mpreg start: argument --transport: 'pigeon' is none of memory, ws. "
+        "MagicError: %mpreg start: argument --transport: 'pigeon' is not one of memory, ws. "
         "%mpreg start --help lists the options",
     ),
     "stopping an unknown cluster": (
@@ -480,7 +480,7 @@ LINES: dict[str, tuple[str, str]] = {
     ),
     "comparing what has not run": (
         "%mpreg compare",
-        "MagicError: %mpreg compare: there are not two runs yet. Run the workflow once more: %mpreg rerun",
+        "MagicError: %mpreg compare: there are fewer than two runs. Run the workflow again: %mpreg rerun",
     ),
     "comparing with what is no run": (
         "%mpreg compare not_a_cluster",
@@ -497,7 +497,7 @@ LINES: dict[str, tuple[str, str]] = {
     ),
     "a part that runs do not have": (
         "%mpreg run --only picture",
-        "MagicError: %mpreg run: argument --only: 'picture' is none of graph, timeline, latency, frame, events, "
+        "MagicError: %mpreg run: argument --only: 'picture' is not one of graph, timeline, latency, frame, events, "
         "faults. %mpreg run --help lists the options",
     ),
     "a file of an unknown form": (
@@ -508,8 +508,8 @@ LINES: dict[str, tuple[str, str]] = {
     ),
     "a form that there is not": (
         "%mpreg export run --format png",
-        "MagicError: %mpreg export: argument --format: 'png' is none of html, svg, mermaid, dot, trace, json, python. "
-        "%mpreg export --help lists the options",
+        "MagicError: %mpreg export: argument --format: 'png' is not one of html, svg, mermaid, dot, trace, json, "
+        "python. %mpreg export --help lists the options",
     ),
     "a file that is not there": (
         "%mpreg open nowhere.json",
@@ -578,7 +578,7 @@ def test_without_a_cluster_a_magic_says_how_to_start_one(bare_shell: Interactive
     never = shown(bare_shell, cell)
 
     start = "Start one: cluster = LocalCluster(3), or %mpreg start 3"
-    assert after == f"NoClusterError: no cluster runs any more, 'gone' has ended. {start}"
+    assert after == f"NoClusterError: no cluster is running: 'gone' has ended. {start}"
     assert never == f"NoClusterError: there is no cluster yet. {start}"
 
 

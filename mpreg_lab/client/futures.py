@@ -115,7 +115,7 @@ class CallFuture(Future[Any]):
         if self.done():
             super().result()
         if self.run is None:
-            raise StepNotFinishedError("the call waits for the results of others. Wait for it: future.result()")
+            raise StepNotFinishedError("the call is waiting for other calls. Wait for it: future.result()")
         found: Ref = self.run.ref(self.run.workflow.steps[0].name)
         return found
 

@@ -319,9 +319,7 @@ class OpenRun(Run):
             raise self._unknown(step)
         if row in self._runs:
             return self._runs[row]
-        raise StepNotFinishedError(
-            f"step {step!r} waits for the results of others, or was skipped", step=step, run=self
-        )
+        raise StepNotFinishedError(f"step {step!r} is waiting for other steps, or was skipped", step=step, run=self)
 
     def _kept(self, from_failed: bool, from_step: str | None) -> tuple[StepName, ...]:
         self._check_outside()

@@ -219,7 +219,7 @@ class ProcessHandle(Handle):
         if code >= 0:
             return f"its process has exited with code {code}"
         name = signal.Signals(-code).name
-        return f"its process was ended by {name}" + (", as when memory runs out" if name == "SIGKILL" else "")
+        return f"its process was ended by {name}" + (", possibly for lack of memory" if name == "SIGKILL" else "")
 
     async def register(self, sent: SentFunctions) -> None:
         failed: FunctionError | None = None
@@ -509,7 +509,7 @@ class ProcessLauncher(Launcher):
         return handle
 
     def _plan_spare(self, like: ProcessHandle) -> None:
-        """Schedule a spare process that imports the libraries of a node, so that the next node can be replaced quickly."""
+        """Schedule a spare process that imports the libraries of a node, to speed up the next node restart."""
         self._coordinator.background.spawn(self._start_spare(like))
 
     async def _start_spare(self, like: ProcessHandle) -> None:

@@ -187,7 +187,7 @@ def read_token(path: Path) -> Secret:
         mode = stat.S_IMODE(path.stat().st_mode)
         token = path.read_text(encoding="utf-8").strip()
     except (OSError, UnicodeDecodeError) as exc:
-        reason = exc.strerror if isinstance(exc, OSError) else "it is no text"
+        reason = exc.strerror if isinstance(exc, OSError) else "it is not a text file"
         raise ClusterSpecError(f"cannot read a token from {path}: {reason}") from exc
     if mode & 0o077 and sys.platform != "win32":  # Windows has no such file modes.
         raise ClusterSpecError(f"other users can read the token in {path}. Restrict the access: chmod 600 {path}")

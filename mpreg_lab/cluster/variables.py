@@ -149,7 +149,7 @@ def used_by(function: FunctionType, apart: Collection[str] = ()) -> Iterator[Any
 
 
 def _used_of_modules(function: FunctionType, used: Iterable[Any]) -> Iterator[Any]:
-    """Yield the attributes of user modules that a function uses. In `helpers.scale(x)`, only the module is a variable."""
+    """Yield the attributes of user modules that a function uses. In `helpers.scale(x)`, only `helpers` is a global."""
     modules = [value for value in used if _is_own(value)]
     for module in modules:
         for name in names_in(function.__code__):
@@ -315,7 +315,7 @@ def _warn_of_variables(function: FunctionType) -> None:
         elif name in uses.changed and (kind in (int, float, list, set, deque) or _is_table(known[name])):
             text = (
                 f"changes the global variable {name!r}. Each node has a copy of it: later calls on this node see the "
-                "changes, but not other nodes and the notebook. Return the new values instead"
+                "changes, but other nodes and the notebook do not. Return the new values instead"
             )
         if text:
             warnings.warn(f"{function.__name__}() {text}", stacklevel=1)

@@ -47,7 +47,7 @@ def interval(slopes: Sequence[Sequence[float]]) -> tuple[float, float]:
 
 def picture(intervals: dict[str, tuple[float, float]]) -> str:
     """Draw the intervals on a common axis, one character for two grams."""
-    lines = ["What one more millimetre of flipper means, in grams (95 % confidence):", ""]
+    lines = ["Body mass in grams per extra millimetre of flipper (95 % confidence):", ""]
     for species, (low, high) in sorted(intervals.items(), key=lambda item: sum(item[1])):
         bar = " " * round(low / 2) + "├" + "─" * (round(high / 2) - round(low / 2) - 1) + "┤"
         lines.append(f"{species:10} {bar:40} {low:.0f} to {high:.0f} g")

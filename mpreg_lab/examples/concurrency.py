@@ -88,7 +88,7 @@ def main() -> None:
             print(f"{clients:7}  {calls:10}  {counts}  {len(right) / took_s:12,.0f}")
         places = sorted(cluster.run(workflow()).results.values())
         together = places == list(range(1, GUESTS + 1))
-        print(f"\n{GUESTS} steps waited for each other: {'all were inside at once' if together else places}")
+        print(f"\n{GUESTS} steps waited for each other: {'all ran at the same time' if together else places}")
 
 
 if __name__ == "__main__":

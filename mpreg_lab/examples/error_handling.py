@@ -117,8 +117,8 @@ def main() -> None:
         line = f"{name:14} {step['status']:9} {step['attempts']:7}  {step['error']}"
         print(textwrap.fill(line, 79, subsequent_indent=" " * 34, drop_whitespace=True, replace_whitespace=False))
     if best := answer(run):
-        print(f"\nThe typical penguin weighs {run[best]}, says {best}.")
-        print(f"Asked before, without an answer: {', '.join(PREFERRED[: PREFERRED.index(best)])}.")
+        print(f"\nThe typical penguin weighs {run[best]} (from step {best}).")
+        print(f"Preferred steps without a result: {', '.join(PREFERRED[: PREFERRED.index(best)])}.")
 
 
 # --- Helpers ------------------------------------------------------------------------------------------------------

@@ -188,18 +188,17 @@ def format_report(
     unused = features.left_out + clean.dropped
     contributions = sorted(example.contributions.items(), key=lambda item: -abs(item[1]))
     lines = [
-        f"{len(parts.train)} penguins to learn from, {len(parts.test)} for the test, {unused} left out (sex not noted)",
+        f"{len(parts.train)} penguins for training, {len(parts.test)} for testing, {unused} left out (sex unknown)",
         "",
-        f"Right on the penguins of the test; with so few, chance is worth {_chance(forecasts[-1], parts):.1%}:",
+        f"Accuracy on the test data, with a standard error of {_chance(forecasts[-1], parts):.1%}:",
         *(f"  {f.name:18} {f.accuracy:6.1%}  {_bar(f.accuracy, 40)}" for f in forecasts),
-        f"  {'always the same':18} {_majority(parts):6.1%}  {_bar(_majority(parts), 40)}",
+        f"  {'majority class':18} {_majority(parts):6.1%}  {_bar(_majority(parts), 40)}",
         "",
         f"Accuracy lost when a feature is shuffled, mean of {len(forecasts) - 1} models:",
         *(f"  {name:18} {lost:6.1%}  {_bar(lost, 80)}".rstrip() for name, lost in worth),
         "",
-        f"The hardest penguin of the linear model, number {example.row} of the test: female with "
-        f"{example.probability:.0%}",
-        f"and in truth {'female' if example.female else 'male'}. What spoke for (+) and against (-), in log-odds:",
+        f"The linear model is least certain about test penguin {example.row}: P(female) = {example.probability:.0%}",
+        f"It is actually {'female' if example.female else 'male'}. Evidence for (+) and against (-), in log-odds:",
         *(f"  {name:18} {value:+6.2f}" for name, value in contributions),
         f"  {'average penguin':18} {example.base:+6.2f}",
     ]

@@ -204,7 +204,7 @@ def table(surveyed: Report) -> str:
         machine = answered[0]
         lines.append(
             f"machine: {machine.machine_memory:.0%} of memory and {machine.machine_disk:.0%} of disk in use, "
-            f"load {machine.load:.1f} a processor"
+            f"load {machine.load:.1f} per CPU"
         )
     bad = [f"{health.title()}: {', '.join(nodes)}." for health in list(Health)[1:] if (nodes := surveyed.of(health))]
     told = " ".join(bad) or "All are healthy."
@@ -219,7 +219,7 @@ def main() -> None:
         offer(cluster, FUNCTIONS)
         before = survey(cluster, names)
         print(table(before))
-        print("\nsearch takes 200 MB, images has slow links, cache is halted, mail is killed.\n")
+        print("\nsearch leaks 200 MB, images has slow links, cache is paused, mail is killed.\n")
         cluster.run(Workflow([Step("leak", "leak", (200,), node="search")]))
         cluster.faults.slow("images")
         cluster.pause("cache")

@@ -208,7 +208,7 @@ class MpregPeers:
             if known.met.done():
                 raise ConnectError(
                     f"the MPREG node at {url} has not offered its functions within {MEET_S:g} s. It may still be "
-                    "trying to reach a cluster that has left, which takes 31 s per node. Its functions follow then"
+                    "trying to reach a cluster that has left, which takes 31 s per node. Its functions will appear then"
                 ) from None
             self._forget(known)
             raise ConnectError(f"cannot connect to {url}: no answer in {MEET_S:g} s") from None

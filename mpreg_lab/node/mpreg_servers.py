@@ -257,7 +257,7 @@ class MpregServer:
         return True
 
     def keep_alive(self) -> None:
-        """Prevent the server from closing connections, including those on which another server executes a forwarded call."""
+        """Prevent the server from closing connections, including those that wait for a forwarded call."""
         for connection in self._connections:
             connection.keep_alive(self.status.cluster_id)
 

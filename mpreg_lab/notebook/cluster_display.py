@@ -183,7 +183,7 @@ class ClusterFeed:
             raise ClusterStoppedError("this cluster has stopped or was started elsewhere, so it is read-only here")
         act = _ACTIONS.get(order.verb)
         if act is None:
-            raise MpregError(f"unknown action {order.verb!r}. Actions:  {', '.join(sorted(_ACTIONS))}")
+            raise MpregError(f"unknown action {order.verb!r}. Actions: {', '.join(sorted(_ACTIONS))}")
         act(cluster, order)
 
 

@@ -96,7 +96,7 @@ class Parameter(NamedTuple):
     def convert(self, word: str) -> Any:
         """Return the value of a word. Raises argparse.ArgumentTypeError if it is not allowed."""
         if self.choices and word not in self.choices:
-            raise argparse.ArgumentTypeError(f"{word!r} is none of {', '.join(self.choices)}")
+            raise argparse.ArgumentTypeError(f"{word!r} is not one of {', '.join(self.choices)}")
         return self.read(word)
 
     @property
@@ -122,7 +122,7 @@ PARAMETERS = {
     "after": Parameter("AFTER", f"{_RUN}. Default: the last run", "runs"),
     "as_": Parameter("VARIABLE", "The variable for the cluster", "runs", identifier),
     "b": Parameter("B", "The other end of the link", "ends"),
-    "before": Parameter("BEFORE", f"{_RUN}. Default: the last run but one", "runs"),
+    "before": Parameter("BEFORE", f"{_RUN}. Default: the second-to-last run", "runs"),
     "by_s": Parameter("SECONDS", read=delay),
     "cluster": Parameter(
         "CLUSTER", "A variable, or the name of a cluster. Default: the newest cluster", "clusters", flags=("-c",)

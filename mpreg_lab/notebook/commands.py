@@ -106,7 +106,9 @@ def _described(words: tuple[str, ...]) -> dict[str, list[str]]:
     for word in words:
         name, _, resources = word.partition("=" if "=" in word else ":")
         if not name.lstrip("-") or name.lstrip("-").isdigit():
-            raise MagicError(f"%mpreg start: {word!r} is no node. Write a number, or name=resource,resource for each")
+            raise MagicError(
+                f"%mpreg start: {word!r} is not a node. Write a number, or name=resource,resource for each"
+            )
         if name in nodes:
             raise MagicError(f"%mpreg start: two nodes are called {name!r}. Rename one of them")
         nodes[name] = names(resources)
@@ -117,14 +119,14 @@ def _described(words: tuple[str, ...]) -> dict[str, list[str]]:
 def _stop(notebook: Notebook, cluster: str | None = None, *, all: bool = False) -> None:
     stopped = running_clusters() if all else (notebook.local_cluster(cluster),)
     stop(stopped)
-    notebook.say(f"stopped {', '.join(cluster.name for cluster in stopped)}" if stopped else "no cluster runs")
+    notebook.say(f"stopped {', '.join(cluster.name for cluster in stopped)}" if stopped else "no cluster is running")
 
 
 @_command("status")
 def _status(notebook: Notebook) -> None:
     """List the running clusters with their nodes, as text."""
     clusters = running_clusters()
-    notebook.say("\n".join(map(repr, clusters)) if clusters else "no cluster runs. Start one: %mpreg start 3")
+    notebook.say("\n".join(map(repr, clusters)) if clusters else "no cluster is running. Start one: %mpreg start 3")
 
 
 @_command("nodes")
@@ -340,7 +342,7 @@ def _compare(
 ) -> Comparison:
     """Compare two runs: which steps are slower or faster, were added or removed, or ended differently."""
     if before is None and len(notebook.runs(cluster)) < 2:
-        raise MagicError("%mpreg compare: there are not two runs yet. Run the workflow once more: %mpreg rerun")
+        raise MagicError("%mpreg compare: there are fewer than two runs. Run the workflow again: %mpreg rerun")
     first, second = notebook.run(before or "-2", cluster), notebook.run(after or "-1", cluster)
     if second.record is first.record:
         raise MagicError(
@@ -375,7 +377,7 @@ def _rerun(
     if not isinstance(old, Run):
         raise MagicError(_ONLY_RECORD.format("rerun", "run again"))
     if from_failed and from_ is not None:
-        raise MagicError("%mpreg rerun: --from-failed and --from STEP exclude each other. Give one of them")
+        raise MagicError("%mpreg rerun: --from-failed and --from STEP cannot be combined. Use one of them")
     again = old.rerun(from_failed=from_failed, from_step=from_, timeout=timeout, wait=False)
     return watch(notebook, again, out or settings.current.variable, detach=detach, cell=old.cell)
 
@@ -383,7 +385,7 @@ def _rerun(
 @_command(
     "debug",
     SavedRun.debug,
-    from_start=Parameter(text="Stop at the first line of the function, also if the step failed"),
+    from_start=Parameter(text="Stop at the first line of the function, even if the step failed"),
     examples={
         "%mpreg debug": "the first step that failed in the last run",
         "%mpreg debug train first": "the step `train` of the run in the variable `first`",

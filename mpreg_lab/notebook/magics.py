@@ -68,7 +68,7 @@ class WorkflowCell:
 
         Args:
             name: The name of the workflow in views
-            out: Keep the run in this variable, also if it fails
+            out: Keep the run in this variable, even if it fails
             dry_run: Check and draw the workflow, but do not run it
             plain: Show the run as text
         """

@@ -379,9 +379,9 @@ class Server:
         if self._group is None:
             why = "it was not started. Use `async with server`, or run server.server() in a task"
         elif peers := _peers(self.settings):
-            why = f"it waits for its peers. Start them too: {', '.join(peers)}"
+            why = f"it is waiting for its peers. Start them too: {', '.join(peers)}"
         else:
-            why = "it does not start"
+            why = "it did not start"
         return ClusterError(f"server {self.name!r} was not ready after {timeout_s:g} s: {why}")
 
     # --- on the loop of the group ---

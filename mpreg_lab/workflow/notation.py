@@ -373,7 +373,8 @@ def _known_value(text: str, function: Callable[..., object], /, *args: Any) -> o
     """Return the value of an expression that must be known before the run."""
     if _uses_results(args):
         raise _UnknownValueError(
-            f"{text} uses the result of a step, which exists only when the workflow runs, but this must be known before"
+            f"{text} uses the result of a step, which exists only when the workflow runs, "
+            "but this value is needed earlier"
         )
     return function(*args)
 

@@ -611,7 +611,7 @@ class Line:
         """Return the expression for a value that must not depend on results."""
         mixed = [name for name in free_names(node) if self._kinds.get(name.id) == "mixed"]
         if not mixed:
-            self._refuse_references(node, f"{_NO_VALUE}, but this must be known before")
+            self._refuse_references(node, f"{_NO_VALUE}, but this value is needed earlier")
             return node
         text = ast.Constant(self._source.segment(node))
         return ast.copy_location(ast.Call(ast.Name(KNOWN, ast.Load()), [text, *self._as_function(node)], []), node)

@@ -130,7 +130,7 @@ def test_a_call_starts_when_its_arguments_are_available(cluster: LocalCluster, t
     assert second.run is None
     assert [call.running() for call in (first, second)] == [True, False]
     assert ["running" in repr(first), "pending" in repr(second)] == [True, True]
-    with pytest.raises(StepNotFinishedError, match="waits for the results of others"):
+    with pytest.raises(StepNotFinishedError, match="is waiting for other calls"):
         second.ref()
     with pytest.raises(TimeoutError, match=r"has not ended after 0.01 s and continues"):
         second.result(0.01)

@@ -87,7 +87,7 @@ def test_the_record_shows_calls_that_wait_for_others(cluster: LocalCluster, tmp_
 
         assert not run.done
         assert [str(status) for status in run.record.table.status][1] == "waiting"
-        with pytest.raises(StepNotFinishedError, match="'len' waits for the results of others"):
+        with pytest.raises(StepNotFinishedError, match="'len' is waiting for other steps"):
             run["len"]
         with pytest.raises(RunNotFinishedError, match="after the end of its `with` block"):
             run.rerun()

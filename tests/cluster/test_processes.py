@@ -415,7 +415,7 @@ def test_a_lost_step_names_its_node_and_a_retry_runs_on_another_one(tmp_path):
         assert again["s"] == int(survivor) != int(killed)
 
         ledger.unlink()
-        reason = "its process was ended by SIGKILL, as when memory runs out; the step may or may not have run"
+        reason = "its process was ended by SIGKILL, possibly for lack of memory; the step may or may not have run"
         with pytest.raises(NodeLostError, match=reason):
             cluster.run(Workflow((Step("s", "suicide", args=(str(ledger),)),)))
 

@@ -223,7 +223,7 @@ def test_status_and_stop(shell: InteractiveShell):
         "LocalCluster('x', 1 node)",
         "  node-1  resources: -  functions: -",
         "stopped x",
-        "no cluster runs. Start one: %mpreg start 3",
+        "no cluster is running. Start one: %mpreg start 3",
     ]
 
 
@@ -595,7 +595,7 @@ def test_a_run_is_run_again_from_what_failed_or_from_a_step(shell: InteractiveSh
     assert third.results == fourth.results == {"b": 2}
     assert [s.status for s in third.record.steps.values()] == ["reused", "done"]
     assert [s.status for s in fourth.record.steps.values()] == ["done", "done"]
-    assert "--from-failed and --from STEP exclude each other" in failed(shell, "%mpreg rerun --from-failed --from a")
+    assert "--from-failed and --from STEP cannot be combined" in failed(shell, "%mpreg rerun --from-failed --from a")
     assert "the run has no step 'zebra'. Its steps: a, b" in failed(shell, "%mpreg rerun --from zebra")
 
 

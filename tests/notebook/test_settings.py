@@ -46,7 +46,7 @@ def test_none_takes_a_value_away_where_that_is_possible():
         (
             "view",
             "big",
-            "%mpreg config view: 'big' is none of live, plain, none. Write, for example: %mpreg config view plain",
+            "%mpreg config view: 'big' is not one of live, plain, none. Write, for example: %mpreg config view plain",
         ),
     ],
 )

@@ -158,9 +158,9 @@ async def test_ready_fails_if_the_server_was_not_started():
 async def test_the_timeout_error_names_the_missing_peer():
     server = Server(ServerSettings(peers=[f"ws://127.0.0.1:{free_port()}"]))
     task = asyncio.create_task(server.server())
-    with pytest.raises(ClusterError, match=r"waits for its peers.* ws://127\.0\.0\.1:"):
+    with pytest.raises(ClusterError, match=r"is waiting for its peers.* ws://127\.0\.0\.1:"):
         await server.ready(timeout_s=0.3)
-    with pytest.raises(ClusterError, match="waits for its peers"):
+    with pytest.raises(ClusterError, match="is waiting for its peers"):
         Server(server.settings.__class__(peers=server.settings.peers)).start(timeout_s=0.3)
 
     task.cancel()

@@ -334,7 +334,7 @@ def test_the_last_line_names_the_results_to_return(last, returns):
 # --- invalid workflows --- ---
 
 NO_VALUE = "'a' is a step: its result exists only when the workflow runs"
-KNOWN_BEFORE = f"{NO_VALUE}, but this must be known before"
+KNOWN_BEFORE = f"{NO_VALUE}, but this value is needed earlier"
 ITSELF = "step 'x' refers to itself: here 'x' is this step, not a variable of the notebook. Rename one of them"
 NO_CALL = "expected a call, such as function(...). Assign other values in a separate cell"
 NO_STEP = "expected a step. Write name = function(...)"
