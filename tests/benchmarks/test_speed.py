@@ -20,7 +20,7 @@ def test_every_load_gives_the_right_result():
                 assert measure(contender, load._replace(size=min(load.size, 20)), least_s=0) > 0, name
 
 
-def test_the_page_shows_the_figures_and_who_is_faster(tmp_path):
+def test_the_page_shows_the_figures_and_which_project_is_faster(tmp_path):
     figures = {"Memory": {"call": 50.0}, "ThreadPool": {"call": 20.0}, "Dask": {"call": 10_600.0}}
     results: Results = {"machine": "a machine", "rounds": 1, "figures": figures, "missing": {"Ray": "not found"}}
 

@@ -63,7 +63,7 @@ def test_cancel_stop_and_restart_work_while_the_cell_is_blocked(lab: Lab):
     expect(lab.output(2)).to_contain_text("name 'run' is not defined")
 
 
-def test_a_detached_run_goes_on_and_can_be_cancelled(lab: Lab):
+def test_a_detached_run_continues_and_can_be_cancelled(lab: Lab):
     detached = WORKFLOW.replace("-o run", "-o run --detach")
     lab.open("detached.ipynb", notebook_of([SETUP, detached, "print(run.status)"]))
 

@@ -27,7 +27,7 @@ steps = [work(0.25) @ "gpu" | retry(3, backoff=0.1) for i in range(8)]
 """
 
 
-def test_faults_stand_in_the_timeline(lab: Lab):
+def test_faults_appear_in_the_timeline(lab: Lab):
     lab.open("faults.ipynb", notebook_of([SET_UP, RUN, "run"]))
     assert lab.run_all()
     view = lab.output(1).locator(".mpreg-run")

@@ -66,7 +66,7 @@ def focused(page: Page) -> str:
     return str(page.evaluate("document.activeElement.getAttribute('aria-label')"))
 
 
-def test_a_run_can_be_looked_into_while_its_cell_waits(lab: Lab):
+def test_a_run_can_be_inspected_while_its_cell_waits(lab: Lab):
     lab.page.evaluate(COUNT_INTERVALS)
     lab.open("live.ipynb", notebook_of([SETUP, BLOCKED]))
     lab.start_all()
@@ -150,7 +150,7 @@ def test_a_failed_step_is_debugged_with_the_line_that_the_view_offers(lab: Lab):
     expect(prompt).to_have_count(0)
 
 
-def test_a_failed_run_is_looked_into_mended_and_run_again(lab: Lab):
+def test_a_failed_run_is_inspected_fixed_and_run_again(lab: Lab):
     failing = (
         '%%mpreg_workflow -o run\nrows = load(3) @ "data"\nbad  = parse("no json")\nlast = score(rows, bad) @ "gpu"'
     )

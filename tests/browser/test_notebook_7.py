@@ -6,7 +6,7 @@ from tests.browser.lab import Notebook7, notebook_of
 from tests.browser.test_cancel import AFTER, SETUP, WHAT_IS_LEFT, WORKFLOW
 
 
-def test_a_run_is_shown_looked_into_and_cancelled_while_its_cell_is_blocked(notebook_7: Notebook7):
+def test_a_run_is_shown_inspected_and_cancelled_while_its_cell_is_blocked(notebook_7: Notebook7):
     notebook_7.open("seven.ipynb", notebook_of([SETUP, WORKFLOW, AFTER, "cluster"]))
     view = notebook_7.output(1).locator(".mpreg-run")
     notebook_7.start_all()

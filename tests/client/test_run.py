@@ -264,7 +264,7 @@ def test_the_exception_of_a_cancelled_run_has_the_cause_and_the_completed_steps(
     assert caught.value.run is run
 
 
-def test_a_run_whose_connection_is_lost_for_good_has_failed():
+def test_a_run_whose_connection_is_lost_permanently_has_failed():
     run = begun()
     run.lose(ConnectionLostError("gone"), 1.0)
     run.lose(ConnectionLostError("again"), 2.0)

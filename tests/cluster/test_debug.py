@@ -95,7 +95,7 @@ def test_debugging_changes_neither_arguments_nor_results(run: Run, debug: Debug)
     assert run["data"] == NUMBERS == [1, 2, 3]
 
 
-def test_a_change_to_a_result_in_the_notebook_is_no_argument(cluster: LocalCluster, debug: Debug):
+def test_a_change_to_a_result_in_the_notebook_does_not_affect_the_arguments(cluster: LocalCluster, debug: Debug):
     run = cluster.run(Workflow(STEPS[:3], returns=["data"]), check=False)
     run["data"].clear()
 

@@ -251,7 +251,7 @@ def test_functions_of_random_return_other_numbers_on_each_call(way: str):
         assert len({roll.result() for roll in dice}) == 4
 
 
-def test_local_variables_and_attributes_with_the_name_of_a_global_one_are_no_reason_to_warn():
+def test_local_variables_and_attributes_with_the_name_of_a_global_one_cause_no_warning():
     notebook = Notebook(rng=np.random.default_rng(0), total=0, items=[])
     notebook.run(
         "def work(sim):\n"

@@ -483,7 +483,7 @@ def test_a_lost_result_of_an_earlier_run_is_an_error():
             cluster.submit(length, rows).result()
 
 
-def test_what_a_function_cannot_take_along_is_named():
+def test_an_object_that_cannot_be_sent_with_a_function_is_named():
     lock = threading.Lock()
     with LocalCluster(1, processes=True) as cluster:
         future = cluster.submit(lambda: lock.locked())

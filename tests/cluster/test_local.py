@@ -136,7 +136,7 @@ def test_the_decorator_returns_the_function_unchanged(shared):
     assert shared.call("double", 4) == shared.call("twice", x=4) == 8
 
 
-def test_a_function_can_be_taken_away(shared):
+def test_a_function_can_be_unregistered(shared):
     shared.register(len, name="size")
     shared.unregister("size")
     shared.unregister("size")

@@ -55,7 +55,7 @@ class EngineConformance:
 
         assert (await self.run({"add": add}, workflow(*steps))).results == {"a": 2, "b": 3, "c": 5}
 
-    async def test_references_stand_at_any_depth_and_go_into_results(self) -> None:
+    async def test_references_work_at_any_depth_and_select_parts_of_results(self) -> None:
         table = {"rows": [{"n": 1}, {"n": 2}], "size": 3 + 4j}
         deep = Step("deep", "give", ([Ref("t")["rows"][-1]["n"], (Ref("t").attr("size").attr("real"),)],))
         keyword = Step("keyword", "give", (), {"value": {"all": Ref("t")["rows"], "set": {Ref("t")["rows"][0]["n"]}}})
@@ -206,7 +206,7 @@ class EngineConformance:
 
     # --- invalid workflows ----------------------------------------------------------------------------------------
 
-    async def test_a_workflow_that_makes_no_sense_never_begins(self) -> None:
+    async def test_an_invalid_workflow_never_starts(self) -> None:
         calls: list[object] = []
         with pytest.raises(EmptyWorkflowError):
             await self.run({"note": calls.append}, workflow())

@@ -75,7 +75,7 @@ def test_warnings_do_not_hide_the_text_before_them():
     assert printed.take() == "  0%|  | 0/30 [00:00<?, ?it/s]notebook cell:5: UserWarning: low rate"
 
 
-def test_a_class_that_cannot_tell_its_message_is_no_problem():
+def test_an_exception_whose_str_fails_is_handled():
     class MuteError(Exception):
         def __str__(self):
             raise RuntimeError("no")

@@ -128,7 +128,7 @@ def test_the_installed_streams_have_the_attributes_of_the_original_ones():
         sys.stdout.flush()
 
 
-def test_the_last_user_gives_the_streams_back():
+def test_the_last_user_restores_the_streams():
     before = sys.stdout, sys.stderr
     install("one")
     install("two")
@@ -151,7 +151,7 @@ def test_uninstall_does_not_remove_streams_that_were_installed_later():
     assert sys.stdout is before
 
 
-def test_a_process_without_streams_is_no_problem(monkeypatch):
+def test_a_process_without_streams_is_supported(monkeypatch):
     monkeypatch.setattr(sys, "stdout", None)
     monkeypatch.setattr(sys, "stderr", None)
     install("test")

@@ -40,7 +40,7 @@ def frame() -> pd.DataFrame:
     return frame.assign(Species=frame["Species"].str.split().str[0])
 
 
-def test_parsing_keeps_every_value_as_it_stands(rows):
+def test_parsing_keeps_every_value_unchanged(rows):
     assert len(rows) == 344
     assert rows[0]["Stage"] == "Adult, 1 Egg Stage"
     assert rows[3]["Body Mass (g)"] == "NA"

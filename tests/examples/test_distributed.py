@@ -8,7 +8,7 @@ from mpreg_lab.examples.distributed import FUNCTIONS, nodes, requirements, workf
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"transport": "ws"}, {"processes": True}], ids=["memory", "ws", "processes"])
 @pytest.mark.parametrize("entry", ["front", "lab-2"])
-def test_steps_run_where_they_ask_to_whichever_node_the_client_speaks_to(options: dict, entry: str):
+def test_steps_run_on_matching_nodes_whatever_the_entry_node(options: dict, entry: str):
     with LocalCluster(nodes(), **options) as cluster:
         offer(cluster, FUNCTIONS)
         with Client(cluster.nodes[entry].url) as client:

@@ -34,7 +34,7 @@ def test_each_branch_ends_in_its_own_way(processes: bool):
     assert isinstance(run.exception, RunFailedError)
 
 
-def test_the_answer_is_the_best_that_came():
+def test_the_answer_is_the_best_available_result():
     run = run_on()
 
     assert answer(run) == "unsteady"

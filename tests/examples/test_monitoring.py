@@ -33,7 +33,7 @@ def health(found: Examination, before: Examination | None = None, *, answer_s: f
 
 
 @pytest.mark.slow
-def test_a_leak_a_slow_a_hanging_and_a_dead_node_are_reported_apart():
+def test_a_leak_a_slow_a_hanging_and_a_dead_node_are_distinguished():
     with LocalCluster(nodes(), processes=True) as cluster:
         offer(cluster, FUNCTIONS)
         before = survey(cluster, NAMES, PATIENT)
@@ -107,7 +107,7 @@ def test_a_node_is_late_if_it_is_slower_than_the_others():
     assert health(examination(), answer_s=1.1) == (Health.DEGRADED, "1.0 s later than others")
 
 
-def test_the_table_says_so_when_nobody_answers():
+def test_the_table_says_so_when_no_node_answers():
     report = Report((Check("a", Health.DEAD, "not in the cluster", None),))
 
     assert table(report).splitlines() == [

@@ -146,7 +146,7 @@ def test_charging_without_idempotency_keys_is_detected(cluster: LocalCluster, sh
     ]
 
 
-def test_an_order_that_is_lost_on_its_way_is_seen(cluster: LocalCluster, shop: Shop):
+def test_an_order_that_is_lost_is_detected(cluster: LocalCluster, shop: Shop):
     def lose(folder: str, order: Order, payment: Payment, settled: None) -> bool:
         if order.number == 3:
             raise OSError("the van broke down")
@@ -185,12 +185,12 @@ def test_an_order_that_is_invalid_goes_no_further(wrong: dict[str, str], cluster
         assert shop.books().orders == {"confirmed": 1}
 
 
-def test_a_shop_does_not_write_into_the_books_of_another(shop: Shop):
+def test_a_shop_does_not_overwrite_existing_databases(shop: Shop):
     with pytest.raises(FileExistsError, match=r"contains inventory\.db, orders\.db, .*Use an empty directory"):
         open_shop(shop.folder)
 
 
-def test_a_power_cut_never_strikes_the_process_that_wrote_the_workflow(cluster: LocalCluster, shop: Shop):
+def test_a_power_cut_never_kills_the_process_that_wrote_the_workflow(cluster: LocalCluster, shop: Shop):
     cut = PowerCut(1, spared=os.getpid())
 
     run = cluster.submit(workflow(shop, power_cut=cut))
@@ -201,7 +201,7 @@ def test_a_power_cut_never_strikes_the_process_that_wrote_the_workflow(cluster: 
     check(shop)
 
 
-def test_the_report_says_what_the_books_say(cluster: LocalCluster, shop: Shop):
+def test_the_report_matches_the_databases(cluster: LocalCluster, shop: Shop):
     text = report(day_of_sales(cluster, shop))
 
     states, cents = expected()

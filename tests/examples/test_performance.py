@@ -16,7 +16,7 @@ from mpreg_lab.examples.performance import (
 )
 
 
-def test_everything_is_measured_beside_a_floor():
+def test_everything_is_measured_against_a_baseline():
     figures = measure(calls=30, rounds=3)
 
     assert [(f.what, len(f.times_us), f.floor) for f in figures] == [
@@ -42,7 +42,7 @@ def test_the_measured_workflow_computes_the_right_result(chain: bool):
     assert {step.node for step in run.record.steps.values()} == {"back"}
 
 
-def test_the_floors_are_measured_as_often_as_asked():
+def test_the_baselines_are_measured_as_often_as_asked():
     assert len(thread_floor(5)) == 5
     assert len(asyncio.run(socket_floor(5))) == 5
 

@@ -279,7 +279,7 @@ def cases(count: int, seed: int) -> list[Case]:
 
 
 @pytest.mark.slow
-async def test_ten_thousand_frames_that_make_no_sense_are_answered_and_the_node_lives(door):
+async def test_ten_thousand_invalid_frames_are_answered_and_the_node_survives(door):
     todo = cases(COUNT, seed=1)
     refused = 0
 
@@ -343,7 +343,7 @@ async def test_pieces_that_do_not_fit_are_refused_and_whole_ones_are_taken_after
 
 
 @pytest.mark.parametrize("role", ["no-such", "rpc", "gossip", 5, None, []])
-async def test_frames_with_unknown_roles_are_answered_and_the_node_lives(door, role):
+async def test_frames_with_unknown_roles_are_answered_and_the_node_survives(door, role):
     async with door.connect() as websocket:
         await websocket.send(json.dumps({"role": role, "u": "1", "cmds": 5}))
         assert json.loads(await websocket.recv())

@@ -80,7 +80,7 @@ async def test_many_pipelines_at_once(pipeline: MPREGClientAPI):
     assert sorted(result["stored"]["stored"] for result in results) == list(range(1, 31))
 
 
-async def test_a_stage_that_fails_is_told_and_the_next_request_is_served(pipeline: MPREGClientAPI):
+async def test_a_stage_that_fails_is_reported_and_the_next_request_is_served(pipeline: MPREGClientAPI):
     broken = RPCCommand("stored", "store", ("measured.metrics", False), locs=frozenset(["storage"]))
 
     # Without readings there are no metrics, so the reference remains a string, which cannot be stored.
@@ -189,7 +189,7 @@ async def test_an_order_goes_through_all_services(desk: MPREGClientAPI, shop: Sh
     assert (shop.stock, shop.paid) == (9, ["o1"])
 
 
-async def test_a_saga_takes_back_what_was_done(desk: MPREGClientAPI, shop: Shop):
+async def test_a_saga_undoes_completed_steps(desk: MPREGClientAPI, shop: Shop):
     with pytest.raises(MPREGException, match="card declined"):
         await desk.request(ordering(1, card="declined"))
     assert shop.stock == 9

@@ -184,7 +184,7 @@ async def test_fifty_clients_at_once(serve: Serve, connect: Connect):
     assert await asyncio.gather(*(client.call("echo", n) for n, client in enumerate(clients))) == list(range(50))
 
 
-async def test_many_calls_at_once_over_one_connection_keep_apart(serve: Serve, connect: Connect):
+async def test_many_calls_at_once_over_one_connection_are_not_mixed_up(serve: Serve, connect: Connect):
     client = await connect(await serve("one"))
     calls = [client.call("echo", n) for n in range(200)]
     requests = [
@@ -213,7 +213,7 @@ async def test_functions_of_one_server_run_one_at_a_time(serve: Serve, connect: 
 # --- errors ---------------------------------------------------------------------------------------------------------
 
 
-async def test_an_unknown_function_is_told_at_once(serve: Serve, connect: Connect):
+async def test_an_unknown_function_is_reported_at_once(serve: Serve, connect: Connect):
     client = await connect(await serve("one"))
 
     with pytest.raises(MPREGException, match="nonexistent") as told:
@@ -226,7 +226,7 @@ async def test_an_unknown_function_is_told_at_once(serve: Serve, connect: Connec
     assert str(MPREGException(told.value.rpc_error)) == "RPC execution failed"
 
 
-async def test_a_resource_that_nobody_holds_is_told_at_once(serve: Serve, connect: Connect):
+async def test_a_resource_that_no_node_holds_is_reported_at_once(serve: Serve, connect: Connect):
     client = await connect(await serve("one", ["cpu"]))
 
     with pytest.raises(CommandNotFoundException, match="tpu"):
@@ -255,7 +255,7 @@ async def test_the_client_receives_the_message_of_an_exception_and_other_calls_s
 
 
 @pytest.mark.parametrize("args", [(), (1,), (1, 2, 3), (1, "2")])
-async def test_arguments_that_do_not_fit_are_told(serve: Serve, connect: Connect, args: tuple[Any, ...]):
+async def test_arguments_that_do_not_fit_are_reported(serve: Serve, connect: Connect, args: tuple[Any, ...]):
     server = await serve("one")
     server.register_command("add", lambda a, b: a + b, [])
     client = await connect(server)
@@ -274,7 +274,7 @@ async def test_a_result_that_json_cannot_represent_is_an_error(serve: Serve, con
         await client.call("unique", [1, 1], timeout=60.0)
 
 
-async def test_time_outs_of_the_client_and_of_asyncio(serve: Serve, connect: Connect):
+async def test_timeouts_of_the_client_and_of_asyncio(serve: Serve, connect: Connect):
     server = await serve("one")
 
     async def hang() -> None:

@@ -51,7 +51,7 @@ async def test_every_server_reaches_every_function(serve: Serve, connect: Connec
         assert await asyncio.gather(*calls) == [{"by": f"n{n}", "values": [n]} for n in range(count)]
 
 
-async def test_work_is_spread_over_all_who_can_do_it(serve: Serve, connect: Connect):
+async def test_work_is_spread_over_all_suitable_servers(serve: Serve, connect: Connect):
     cluster = await servers(serve, 3)
     client = await connect(cluster[0])
     locs = frozenset(["all"])
@@ -109,7 +109,7 @@ async def test_a_server_may_hold_more_than_is_asked_for(serve: Serve, connect: C
     assert (await client.call("train", locs=frozenset(wanted)))["by"] == "big"
 
 
-async def test_a_function_registered_after_all_have_met_is_known_at_once(serve: Serve, connect: Connect):
+async def test_a_function_registered_after_all_servers_have_joined_is_known_at_once(serve: Serve, connect: Connect):
     cluster = await servers(serve, 3)
     client = await connect(cluster[0])
 
@@ -193,7 +193,9 @@ async def test_others_take_over_from_a_server_that_crashed_and_it_may_come_back(
     assert (await client.call("only", locs=frozenset(["n1"])))["by"] == "n1"
 
 
-async def test_a_server_whose_entry_ends_can_be_reached_through_another(serve: Serve, connect: Connect):
+async def test_the_cluster_is_reachable_through_another_server_after_the_entry_node_ends(
+    serve: Serve, connect: Connect
+):
     cluster = await servers(serve, 3)
     first, second = await connect(cluster[0]), await connect(cluster[1])
 

@@ -33,7 +33,7 @@ async def server(serve: Serve, maths: dict[str, Callable[..., Any]]) -> MPREGSer
     return server
 
 
-async def test_a_chain_gives_back_its_last_result_alone(server: MPREGServer, connect: Connect):
+async def test_a_chain_returns_only_its_last_result(server: MPREGServer, connect: Connect):
     client = await connect(server)
 
     result = await client._client.request(
@@ -127,7 +127,7 @@ async def test_a_part_of_a_result_is_named_with_dots(server: MPREGServer, connec
 
 
 @pytest.mark.parametrize("text", ["made.nofield", "made.csv", "made.value.deeper", "other.value", "made.", ".made"])
-async def test_what_is_no_part_of_a_result_stays_text(server: MPREGServer, connect: Connect, text: str):
+async def test_a_string_that_is_not_a_part_of_a_result_stays_text(server: MPREGServer, connect: Connect, text: str):
     client = await connect(server)
     commands = [RPCCommand("made", "record", (5,)), RPCCommand("used", "gather", (text, "made.value"))]
 
@@ -221,7 +221,7 @@ async def test_steps_after_one_that_fails_do_not_run(server: MPREGServer, connec
     assert recorder.count("after") == 0
 
 
-async def test_several_failures_are_all_told(server: MPREGServer, connect: Connect):
+async def test_several_failures_are_all_reported(server: MPREGServer, connect: Connect):
     def fail(why: str) -> None:
         raise RuntimeError(why)
 
@@ -238,7 +238,7 @@ async def test_several_failures_are_all_told(server: MPREGServer, connect: Conne
 @pytest.mark.parametrize(
     "wrong", [RPCCommand("last", "unknown", ("first",)), RPCCommand("last", "double", ("first",), locs={"gpu"})]
 )
-async def test_a_step_that_nobody_can_run_is_told_before_any_runs(
+async def test_a_step_that_no_node_can_run_is_reported_before_any_runs(
     server: MPREGServer, connect: Connect, recorder: Recorder, wrong: RPCCommand
 ):
     server.register_command("step", recorder.wrap(lambda: 1, name="step"))

@@ -296,7 +296,7 @@ async def test_a_result_that_cannot_be_sent_is_a_failure_that_names_it(bench, fu
     )
 
 
-async def test_a_function_that_was_taken_away_meanwhile_fails_its_step(bench):
+async def test_a_function_that_was_unregistered_meanwhile_fails_its_step(bench):
     bench.submit(bench.call("gone", step="a"))
     (outcome,) = await bench.ended()
 

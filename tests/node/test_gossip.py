@@ -167,7 +167,7 @@ async def test_a_restarted_node_replaces_the_earlier_one_though_its_death_was_no
     await until(lambda: {m.url for m in lab.nodes["c"].members if m.name == "b"} == {again.member.url})
 
 
-async def test_functions_that_are_registered_reach_everyone(lab: Lab):
+async def test_functions_that_are_registered_reach_all_nodes(lab: Lab):
     await three(lab)
 
     def answer() -> int:

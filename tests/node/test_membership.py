@@ -578,7 +578,7 @@ def test_a_missing_description_is_requested_before_a_node_joins():
     assert table.take_events() == [Joined(member(C))]
 
 
-def test_a_newer_description_reaches_everyone():
+def test_a_newer_description_reaches_all_nodes():
     network = Network(20, seed=1)
     name = NodeName("n3")
     itself = network.nodes[name].itself
@@ -651,7 +651,7 @@ def test_two_halves_merge_after_a_partition(count):
     assert took_s <= 15.0
 
 
-def test_nodes_that_missed_the_same_news_learn_it_however_many_they_are():
+def test_nodes_that_missed_the_same_rumour_learn_it_however_many_they_are():
     cases = [(count, stale) for count in (3, 5, 20, 300) for stale in {1, 2, count // 2, count - 1}]
     took_s = {(count, stale): missed_news(count, stale, seed=1) for count, stale in cases}
 

@@ -91,7 +91,7 @@ def test_a_click_on_kill_ends_the_node_and_one_on_start_brings_it_back(desk: Des
     assert [type(done.action).__name__ for done in desk.cluster.faults.log] == ["Kill", "Restart"]
 
 
-def test_a_node_is_stopped_politely_and_another_one_added(desk: Desk):
+def test_a_node_is_stopped_gracefully_and_another_one_added(desk: Desk):
     desk.order("stop", "b")
     desk.screen.shows(lambda s: s.state("b") is STOPPED)
 
@@ -148,7 +148,7 @@ def test_what_cannot_be_done_is_reported_in_a_line(here: Desk):
     assert here.order("kill", "b") == ActionProgress(5, "")
 
 
-def test_an_order_is_reported_while_it_is_done(here: Desk):
+def test_an_action_is_reported_while_it_is_in_progress(here: Desk):
     here.order("cut", "a", "b")
 
     assert here.screen.notices == [ActionProgress(1, "cut a to b…", busy=True), ActionProgress(1, "")]
@@ -200,7 +200,7 @@ def test_a_view_that_is_added_later_receives_the_current_status():
         later.screen.shows(lambda s: s.state("a") is s.state("b") is UP)
 
 
-def test_a_view_that_is_closed_is_updated_no_more():
+def test_a_view_that_is_closed_is_no_longer_updated():
     with LocalCluster(1) as cluster:
         view = ClusterView()
         view.on_close(ClusterFeed(cluster, view.update, view.tell).close)
@@ -210,7 +210,7 @@ def test_a_view_that_is_closed_is_updated_no_more():
         assert left_over() == []
 
 
-def test_a_feed_does_not_keep_a_cluster_that_nobody_holds():
+def test_a_feed_does_not_keep_an_unreferenced_cluster_alive():
     cluster = LocalCluster(1)
     screen = Screen()
     ClusterFeed(cluster, screen.update, screen.tell)

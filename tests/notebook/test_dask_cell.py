@@ -11,7 +11,7 @@ from mpreg_lab.notebook.clusters import Notebook
 pytestmark = pytest.mark.dask
 
 
-def test_a_cell_runs_on_dask_when_that_is_all_there_is():
+def test_a_cell_runs_on_dask_when_there_is_no_other_cluster():
     with DaskCluster(1) as cluster:
         assert Notebook({}).cluster(None) is cluster
         assert Notebook({}).cluster(cluster.name) is cluster
@@ -22,7 +22,7 @@ def test_a_cell_runs_on_dask_when_that_is_all_there_is():
             Notebook({"mine": cluster}).local_cluster("mine")
 
 
-def test_the_same_cell_runs_here_and_there():
+def test_the_same_cell_runs_locally_and_on_dask():
     shell = InteractiveShell()
     shell.run_line_magic("load_ext", "mpreg_lab")
     results = []

@@ -86,7 +86,7 @@ def test_a_node_that_has_ended_is_offered_for_a_restart(kernel: BlockingKernelCl
     assert tab(kernel, "%mpreg restart e‸") == ["extra"]
 
 
-def test_tab_elsewhere_is_what_it_always_was(kernel: BlockingKernelClient):
+def test_tab_elsewhere_is_unchanged(kernel: BlockingKernelClient):
     assert "math.sqrt" in [
         m.removeprefix("math.") and f"math.{m.removeprefix('math.')}" for m in tab(kernel, "math.sq‸")
     ]
@@ -140,7 +140,7 @@ def test_a_cluster_elsewhere_is_asked_too(kernel: BlockingKernelClient):
     run_cell(kernel, "client.close()\ndel client")
 
 
-def test_unloading_takes_it_all_away(kernel: BlockingKernelClient):
+def test_unloading_removes_completion_and_help(kernel: BlockingKernelClient):
     try:
         run_cell(kernel, "%unload_ext mpreg_lab")
         assert "retry" not in tab(kernel, "%%mpreg_workflow\na = parse(text) | ‸")

@@ -123,7 +123,7 @@ def test_dry_run_checks_and_draws_and_starts_nothing(shell: InteractiveShell):
     assert shell.user_ns["plan"] is written
 
 
-def test_help_tells_all_options_and_the_notation(shell: InteractiveShell):
+def test_help_lists_all_options_and_the_notation(shell: InteractiveShell):
     with capture_output() as shown:
         shell.run_cell("%%mpreg_workflow --help\n")
 
@@ -227,7 +227,7 @@ def test_status_and_stop(shell: InteractiveShell):
     ]
 
 
-def test_unloading_takes_the_magics_away(shell: InteractiveShell):
+def test_unloading_removes_the_magics(shell: InteractiveShell):
     run(shell, "%unload_ext mpreg_lab")
 
     assert "mpreg_workflow" not in shell.magics_manager.magics["cell"]
@@ -271,7 +271,7 @@ def failed(shell: InteractiveShell, cell: str) -> str:
 # --- %mpreg -------------------------------------------------------------------------------------------------------
 
 
-def test_start_again_says_that_the_cluster_before_is_gone(shell: InteractiveShell):
+def test_start_again_says_that_the_previous_cluster_was_replaced(shell: InteractiveShell):
     assert "stopped" not in printed(shell, "%mpreg start 1;")
     assert "The cluster 'notebook' was stopped and replaced. Its functions were removed." in printed(
         shell, "%mpreg start 1;"
@@ -280,7 +280,7 @@ def test_start_again_says_that_the_cluster_before_is_gone(shell: InteractiveShel
     assert len(running_clusters()) == 2
 
 
-def test_start_never_overwrites_what_is_no_cluster(shell: InteractiveShell):
+def test_start_never_overwrites_a_variable_that_is_not_a_cluster(shell: InteractiveShell):
     shell.user_ns["cluster"] = [1, 2]
 
     assert "the variable 'cluster' holds a value of type list" in failed(shell, "%mpreg start 1")
@@ -422,7 +422,7 @@ def test_one_run_of_several_is_cancelled(shell: InteractiveShell):
     assert printed(shell, "%mpreg cancel") == "cancelled 1 run\n"
 
 
-def test_faults_are_done_in_their_order_and_listed(shell: InteractiveShell):
+def test_faults_are_injected_in_order_and_listed(shell: InteractiveShell):
     run(shell, "%mpreg start a b c")
 
     printed(shell, "%mpreg faults kill b; restart b; cut a c; heal")
@@ -432,7 +432,7 @@ def test_faults_are_done_in_their_order_and_listed(shell: InteractiveShell):
 
 
 @pytest.mark.parametrize("line", ["-c first kill a", "kill a -c first", "kill a --cluster=first; heal", "-c first"])
-def test_faults_name_their_cluster_before_or_behind_them(shell: InteractiveShell, line: str):
+def test_faults_name_their_cluster_before_or_after_them(shell: InteractiveShell, line: str):
     run(shell, "%mpreg start a --name first")
     run(shell, "%mpreg start b --name second --as other")
     first = shell.user_ns["cluster"]
@@ -625,7 +625,7 @@ def test_wait_returns_a_detached_run_or_raises_its_exception(shell: InteractiveS
         ("run.py", "to_python"),
     ],
 )
-def test_a_run_is_written_in_the_form_that_the_file_tells(
+def test_a_run_is_written_in_the_format_of_the_file_suffix(
     shell: InteractiveShell, two_runs: tuple[Run, Run], tmp_path: Path, file: str, verb: str
 ):
     text = printed(shell, f"%mpreg export {tmp_path / file} first")
@@ -634,7 +634,7 @@ def test_a_run_is_written_in_the_form_that_the_file_tells(
     assert (tmp_path / file).read_text() == getattr(two_runs[0], verb)()
 
 
-def test_a_file_is_only_written_over_when_asked_to(shell: InteractiveShell, two_runs: tuple[Run, Run], tmp_path: Path):
+def test_a_file_is_only_overwritten_when_asked_to(shell: InteractiveShell, two_runs: tuple[Run, Run], tmp_path: Path):
     file = tmp_path / "mine"
     file.write_text("my own")
 
@@ -666,7 +666,7 @@ def test_a_run_is_read_back_and_shows_the_same_but_does_not_run(
 # --- %mpreg: other commands -----------------------------------------------------------------------------------------
 
 
-def test_functions_are_taken_away_and_the_cache_is_cleared(shell: InteractiveShell):
+def test_functions_are_unregistered_and_the_cache_is_cleared(shell: InteractiveShell):
     run(shell, "%mpreg start 2")
     run(shell, "%%mpreg_functions\ndef f(): return 1\ndef g(): return 2")
     statuses = []

@@ -108,7 +108,7 @@ def test_runs_of_two_threads_at_once(kernel: BlockingKernelClient):
         assert f"printed {x}\nto stderr {x}\n" in run(kernel, f"print(runs['{x}'].record.steps['a'].printed)")
 
 
-def test_the_streams_are_given_back_when_the_last_cluster_ends(kernel: BlockingKernelClient):
+def test_the_streams_are_restored_when_the_last_cluster_ends(kernel: BlockingKernelClient):
     run(kernel, "%mpreg stop")
 
     assert run(kernel, "print(type(sys.stdout).__name__, type(logging.root.handlers[0].stream).__name__)") == (

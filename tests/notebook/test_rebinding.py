@@ -107,7 +107,7 @@ def test_there_is_no_message_if_a_cluster_was_stopped_or_replaced_by_name(shell:
     assert len(names()) == 1
 
 
-def test_outputs_go_on_as_ever(shell: InteractiveShell):
+def test_the_output_history_keeps_working(shell: InteractiveShell):
     run(shell, SHOWN)
     run(shell, SHOWN)
 

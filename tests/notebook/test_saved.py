@@ -89,7 +89,7 @@ def test_live_views_leave_no_text_behind():
     assert {data["text/plain"] for data in live} == {""}
 
 
-def test_as_html_every_run_has_its_graph_and_nothing_speaks_of_widgets():
+def test_as_html_every_run_has_its_graph_and_nothing_mentions_widgets():
     # The exporter changes the order of attributes.
     graphs = re.findall(r'<img (?=[^>]*alt="Dependency graph)[^>]*src="data:image/svg\+xml;base64,[^"]+"', page())
     assert len(graphs) == 5

@@ -16,7 +16,7 @@ def as_at_first() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("key", SETTINGS)
-def test_every_setting_takes_its_example_and_goes_back(key: str):
+def test_every_setting_accepts_its_example_and_can_be_reset(key: str):
     change(key, SETTINGS[key].placeholder)
     assert getattr(current, key) != SETTINGS[key].default
 
@@ -24,7 +24,7 @@ def test_every_setting_takes_its_example_and_goes_back(key: str):
     assert getattr(current, key) == SETTINGS[key].default
 
 
-def test_none_takes_a_value_away_where_that_is_possible():
+def test_none_clears_a_value_where_that_is_possible():
     change("timeout", "60")
 
     change("timeout", "none")

@@ -210,7 +210,7 @@ def subshell(request: pytest.FixtureRequest, kernel: Notebook) -> str | None:
     return kernel.subshell() if request.param else None
 
 
-def test_cancel_is_heard_while_the_cell_waits(notebook: Notebook, subshell: str | None):
+def test_cancel_works_while_the_cell_waits(notebook: Notebook, subshell: str | None):
     cell = notebook.send(WORKFLOW)
     view = notebook.shown(cell)
 
@@ -222,7 +222,7 @@ def test_cancel_is_heard_while_the_cell_waits(notebook: Notebook, subshell: str 
     assert notebook.run("print(run.status, cluster.call('echo', 'alive'))") == "cancelled alive\n"
 
 
-def test_widgets_and_tasks_go_on_and_queued_cells_run_afterwards_in_order(notebook: Notebook, subshell: str | None):
+def test_widgets_and_tasks_continue_and_queued_cells_run_afterwards_in_order(notebook: Notebook, subshell: str | None):
     notebook.run("saying = asyncio.create_task(say_that_tasks_go_on())")
     waits = notebook.send(
         """
@@ -249,7 +249,7 @@ def test_widgets_and_tasks_go_on_and_queued_cells_run_afterwards_in_order(notebo
 
 @pytest.mark.parametrize("how", ["signal", "message"])
 @pytest.mark.parametrize("code", BLOCKING.values(), ids=BLOCKING)
-def test_an_interrupt_cancels_the_run_and_the_cluster_lives_on(notebook: Notebook, code: str, how: str):
+def test_an_interrupt_cancels_the_run_and_the_cluster_keeps_running(notebook: Notebook, code: str, how: str):
     handler = notebook.run("print(signal.getsignal(signal.SIGINT))")
     cell = notebook.start(code)
 
@@ -365,7 +365,7 @@ def test_output_and_errors_of_widget_callbacks_do_not_affect_the_cell(notebook: 
     assert notebook.printed(cell) == "from the cell\n"
 
 
-def test_a_time_out_ends_the_wait_and_not_the_run(notebook: Notebook):
+def test_a_timeout_ends_the_wait_and_not_the_run(notebook: Notebook):
     said = notebook.run(
         """
         run = cluster.submit(endless)
@@ -378,7 +378,7 @@ def test_a_time_out_ends_the_wait_and_not_the_run(notebook: Notebook):
     assert said == "running\ncancelled\n"
 
 
-def test_nothing_of_asyncio_or_the_kernel_is_changed_for_good(notebook: Notebook):
+def test_nothing_of_asyncio_or_the_kernel_is_changed_permanently(notebook: Notebook):
     look = """
         loop, manager = asyncio.get_running_loop(), get_ipython().kernel.shell_channel_thread.manager
         print(asyncio.Task, asyncio.Future, asyncio.tasks.Task, asyncio.run, asyncio.get_event_loop,

@@ -82,7 +82,7 @@ def test_parts_are_the_frame_and_arrays_are_not_copied():
     assert any(isinstance(part, memoryview) and np.shares_memory(np.frombuffer(part), array) for part in parts)
 
 
-def test_frames_of_messages_are_no_chunks():
+def test_frames_of_messages_are_not_chunks():
     assert not is_chunk(codec.encode(Describe("1"), text=False))
     assert not is_chunk(codec.encode(Describe("1"), text=True))
 
@@ -126,7 +126,7 @@ def test_a_stream_that_went_wrong_is_forgotten():
     assert assembly._open == {}
 
 
-def test_only_so_many_streams_are_open_at_once():
+def test_the_number_of_open_streams_is_limited():
     assembly = Assembly(10_000)
     for stream in range(module.MAX_STREAMS):
         assembly.take(chunk(stream, 2, 0, b"x"))
@@ -144,7 +144,7 @@ def test_what_was_announced_and_not_sent_takes_no_memory():
 
 @given(st.lists(st.tuples(*[st.integers(0, 40)] * 3, st.binary(max_size=12)), max_size=30))
 @settings(max_examples=500)
-def test_memory_is_bounded_whatever_comes(cases):
+def test_memory_is_bounded_for_any_input(cases):
     assembly = Assembly(60)
     for stream, size_bytes, at, piece in cases:
         with suppress(ProtocolError):

@@ -81,7 +81,7 @@ def test_a_golden_frame_is_read_and_written_exactly(kind):
 
 
 @pytest.mark.parametrize("kind", sorted(KINDS))
-def test_a_golden_frame_survives_a_binary_trip(kind):
+def test_a_golden_frame_survives_a_binary_round_trip(kind):
     golden = (FRAMES / f"{kind}.json").read_text(encoding="utf-8")
     message = codec.decode(codec.encode(codec.decode(golden), text=False))
     assert pretty(codec.encode(message, text=True)) == golden

@@ -79,7 +79,7 @@ def test_what_cannot_run_is_rejected(commands, error):
         workflow_of(commands)
 
 
-def test_an_argument_that_holds_itself_is_rejected():
+def test_an_argument_that_contains_itself_is_rejected():
     ring: list[Any] = []
     ring.append(ring)
 

@@ -191,7 +191,7 @@ EQUAL: list[Any] = [
 
 
 @pytest.mark.parametrize("value", EQUAL, ids=lambda value: type(value).__name__)
-def test_a_value_is_the_same_after_a_trip(value: Any):
+def test_a_value_is_the_same_after_a_round_trip(value: Any):
     assert key(value) == key(pickle.loads(pickle.dumps(value)))
 
 

@@ -404,7 +404,7 @@ plain_json = st.recursive(
 
 @unhurried
 @given(plain_json)
-def test_plain_json_comes_and_goes_unchanged(value):
+def test_plain_json_survives_a_round_trip(value):
     [((come,), _)] = arguments(rpc(cmd("a step whose name is in no value", "f", value)))
 
     assert json.dumps(come) == json.dumps(value)

@@ -420,7 +420,7 @@ def test_ipython_displays_an_exception_of_another_process():
     assert "^" not in "".join(traceback.format_exception(error))
 
 
-def test_an_exception_does_not_keep_the_variables_of_those_who_unpickled_it():
+def test_an_exception_does_not_keep_the_variables_of_the_frames_that_unpickled_it():
     packed = Payload(raised(ValueError("x"))).pack()
 
     def load() -> tuple[object, weakref.ref[Any]]:

@@ -87,7 +87,7 @@ def test_the_text_has_sorted_keys_one_blank_and_one_newline_at_the_end():
     assert text.endswith("}\n")
 
 
-def test_what_is_no_notebook_is_refused():
+def test_a_file_that_is_not_a_notebook_is_rejected():
     with pytest.raises(nbformat.ValidationError):
         text_of(new_notebook(cells=[{"id": "a", "cell_type": "poem", "metadata": {}}]))
 

@@ -33,7 +33,7 @@ async def noting(name: str, ended: list[str]) -> None:
         ended.append(name)
 
 
-async def test_tasks_end_first_then_clients_then_servers_each_the_last_first():
+async def test_tasks_end_first_then_clients_then_servers_each_in_reverse_order():
     ended: list[str] = []
     async with AsyncTestContext() as context:
         context.servers += [Thing("server 1", ended), Thing("server 2", ended)]
@@ -94,7 +94,7 @@ async def test_all_errors_of_the_teardown_are_reported():
     assert "5 cannot be ended" in str(caught.value.exceptions[0])
 
 
-async def test_an_error_of_a_task_is_reported_unless_somebody_has_seen_it():
+async def test_an_error_of_a_task_is_reported_unless_it_was_retrieved():
     async def fail(error: Exception) -> None:
         raise error
 

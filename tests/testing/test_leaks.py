@@ -100,7 +100,7 @@ def test_the_check_can_be_disabled(tmp_path: Path):
 
 
 @pytest.mark.slow
-def test_a_level_that_there_is_not_is_rejected(tmp_path: Path):
+def test_an_unknown_level_is_rejected(tmp_path: Path):
     outcome = run(tmp_path, "", "mpreg_leaks = loud\n")
 
     assert "mpreg_leaks must be 'error', 'warn' or 'off', not 'loud'" in outcome.text

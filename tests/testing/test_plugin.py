@@ -85,7 +85,7 @@ def test_pytest_without_a_plugin_for_async_tests_loads_it_too(tmp_path: Path):
 
 
 @pytest.mark.slow
-def test_a_loop_that_is_not_asyncios_is_reported_so(tmp_path: Path):
+def test_a_non_asyncio_loop_is_reported(tmp_path: Path):
     (tmp_path / "test_trio.py").write_text(
         "import pytest\n\n@pytest.fixture\ndef anyio_backend():\n    return 'trio'\n\n"
         "@pytest.mark.anyio\nasync def test_it(single_server, client_factory):\n"

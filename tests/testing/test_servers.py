@@ -136,7 +136,7 @@ async def test_it_can_be_started_again():
         await server.stop()
 
 
-async def test_a_port_that_is_taken_is_reported_to_everybody():
+async def test_a_port_that_is_taken_is_reported_to_all_callers():
     with Server() as first:
         second = Server(ServerSettings(port=first.settings.port))
         task = asyncio.create_task(second.server())
@@ -264,7 +264,7 @@ async def test_a_function_registered_later_is_known_everywhere_at_once_and_bring
             assert "where" in await client.functions()
 
 
-async def test_killed_servers_are_missed_and_restarted_ones_are_back():
+async def test_killed_servers_are_lost_and_restarted_ones_rejoin():
     with two_servers() as (one, two):
         two.register_command("f", lambda: "here")
         port = two.settings.port
@@ -339,7 +339,7 @@ async def test_the_shutdown_event_of_mpreg_stops_a_server():
     assert not server.running
 
 
-async def test_what_goes_wrong_has_a_type_of_its_own(single_server: Server):
+async def test_each_kind_of_failure_has_its_own_exception_type(single_server: Server):
     async def hang() -> None:
         await asyncio.get_running_loop().create_future()
 

@@ -107,7 +107,7 @@ async def test_other_host_names_are_rejected(listener, host):
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.0.0.1:80", "localhost:1", "LOCALHOST", "[::1]:9"])
-async def test_names_of_this_machine_come_in(listener, host):
+async def test_names_of_this_machine_are_accepted(listener, host):
     assert " 101 " in await raw_status(listener, f"Host: {host}", f"Authorization: Bearer {TOKEN}")
 
 

@@ -60,7 +60,7 @@ def three(**fields: object) -> ClusterStatus:
 
 
 @pytest.mark.parametrize("count", [*range(1, 14), 50, 200])
-def test_nodes_do_not_lie_on_each_other(count: int):
+def test_nodes_do_not_overlap(count: int):
     scene = cluster_scene(status(*(node(f"node-{i}") for i in range(count))))
     boxes = [spot.box for spot in scene.nodes]
 
@@ -73,7 +73,7 @@ def test_nodes_do_not_lie_on_each_other(count: int):
         assert spot.y + spot.height <= scene.height
 
 
-def test_few_nodes_stand_on_a_circle_with_all_links_and_many_in_rows_without():
+def test_few_nodes_are_on_a_circle_with_all_links_and_many_in_rows_without():
     few, many = (cluster_scene(status(*(node(str(i)) for i in range(count)))) for count in (4, ON_CIRCLE + 1))
 
     assert {(link.a, link.b) for link in few.links if link.path} == set(combinations(range(4), 2))
@@ -81,7 +81,7 @@ def test_few_nodes_stand_on_a_circle_with_all_links_and_many_in_rows_without():
     assert [spot.box.y for spot in many.nodes[:6]] == [0.0] * 5 + [HEIGHT + 16]
 
 
-def test_the_first_node_is_at_the_top_and_two_stand_side_by_side():
+def test_the_first_node_is_at_the_top_and_two_are_side_by_side():
     (left, right), (top, *others) = places(2), places(3)
 
     assert left.y == right.y
@@ -102,7 +102,7 @@ def test_each_direction_of_a_link_has_its_own_arrow():
 
 
 @pytest.mark.parametrize("count", [2, 3, 4, 6])
-def test_labels_of_links_do_not_lie_on_each_other(count: int):
+def test_labels_of_links_do_not_overlap(count: int):
     boxes = places(count)
     crossing = [(a, b) for a, b in combinations(range(count), 2) if (b - a) * 2 == count or count < 4]
     spots: list[Rect] = []

@@ -14,7 +14,7 @@ def of(record: RunRecord, step: str) -> list[tuple[str, str | None, str]]:
     return [(row.what, row.node, row.text) for row in event_rows(record) if row.step == step]
 
 
-def test_events_are_in_the_order_of_time_from_the_begin_to_the_end():
+def test_events_are_in_the_order_of_time_from_the_start_to_the_end():
     rows = event_rows(runs.fan(40))
 
     assert all(a.at_s <= b.at_s for a, b in pairwise(rows))
@@ -55,7 +55,7 @@ def test_a_step_without_a_node_failed_without_an_attempt():
     assert [what for what, _, _ in of(record, "clean")] == ["ready", "failed"]
 
 
-def test_a_run_under_way_has_no_end_yet():
+def test_a_run_in_progress_has_no_end_yet():
     rows = event_rows(runs.running())
 
     assert [row.what for row in rows if row.step == "clean"] == ["ready", "sent", "started"]

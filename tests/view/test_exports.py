@@ -232,7 +232,7 @@ def test_a_table_stays_a_table():
     assert "<table>" in run_html(runs.pipeline(), results)
 
 
-def test_a_result_that_holds_itself_is_shown():
+def test_a_result_that_contains_itself_is_shown():
     ring: list[object] = []
     ring.append(ring)
 

@@ -58,7 +58,7 @@ def test_texts_of_late_faults_are_left_of_their_mark():
     assert (first.before, last.before) == (False, True)
 
 
-def test_very_many_faults_take_no_more_than_some_rows():
+def test_very_many_faults_take_no_more_than_a_few_rows():
     many = record_of(*(runs.fault(1.0, "cut", f"a-{i} cut", "a", str(i)) for i in range(100)))
 
     assert fault_rows(fault_bands(many, 10.0)) == 12

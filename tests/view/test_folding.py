@@ -48,7 +48,7 @@ def test_the_fan_out_that_was_opened_last_stays_open():
     assert [len(node.steps) for node in page_scene(run, {"a": False, "b": False}).nodes] == [200, *[1] * 200]
 
 
-def test_a_fan_out_of_one_step_is_no_fold():
+def test_a_fan_out_of_one_step_is_not_folded():
     assert folds(fan(1)) == []
 
 

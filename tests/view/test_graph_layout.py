@@ -151,7 +151,7 @@ def test_a_chain_is_straight():
     assert all(len(route.points) == 2 for route in drawing.layout.routes)
 
 
-def test_boxes_of_a_chain_stand_in_line_whatever_their_width():
+def test_boxes_of_a_chain_are_aligned_whatever_their_width():
     drawing = layout([(50, 40), (210, 60), (120, 30)], [(0, 1), (1, 2)])
 
     assert len(set(map(middle, drawing.boxes))) == 1
@@ -182,7 +182,7 @@ def test_a_long_edge_is_straight_past_the_layers_between():
     assert long.points[1][0] == long.points[2][0]
 
 
-def test_a_step_stands_just_above_the_only_one_that_needs_it():
+def test_a_step_is_just_above_the_only_one_that_needs_it():
     drawing = Drawing([("a", "b"), ("b", "c"), ("c", "d"), ("config", "d"), ("key", "config")])
 
     assert drawing.box("config").y == drawing.box("c").y
@@ -217,7 +217,7 @@ def test_a_ladder_has_no_crossings():
 
 
 @pytest.mark.parametrize(("upper", "lower"), [(2, 2), (3, 3), (3, 4), (4, 4)])
-def test_a_complete_bipartite_graph_has_just_the_crossings_that_it_must(upper, lower):
+def test_a_complete_bipartite_graph_has_only_unavoidable_crossings(upper, lower):
     edges = [(f"a{i}", f"b{j}") for i in range(upper) for j in range(lower)]
 
     assert fewest_crossings(edges) == upper * (upper - 1) * lower * (lower - 1) // 4
@@ -230,7 +230,7 @@ def test_a_reversed_matching_is_untangled():
     assert fewest_crossings(down + spine) == 0
 
 
-def test_components_stand_side_by_side_and_lone_boxes_in_a_grid_behind():
+def test_components_are_side_by_side_and_lone_boxes_in_a_grid_behind():
     drawing = Drawing([("a", "b"), ("x", "y")], *(f"lone{i}" for i in range(30)))
 
     assert_sound(drawing.layout)

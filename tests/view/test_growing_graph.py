@@ -84,7 +84,7 @@ def test_boxes_stay_where_they_are(plans, parts):
         assert source.x + source.width < target.x
 
 
-def test_chains_are_straight_and_siblings_stand_together():
+def test_chains_are_straight_and_siblings_are_adjacent():
     chains, grid = grow(CHAINS, list(range(1, 15)))[-1], grow(GRID, [1, 5, 6, 7, 11, 12])[-1]
 
     assert len({node.y for node in chains.nodes}) == 2

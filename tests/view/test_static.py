@@ -159,7 +159,7 @@ def test_a_fan_out_is_drawn_with_branches():
     ]
 
 
-def test_steps_without_edges_stand_apart():
+def test_steps_without_edges_are_drawn_separately():
     rows = graph_rows(2, [])
 
     assert rows is not None

@@ -169,7 +169,7 @@ def test_status_of_a_run_is_sent_as_text():
     assert state(runs.pipeline())["status"] == RunStatus.DONE.value
 
 
-def test_the_name_of_a_workflow_stands_before_the_counts():
+def test_the_name_of_a_workflow_comes_before_the_counts():
     record = record_of([Opened(0.0, (StepPlan(StepName("a"), FunctionName("f")),), name="flippers")])
 
     assert headline(record) == "flippers, 0 of 1 done"

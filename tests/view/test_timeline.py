@@ -87,7 +87,7 @@ def test_the_critical_path_is_the_chain_that_ended_last():
         (600, ["0", "2 min", "4 min", "6 min", "8 min", "10 min"]),
     ],
 )
-def test_ticks_stand_at_round_times(end_s, labels):
+def test_ticks_are_at_round_times(end_s, labels):
     assert [tick.label for tick in ticks(end_s)] == labels
 
 

@@ -261,6 +261,6 @@ def test_an_error_for_other_types_says_that_a_workflow_is_expected(wrong):
         validate(wrong)
 
 
-def test_a_step_alone_is_no_list_of_steps():
+def test_a_single_step_is_not_a_list_of_steps():
     with pytest.raises(InvalidStepError, match=r"a list of steps, Workflow\(\[Step\(...\)\]\), not Step"):
         Workflow(Step("a", "f"))

@@ -74,7 +74,7 @@ def test_an_argument_without_a_literal_is_an_error_that_names_it(step: Any, said
         python_script(Workflow([step]))
 
 
-def test_an_argument_that_holds_itself_has_no_literal():
+def test_an_argument_that_contains_itself_has_no_literal():
     ring: list[Any] = []
     ring.append(ring)
 

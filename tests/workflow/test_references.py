@@ -34,7 +34,7 @@ def test_a_string_is_never_a_reference():
     assert references(Step("s", "f", ("a", ["a"]), {"k": "a"})) == []
 
 
-def test_a_list_that_holds_itself_is_searched_once():
+def test_a_list_that_contains_itself_is_searched_once():
     ring: list[Any] = [1]
     ring.append(ring)
 
@@ -63,7 +63,7 @@ def test_arguments_that_are_nested_too_deep_are_refused():
 # --- inserting results --- ---
 
 
-def test_results_stand_where_references_stood():
+def test_results_replace_references():
     assert put(Ref("a")) == 1
     assert put([Ref("a"), (Ref("b")["x"][1], {"k": Ref("a")})]) == [1, (20, {"k": 1})]
     assert put({Ref("a"), 7}) == {1, 7}
@@ -80,7 +80,7 @@ def test_the_deepest_argument_that_is_allowed_is_filled_in():
     assert filled == 1
 
 
-def test_containers_without_references_stay_themselves():
+def test_containers_without_references_are_not_copied():
     inner = [1, 2]
     value = {"plain": inner, "other": (3,)}
 

@@ -182,7 +182,7 @@ def test_a_chain_goes_to_one_node_as_one_piece():
     assert bench.scheduler.done
 
 
-def test_a_chain_begins_behind_a_fan_in():
+def test_a_chain_begins_after_a_fan_in():
     bench = Bench(step("a"), step("b"), step("c", "a", "b"), step("d", "c"), step("e", "d"))
     assert bench.start() == ["a@n1", "b@n2"]
     bench.returned("a")
@@ -364,7 +364,7 @@ def test_each_attempt_has_its_own_time():
     assert bench.scheduler.due_s == 10.0
 
 
-def test_a_step_that_ended_has_no_time_out():
+def test_a_step_that_ended_has_no_timeout():
     bench = Bench(step("a", timeout_s=5.0), step("b"))
     bench.start()
     bench.returned("a")

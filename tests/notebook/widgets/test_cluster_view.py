@@ -36,7 +36,7 @@ def test_only_what_has_changed_is_sent():
     assert sent == ["load"]
 
 
-def test_what_a_person_wants_reaches_the_callback():
+def test_a_requested_action_reaches_the_callback():
     view = ClusterView()
     heard: list[ActionRequest] = []
     view.on_order(heard.append)

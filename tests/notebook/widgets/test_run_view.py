@@ -208,7 +208,7 @@ def teardown_module() -> None:
     Widget.close_all()
 
 
-def test_names_with_half_a_character_can_be_sent_to_the_page():
+def test_names_with_a_lone_surrogate_can_be_sent_to_the_page():
     steps = [Step("a\ud800", "echo", (1,)), Step("b", "echo", (Ref("a\ud800"),))]
     workflow = Workflow(steps, name="\udfff")
     view = RunView(validate(workflow).record(), workflow=lambda: workflow)
