@@ -57,7 +57,7 @@ def _command(
 
 
 def _table(rows: Iterable[Sequence[object]], columns: list[str]) -> pd.DataFrame:
-    """Return a DataFrame that a notebook shows without truncating strings, as pandas does after 50 characters.
+    """Return a DataFrame that a notebook shows in full. By default, pandas truncates strings after 50 characters.
 
     A terminal cannot wrap table cells, so strings are still truncated there.
     """
