@@ -108,7 +108,8 @@ class WebSocketConnection(Connection):
         if len(chunks) > 1 and sum(map(len, chunks)) <= _JOIN_BYTES:
             chunks = [b"".join(chunks)]
         for chunk in chunks:
-            transport.write(chunk)
+            if not transport.is_closing():  # Otherwise, asyncio logs a warning for each write.
+                transport.write(chunk)
 
     def receive(self, on_frame: OnFrame, on_end: OnEnd, receiver: Receiver | None = None) -> None:
         self._on_frame = on_frame

@@ -300,3 +300,18 @@ async def test_the_operating_system_checks_quiet_connections():
     for end in ends:
         await end.close()
     await listener.close()
+
+
+async def test_frames_for_a_broken_socket_are_dropped_without_warnings(caplog):
+    accepted: asyncio.Queue[Connection] = asyncio.Queue()
+    listener = transport.listen("ws://127.0.0.1:0", accepted.put_nowait, token=TOKEN)
+    connection = await transport.connect(listener.url, token=TOKEN)
+
+    connection.abort()
+    for _ in range(20):
+        connection.send(bytes(100_000))
+    await connection.drained()
+
+    await (await accepted.get()).close()
+    await listener.close()
+    assert [record.message for record in caplog.records if record.name == "asyncio"] == []
