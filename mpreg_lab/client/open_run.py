@@ -445,8 +445,7 @@ class OpenRun(Run):
 
     def _unique(self, name: str) -> StepName:
         unique = StepName(name)
-        taken = {group.name for group in self._record.groups} | self._members.keys()
-        while unique in self._names or unique in taken:
+        while unique in self._names or unique in self._members or self._record.group(unique) is not None:
             self._numbers[name] = self._numbers.get(name, 1) + 1
             unique = StepName(f"{name} {self._numbers[name]}")
         return unique

@@ -166,13 +166,12 @@ class Run(SavedRun):
 
         While the run is in progress, or if it failed, the results of the steps that have succeeded.
         """
-        returned = self._returned
-        groups = {group.name: group.steps for group in self.record.groups}
+        returned, members = self._returned, self.record.members
         found: dict[str, Any] = {}
         for name in returned:
             if name in self._payloads:
                 found[name] = self._noted(name, self._own(name))
-            elif all(map(self._has_result, groups.get(name, (name,)))):
+            elif all(map(self._has_result, members(name))):
                 found[name] = self._noted(name, self._item(name))
         return found
 
@@ -186,7 +185,7 @@ class Run(SavedRun):
             return True
         # After the end, all requested results have arrived, unless the run is lazy. Others are fetched.
         can_fetch = (self.lazy or not self.done) and not self._owner.here
-        return can_fetch and self.record.steps[step].status.succeeded
+        return can_fetch and self.record.table.status[self._plan.keys[step]].succeeded
 
     def as_completed(self) -> Iterator[tuple[str, Any]]:
         """Yield the name and the result of each requested step as soon as it has succeeded.
@@ -201,8 +200,8 @@ class Run(SavedRun):
         while True:
             done = self.join(0)
             returned = self._returned  # More steps may follow if the run grows.
-            groups = {group.name: group.steps for group in self.record.groups}
-            left = [step for name in returned for step in groups.get(name, (name,)) if step not in yielded]
+            members = self.record.members
+            left = [step for name in returned for step in members(name) if step not in yielded]
             for step in filter(self._has_result, left):
                 yielded.add(step)
                 yield str(step), self[step]
@@ -236,21 +235,24 @@ class Run(SavedRun):
     def _item(self, name: str | tuple[Any, ...]) -> Any:
         if isinstance(name, tuple):
             name = self._step_with(name)
-        for group in self.record.groups:
-            if group.name == name:
-                return self._items(group)
+        if (group := self.record.group(name)) is not None:
+            return self._items(group)
         run, step = self._find(StepName(name))
         return run._result(step)
 
     def _result(self, name: StepName) -> Any:
-        step = self.record.steps.get(name)
-        if step is None:
+        if name in self._payloads:
+            return self._own(name)
+        self._check_result(name)
+        return self._fetched(name)
+
+    def _check_result(self, name: StepName) -> None:
+        """Raise the exception that says why a step has no result, unless it has one."""
+        key = self._plan.keys.get(name)
+        if key is None:
             raise self._unknown(name)
-        if step.name in self._payloads:
-            return self._own(step.name)
-        if step.status.succeeded:
-            return self._fetched(step.name)
-        raise self._as_it_came(self._why_no_result(step.name))
+        if not self.record.table.status[key].succeeded:
+            raise self._as_it_came(self._why_no_result(name))
 
     def _items(self, group: Group) -> list[Any]:
         """Return the results of a fan-out. After the end, it is the same list each time: callers may modify it."""
@@ -383,15 +385,10 @@ class Run(SavedRun):
             StepNotFinishedError: If the step has not ended.
             Exception: The exception of the step, if it failed.
         """
-        for group in self.record.groups:
-            if group.name == name:
-                return [self.ref(member) for member in group.steps]
+        if (group := self.record.group(name)) is not None:
+            return [self.ref(member) for member in group.steps]
         run, found = self._find(StepName(name))
-        step = run.record.steps.get(found)
-        if step is None:
-            raise run._unknown(found)
-        if not step.status.succeeded:
-            raise run._as_it_came(run._why_no_result(found))
+        run._check_result(found)
         return Ref(found, run=run)
 
     def cancel(self) -> None:
@@ -486,8 +483,7 @@ class Run(SavedRun):
             if from_failed:
                 return kept_steps(self.plan, self.record.steps, ())
             return tuple([step.name for step in self.workflow.steps if step.function == EARLIER_RESULT])
-        groups = {group.name: group.steps for group in self.record.groups}
-        again = groups.get(StepName(from_step), (StepName(from_step),))
+        again = self.record.members(StepName(from_step))
         if not self.record.steps.keys() >= set(again):
             raise self._unknown(from_step)
         return kept_steps(self.plan, self.record.steps, again)

@@ -194,6 +194,7 @@ class EntryRun:
         self.nodes: set[NodeName] = set()
         """All nodes that have received steps of the run."""
         self._plan = plan
+        self._wanted = plan.wanted
         self._arguments = submit.arguments
         self._shared_by: dict[int, list[SharedArgument]] = {}
         for shared in submit.shared:
@@ -336,7 +337,7 @@ class EntryRun:
                 if (
                     type(event) is Returned
                     and type(event.value) is RemoteResult
-                    and outcome.key in self._plan.wanted
+                    and outcome.key in self._wanted
                     and not self._lazy
                 ):
                     self._lock.send(partial(self._start_copy, event, event.value))
@@ -618,7 +619,7 @@ class EntryRun:
     def _ended(self) -> None:
         self._drop_arguments()
         self._values_here.clear()
-        wanted = sorted(self._plan.wanted & self._scheduler.values.keys())
+        wanted = sorted(self._wanted & self._scheduler.values.keys())
         results = {self._name(key): here for key in wanted if type(here := self._here(key)) is Payload}
         errors = tuple(
             StepError(self._name(key), error if type(error) is Payload else Payload(error))

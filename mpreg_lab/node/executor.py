@@ -139,7 +139,7 @@ class Job:
         self.position = 0
         self.since_s: float | None = None  # when the current call started
         self.told = False  # whether the start of the current call was reported
-        self.dropped: set[int] = set()  # keys of cancelled calls
+        self.dropped: frozenset[int] = frozenset()  # keys of cancelled calls
         self.task: asyncio.Task[None] | None = None
         self.meter = None
 
@@ -203,9 +203,11 @@ class Executor:
         self._dispatcher = Dispatcher(WorkerThreads(), StateLock()) if dispatcher is None else dispatcher
         self._dispatcher.workers.open()
         self._lock = self._dispatcher.lock
-        self._jobs: dict[int, Job] = {}  # jobs that have a thread or a task
+        self._jobs: dict[Job, None] = {}  # jobs that have a thread
         self._waiting: deque[Job] = deque()  # jobs that wait for a slot
         self._taking = runtime.Lock()  # held while a thread moves a job from the second to the first
+        self._async_jobs: dict[RunId, dict[Job, None]] = {}  # by run, because slots do not limit their number
+        self._async_count = 0
         self._used = 0  # slots in use; briefly more than there are when a thread that waited for other steps continues
         self._shared_s = 0.0  # when several slots were last in use
         self._outbox: deque[tuple[Job, Outcome, float]] = deque()
@@ -237,10 +239,11 @@ class Executor:
         A sync call may continue. Its result is discarded, and another thread uses its slot. The calls and runs that
         the functions have started are cancelled too.
         """
+        cancelled = frozenset(keys)
         with self._lock:
-            for job in self._all_jobs():
-                if job.run == run:
-                    self._cancel(job, keys)
+            for job in self._jobs_of(run):
+                if own := [call.key for call in job.calls if call.key in cancelled]:
+                    self._cancel(job, own)
 
     def cancel_jobs(self, matches: Callable[[Job], bool]) -> None:
         """Cancel all calls of the jobs for which the function returns True."""
@@ -250,7 +253,7 @@ class Executor:
                     self._cancel(job, [call.key for call in job.calls])
 
     def _cancel(self, job: Job, keys: Iterable[int]) -> None:
-        job.dropped.update(keys)
+        job.dropped = job.dropped.union(keys)
         # A task that has not started checks this itself. If it were cancelled now, its code would never run, and the
         # job would never finish.
         if (running := job.current) is not None and running[0].key in job.dropped:
@@ -272,7 +275,7 @@ class Executor:
         """Wait until none of these calls is running."""
         while True:
             with self._lock:
-                running = [job.current for job in list(self._jobs.values()) if job.run == run]
+                running = [job.current for job in self._jobs_of(run)]
                 if not any(found is not None and found[0].key in keys for found in running):
                     return
                 next_end = self._next_end = self._next_end or self._loop.create_future()
@@ -287,12 +290,12 @@ class Executor:
     @property
     def unfinished(self) -> int:
         """The number of chains that are waiting or running."""
-        return len(self._jobs) + len(self._waiting)
+        return len(self._jobs) + len(self._waiting) + self._async_count
 
     @property
     def under_way(self) -> int:
         """The number of chains with a running call."""
-        return sum(job.since_s is not None for job in list(self._jobs.values()))
+        return sum(job.since_s is not None for job in self._started_jobs())
 
     def stop(self) -> None:
         """Start no more calls, cancel async calls, and end the threads. Running sync calls continue unobserved."""
@@ -302,7 +305,7 @@ class Executor:
             self._stopped = True
             uninstall(self)
             for job in self._all_jobs():
-                job.dropped.update(call.key for call in job.calls)
+                job.dropped = frozenset(call.key for call in job.calls)
                 if job.task is not None:
                     self._lock.send(job.task.cancel)
             self._dispatcher.forget(self)
@@ -318,7 +321,9 @@ class Executor:
         call = job.calls[job.position]
         found = self.find(call.function)
         if found is not None and found[1]:
-            self._jobs[id(job)] = job
+            self._jobs.pop(job, None)  # It is there if its chain began with a sync function.
+            self._async_jobs.setdefault(job.run, {})[job] = None
+            self._async_count += 1
             self._lock.send(partial(self._start_task, job))
         elif self._used < self._slots and not self._dispatcher.is_brief(call.function):
             self._start(job)
@@ -328,7 +333,7 @@ class Executor:
     def _start(self, job: Job) -> None:
         """Execute a job on a thread of its own."""
         self.use_slot()
-        self._jobs[id(job)] = job
+        self._jobs[job] = None
         start = partial(self._dispatcher.start, self, job)
         if job.pack and self._lock.on_loop and self._typical_s.get(job.function, 1.0) > TICK_S:
             # Report the start before the call begins: a C function can hold the GIL and delay the report by seconds.
@@ -373,12 +378,21 @@ class Executor:
         with self._taking:
             job = self._next_waiting()
             if job is not None:
-                self._jobs[id(job)] = job
+                self._jobs[job] = None
         return job
 
     def _all_jobs(self) -> tuple[Job, ...]:
         with self._taking:
-            return (*self._jobs.values(), *self._waiting)
+            return (*self._started_jobs(), *self._waiting)
+
+    def _started_jobs(self) -> list[Job]:
+        # Copies, because other threads may add jobs.
+        return [*self._jobs, *(job for jobs in list(self._async_jobs.values()) for job in list(jobs))]
+
+    def _jobs_of(self, run: RunId) -> list[Job]:
+        with self._taking:
+            with_slots = [job for job in (*self._jobs, *self._waiting) if job.run == run]
+        return [*with_slots, *self._async_jobs.get(run, ())]
 
     def _next_waiting(self) -> Job | None:
         try:
@@ -403,7 +417,7 @@ class Executor:
                 break
         job.meter = None
         if not is_async:
-            self._jobs.pop(id(job), None)
+            self._jobs.pop(job, None)
         return is_async
 
     def report_waiting(self, job: Job, *, waiting: bool) -> None:
@@ -426,7 +440,7 @@ class Executor:
         """Report the calls that have started since the last report, and the output of those that are running."""
         self._ticks += 1
         now_s = runtime.monotonic()
-        for job in list(self._jobs.values()):
+        for job in self._started_jobs():
             if (running := job.current) is None:
                 continue
             if not job.told:
@@ -465,7 +479,10 @@ class Executor:
             ended = await self._await_calls(job, printed)
         job.task = None
         with self._lock:
-            self._jobs.pop(id(job), None)
+            self._async_count -= 1
+            del self._async_jobs[job.run][job]
+            if not self._async_jobs[job.run]:
+                del self._async_jobs[job.run]
             if not ended and not self._stopped:
                 self._schedule(job)
                 self.start_waiting()
@@ -644,7 +661,7 @@ class Executor:
 
     def _hand_back(self) -> None:
         """Return waiting jobs to the entry nodes that sent them, if other calls of the same entry nodes are running."""
-        busy = {job.origin for job in list(self._jobs.values()) if job.since_s is not None}
+        busy = {job.origin for job in self._started_jobs() if job.since_s is not None}
         kept: list[Job] = []
         while (job := self._next_waiting()) is not None:
             if job.position or job.origin is None or job.origin not in busy:
