@@ -492,7 +492,8 @@ class CacheFolder:
         return None
 
     def put(self, key: str, packed: Packed) -> None:
-        parts = (packed.head, *packed.buffers)
+        head, buffers = packed
+        parts = (head, *buffers)
         lengths = [len(parts).to_bytes(4), *(len(part).to_bytes(8) for part in parts)]
         with suppress(OSError, StoreError):
             make_private(self.folder.parent)

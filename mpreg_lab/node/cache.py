@@ -57,7 +57,8 @@ class KeptResults:
 
     def put(self, key: str, packed: Packed, now_s: float) -> None:
         """Store a result. The least recently used results are removed to make room."""
-        size_bytes = len(packed.head) + sum(map(len, packed.buffers))
+        head, buffers = packed
+        size_bytes = len(head) + sum(map(len, buffers))
         if size_bytes > self._most_bytes // LARGEST_PART:
             return
         self._drop(key)
@@ -152,7 +153,7 @@ class Cache:
         if size_bytes > _LARGEST_BYTES:
             return f"its result has {size_bytes / (1 << 20):,.1f} MiB, and the limit is {_LARGEST_BYTES >> 20} MiB"
         # Copy the buffers: they can belong to arrays that are modified later.
-        packed = Packed(bytes(head), tuple(map(bytes, buffers)))
+        packed = (bytes(head), tuple(map(bytes, buffers)))
         if self._folder is not None:
             if asyncio._get_running_loop() is None:
                 self._folder.put(key, packed)

@@ -26,7 +26,7 @@ from mpreg_lab.engine.output import Printed, capture, failure, install, uninstal
 from mpreg_lab.engine.usage import Meter
 from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.errors import NodeLostError, RemoteError, UnknownFunctionError, UnserialisableResultError
-from mpreg_lab.protocol.copying import copied, copied_result
+from mpreg_lab.protocol.copying import copied_result
 from mpreg_lab.protocol.identity import UnstableValueError, call_key
 from mpreg_lab.protocol.messages import (
     Caching,
@@ -42,7 +42,6 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
 from mpreg_lab.step_context import cancel_started, enter_step
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
-from mpreg_lab.workflow.model import Ref, follow, substitute
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 
@@ -558,31 +557,11 @@ class Executor:
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the loop
             return _raised(job, call, error, began_s, printed)
 
-    def _arguments(self, call: Call, values: dict[StepName, Payload]) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        """Return the arguments of a call. They are copies that the function may modify, unless values are shared."""
-        if (plain := call.arguments.plain_arguments(values)) is not None:
-            return plain, {}
-        share = self._share_values
-        args, kwargs = call.arguments.value() if share else call.arguments.arguments()
-        if not call.refers:
-            return args, kwargs
-        taken: dict[Ref, Any] = {}
-
-        def resolve(ref: Ref) -> Any:
-            if ref not in taken:
-                payload = values[ref.step]
-                if ref.path or share:
-                    part = follow(payload.value(), ref)
-                    taken[ref] = part if share else copied(part)
-                else:
-                    taken[ref] = payload.copy()
-            return taken[ref]
-
-        args = tuple([value if type(value) in _PLAIN else substitute(value, resolve) for value in args])
-        kwargs = {name: substitute(value, resolve) for name, value in kwargs.items()} if kwargs else kwargs
+    def _arguments(self, call: Call, values: dict[StepName, Payload]) -> tuple[Any, dict[str, Any]]:
+        arguments = call.arguments.arguments(values if call.refers else None, self._share_values)
         for step in call.discards:
             values.pop(step, None)
-        return args, kwargs
+        return arguments
 
     def _returned(
         self, job: Job, call: Call, value: Any, began_s: float, printed: Printed, cache_key: str | None
@@ -689,13 +668,13 @@ def _key(
     call: Call,
     caching: Caching,
     function: Function,
-    args: tuple[Any, ...],
+    args: Iterable[Any],
     kwargs: Mapping[str, Any],
     printed: Printed,
 ) -> str | None:
     """Return the cache key of a call. None if it has no stable key; the output of the step then says why."""
     try:
-        return call_key(function, args, kwargs, caching.resources)
+        return call_key(function, tuple(args), kwargs, caching.resources)
     except UnstableValueError as error:
         printed.write(f"not cached: {error}\n")
         return None

@@ -142,10 +142,10 @@ class _Writer:
     def _payload(self, value: Any) -> Any:
         if type(value) is not Payload:
             raise TypeError(f"a message cannot hold {type(value).__name__}")
-        packed = value.pack()
-        if not packed.buffers and len(packed.head) <= _INLINE_BYTES:
-            return packed.head
-        return [self._place(part) for part in (packed.head, *packed.buffers)]
+        head, buffers = value.pack()
+        if not buffers and len(head) <= _INLINE_BYTES:
+            return head
+        return [self._place(part) for part in (head, *buffers)]
 
     def _place(self, part: bytes | memoryview) -> bytes | memoryview | int:
         if len(part) <= _INLINE_BYTES:

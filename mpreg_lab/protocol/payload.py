@@ -21,12 +21,12 @@ from enum import Enum
 from functools import partial
 from itertools import count
 from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType, TracebackType
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar
 from weakref import WeakKeyDictionary
 
 from mpreg_lab.errors import MpregError, RemoteError, UnserialisableResultError
 from mpreg_lab.types import StepName
-from mpreg_lab.workflow.model import Ref
+from mpreg_lab.workflow.model import Ref, follow, substitute
 
 from .copying import IMMUTABLE, copied, copied_arguments, figure_state, library_generators, restore_figure
 from .identity import is_library, names_in_texts, variables_of
@@ -49,11 +49,8 @@ class CannotTravelError(TypeError):
         self.culprit, self.path = culprit, path
 
 
-class Packed(NamedTuple):
-    """A pickled value."""
-
-    head: bytes | memoryview
-    buffers: tuple[bytes | memoryview, ...]
+Packed = tuple[bytes | memoryview, tuple[bytes | memoryview, ...]]
+"""A pickled value: its head and its buffers. A named tuple would take longer to create than most pickles."""
 
 
 class Payload:
@@ -92,7 +89,7 @@ class Payload:
     @classmethod
     def packed(cls, head: bytes | memoryview, buffers: tuple[bytes | memoryview, ...] = ()) -> Payload:
         """Wrap received bytes. They must come from a client that has the token."""
-        return cls(_NOT_LOADED, Packed(head, buffers))
+        return cls(_NOT_LOADED, (head, buffers))
 
     def value(self) -> Any:
         """Return the value. All callers get the same object and must not modify it. Raises UnserialisableResultError if
@@ -118,30 +115,31 @@ class Payload:
             return _load(self._packed)
         return copied(self._value)
 
-    def plain_arguments(self, results: Mapping[StepName, Payload]) -> tuple[Any, ...] | None:
-        """Like `arguments`, but faster, and with results instead of references to them.
+    def arguments(self, results: Mapping[StepName, Payload] | None, share: bool) -> tuple[Any, dict[str, Any]]:
+        """Return the value, which is (args, kwargs), as a function receives it.
 
-        Return None if there are keyword arguments, or if a value can be modified or must be looked up in a result.
+        Args:
+            results: The results that replace references. None: there are no references.
+            share: Whether the function receives the original values, instead of copies that it may modify.
         """
-        if self._value is _NOT_LOADED or self._value[1]:
-            return None
-        made = []
-        for value in self._value[0]:
-            if type(value) is Ref:
-                if value.path:
-                    return None
-                value = results[value.step]._value
-                if value is _NOT_LOADED:
-                    return None
-            if type(value) not in IMMUTABLE:
-                return None
-            made.append(value)
-        return tuple(made)
-
-    def arguments(self) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        """Like `copy`, for the arguments of a call (args, kwargs), but faster."""
-        args, kwargs = _load(self._packed) if self._value is _NOT_LOADED else copied_arguments(*self._value)
-        return args, kwargs
+        is_copy = self._value is _NOT_LOADED
+        args, kwargs = _load(self._packed) if is_copy else self._value
+        if not kwargs:  # Most short steps have only numbers, strings and references to these.
+            found = []
+            for value in args:
+                if type(value) is Ref and results is not None:
+                    result = results[value.step]
+                    if value.path or (result._value is _NOT_LOADED and result.size_bytes > _NUMBER_BYTES):
+                        break
+                    value = result.value()
+                if type(value) not in IMMUTABLE:
+                    break
+                found.append(value)
+            else:
+                return found, kwargs
+        if not (is_copy or share):
+            args, kwargs = copied_arguments(args, kwargs)
+        return (args, kwargs) if results is None else _with_results(args, kwargs, results, share=share)
 
     def pack(self) -> Packed:
         """Return the value as bytes. Raises CannotTravelError if a part of it cannot be pickled."""
@@ -153,8 +151,8 @@ class Payload:
     @property
     def size_bytes(self) -> int:
         """The size of the packed form. Packs the value if necessary."""
-        head, buffers = self.pack()
-        return len(head) + sum(map(len, buffers))
+        head, buffers = self._packed or self.pack()
+        return len(head) + sum(map(len, buffers)) if buffers else len(head)
 
     @property
     def packed_bytes(self) -> int:
@@ -163,6 +161,24 @@ class Payload:
 
     def __repr__(self) -> str:
         return f"Payload({'packed' if self._value is _NOT_LOADED else type(self._value).__name__})"
+
+
+def _with_results(
+    args: tuple[Any, ...], kwargs: dict[str, Any], results: Mapping[StepName, Payload], *, share: bool
+) -> tuple[Any, dict[str, Any]]:
+    taken: dict[Ref, Any] = {}
+
+    def resolve(ref: Ref) -> Any:
+        if ref not in taken:
+            payload = results[ref.step]
+            if ref.path or share:
+                part = follow(payload.value(), ref)
+                taken[ref] = part if share else copied(part)
+            else:
+                taken[ref] = payload.copy()
+        return taken[ref]
+
+    return [substitute(value, resolve) for value in args], {name: substitute(kwargs[name], resolve) for name in kwargs}
 
 
 def loaded_error(payload: Payload) -> Exception:
@@ -196,7 +212,7 @@ class Separate:
 
 def _load_separate(head: bytes, buffers: tuple[Any, ...], otherwise: Callable[[MpregError], Any]) -> Any:
     try:
-        return _load(Packed(head, buffers))
+        return _load((head, buffers))
     except MpregError as error:
         return otherwise(error)
 
@@ -247,6 +263,8 @@ def add_note(error: BaseException, note: str) -> None:
 
 
 _NOT_LOADED: Any = type("_NotLoaded", (), {"__slots__": ()})()
+_NUMBER_BYTES = 24
+"""Pickled numbers are no longer than this."""
 
 
 # --- values -------------------------------------------------------------------------------------------------------
@@ -261,21 +279,24 @@ def _load(packed: Packed | None) -> Any:
 
 
 def _loads(packed: Packed) -> Any:
+    head, buffers = packed
     # Arrays become views of the buffers, which are shared with other users of the value.
-    return pickle.loads(packed.head, buffers=writable(packed.buffers))  # noqa: S301 - from who showed the token, or from us
+    return pickle.loads(head, buffers=buffers and writable(buffers))  # noqa: S301 - the sender has the token
 
 
 def _pack(value: Any) -> Packed:
+    if type(value) in _LEAVES:
+        return pickle.dumps(value, 5), ()
     buffers: list[pickle.PickleBuffer] = []
     try:
         head = pickle.dumps(value, 5, buffer_callback=buffers.append)
-        if b"__main__" in head:
-            raise pickle.PicklingError("would go by reference to a module that other processes do not have")
+        if head.find(b"__main__") >= 0:
+            raise pickle.PicklingError("refers to a module that other processes do not have")
         if _needs_care(head, buffers):
             return _pack_with_care(value, pickle.Pickler)
-    except Exception:  # noqa: BLE001 - pickling runs code of others; perhaps the value can go as code
+    except Exception:  # noqa: BLE001 - pickling runs code of the value's class; it may be possible to send it as code
         return _pack_by_value(value, _code_pickler())
-    return Packed(head, tuple([buffer.raw() for buffer in buffers]) if buffers else ())
+    return head, tuple([buffer.raw() for buffer in buffers]) if buffers else ()
 
 
 def _pack_by_value(value: Any, pickler: Any) -> Packed:
@@ -420,9 +441,9 @@ def _cached(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
 
 def _needs_care(head: bytes, buffers: list[pickle.PickleBuffer]) -> bool:
     """Return whether the value would behave differently after unpickling."""
-    if any(buffer.raw().readonly for buffer in buffers):
+    if buffers and any(buffer.raw().readonly for buffer in buffers):
         return True
-    return any(mark in head for mark in (b"matplotlib.figure", b"\x8c\x06Random", b"__randomstate_ctor"))
+    return max(map(head.find, (b"matplotlib.figure", b"\x8c\x06Random", b"__randomstate_ctor"))) >= 0
 
 
 def _pack_with_care(value: Any, pickler: Any) -> Packed:
@@ -439,7 +460,7 @@ def _pack_with_care(value: Any, pickler: Any) -> Packed:
     table = {**(known if isinstance(known, Mapping) else copyreg.dispatch_table), **reducers}
     file, buffers = io.BytesIO(), list[pickle.PickleBuffer]()
     type("Pickler", (pickler,), {"dispatch_table": table})(file, 5, buffer_callback=buffers.append).dump(value)
-    return Packed(file.getvalue(), tuple([buffer.raw() for buffer in buffers]))
+    return (file.getvalue(), tuple([buffer.raw() for buffer in buffers]))
 
 
 def _reduce_generator(place: tuple[str, str], generator: Any) -> Any:
@@ -630,9 +651,9 @@ def _noun(value: Any) -> str:
 
 def _pack_error(error: BaseException) -> Packed:
     try:
-        return Packed(_dump_error(error, set()), ())
+        return (_dump_error(error, set()), ())
     except Exception:  # noqa: BLE001 - such as a chain of causes too long to follow: an error must always travel
-        return Packed(_dump_error(_stand_in(error), set()), ())
+        return (_dump_error(_stand_in(error), set()), ())
 
 
 def _dump_error(value: Any, under_way: set[int]) -> bytes:
@@ -677,7 +698,7 @@ def _blob(error: BaseException, under_way: set[int]) -> bytes:
     under_way.add(id(error))
     try:
         blob = _dump_error(_parts(error), under_way)
-        return blob if type(_from_parts(*_loads(Packed(blob, ())))) is type(error) else b""
+        return blob if type(_from_parts(*_loads((blob, ())))) is type(error) else b""
     except Exception:  # noqa: BLE001 - runs code of the exception's class
         return b""
     finally:
@@ -740,7 +761,7 @@ def _native(cls: type[BaseException]) -> type[BaseException]:
 
 def _load_error(blob: bytes, type_name: str, text: str) -> BaseException:
     try:
-        return _from_parts(*_loads(Packed(blob, ()))) if blob else RemoteError(text, type_name=type_name)
+        return _from_parts(*_loads((blob, ()))) if blob else RemoteError(text, type_name=type_name)
     except Exception:  # noqa: BLE001 - the class cannot be had here, or its code fails here
         return RemoteError(text, type_name=type_name)
 

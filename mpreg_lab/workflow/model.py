@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from operator import attrgetter, index
+from itertools import compress
+from operator import attrgetter, index, is_not
 from typing import TYPE_CHECKING, Any, NoReturn, SupportsIndex
 
 import msgspec
@@ -139,20 +140,16 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
         if type(self.resources) is not frozenset:
             force_setattr(self, "resources", _resources(name, self.resources))
         # `cache=0` equals the default, but nodes would reject it.
-        if _options_of(self) != _NO_OPTIONS or self.cache is not False:
-            self._check_options()
+        if (options := _options_of(self)) != _NO_OPTIONS or self.cache is not False:
+            self._check_options(options)
 
-    def _check_options(self) -> None:
-        for option in STEP_OPTIONS.values():
-            for value in option.values:
-                given = getattr(self, value.field)
-                if given is not OPTION_DEFAULTS[value.field] and not value.accepts(given):
-                    raise _wrong(self.name, value.field, value.expected, given)
-            switch = option.value.field
-            if option.is_switch and not getattr(self, switch):
-                for value in option.keywords.values():
-                    if (given := getattr(self, value.field)) is not OPTION_DEFAULTS[value.field]:
-                        raise _wrong(self.name, value.field, f"given together with {switch}=True", given)
+    def _check_options(self, options: tuple[Any, ...]) -> None:
+        for field in compress(OPTION_DEFAULTS, map(is_not, options, _NO_OPTIONS)):
+            given, (value, switch) = getattr(self, field), _OPTION_VALUES[field]
+            if not value.accepts(given):
+                raise _wrong(self.name, field, value.expected, given)
+            if switch and not getattr(self, switch):
+                raise _wrong(self.name, field, f"given together with {switch}=True", given)
 
 
 OPTION_DEFAULTS: dict[str, Any] = dict(zip(Step.__struct_fields__[5:], Step.__struct_defaults__[3:], strict=True))
@@ -160,6 +157,12 @@ OPTION_DEFAULTS: dict[str, Any] = dict(zip(Step.__struct_fields__[5:], Step.__st
 
 _options_of = attrgetter(*OPTION_DEFAULTS)
 _NO_OPTIONS = tuple(OPTION_DEFAULTS.values())
+_OPTION_VALUES = {
+    value.field: (value, option.value.field if option.is_switch else "")
+    for option in STEP_OPTIONS.values()
+    for value in option.values
+}
+"""The description of each field, and the switch that must be on if the field is given."""
 
 
 ParameterValue = str | int | float | bool | None
@@ -322,12 +325,11 @@ def references(step: Step, plain: set[int] | None = None) -> list[Ref]:
     """
     found: list[Ref] = []
     deeper: list[Any] = []
-    for values in (step.args, step.kwargs.values()):
-        for value in values:
-            if type(value) is Ref:
-                found.append(value)
-            elif isinstance(value, _CONTAINERS) and (plain is None or id(value) not in plain):
-                deeper.append(value)
+    for value in (*step.args, *step.kwargs.values()) if step.kwargs else step.args:
+        if type(value) is Ref:
+            found.append(value)
+        elif isinstance(value, _CONTAINERS) and (plain is None or id(value) not in plain):
+            deeper.append(value)
     if deeper:
         direct = len(found)
         again = _search(step, deeper, found)

@@ -15,7 +15,7 @@ keeper = untyped.keeper
 
 
 def packed(size: int) -> Packed:
-    return Packed(bytes(size), ())
+    return (bytes(size), ())
 
 
 def kept(*sizes: int, most: int = 100) -> Any:
@@ -59,7 +59,7 @@ def test_a_newer_result_replaces_the_one_with_the_same_key():
 
 def test_the_size_includes_buffers():
     results = untyped.KeptResults(100)
-    results.put("a", Packed(b"123", (b"4567", b"89")), 0.0)
+    results.put("a", (b"123", (b"4567", b"89")), 0.0)
 
     assert results.size_bytes == 9
 

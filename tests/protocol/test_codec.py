@@ -267,7 +267,7 @@ def test_buffers_are_aligned_views_of_the_frame_that_brought_them():
     frame = codec.encode(Fetched("1", Payload([array, array[:5000].copy()])), text=False)
     message = codec.decode(frame)
     assert isinstance(message, Fetched)
-    for buffer in message.value.pack().buffers:
+    for buffer in message.value.pack()[1]:
         found, whole = np.frombuffer(buffer, np.uint8), np.frombuffer(frame, np.uint8)  # type: ignore[arg-type]
         assert np.shares_memory(found, whole)
         assert (found.ctypes.data - whole.ctypes.data) % 64 == 0

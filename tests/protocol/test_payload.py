@@ -69,7 +69,7 @@ def test_a_value_is_packed_once():
 
 def test_the_size_is_that_of_head_and_buffers():
     value = Payload(np.zeros(1000))
-    assert value.size_bytes == len(value.pack().head) + 8000
+    assert value.size_bytes == len(value.pack()[0]) + 8000
 
 
 def test_references_can_be_sent():
@@ -148,7 +148,7 @@ def test_classes_of_other_processes_have_slots_and_cached_properties():
         "class Small:\n    __slots__ = ('x',)\n"
         "class Lazy:\n    @cached_property\n    def x(self): return 1\n"
         "small = Small()\nsmall.x = 1\n"
-        "sys.stdout.buffer.write(Payload([small, Lazy()]).pack().head)"
+        "sys.stdout.buffer.write(Payload([small, Lazy()]).pack()[0])"
     )
     small, lazy = Payload.packed(
         subprocess.run([sys.executable, "-c", code], check=True, capture_output=True).stdout
