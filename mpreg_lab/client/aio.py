@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
+from operator import attrgetter
 from types import MappingProxyType
 from typing import Any, Protocol, Self
 
@@ -71,7 +72,10 @@ _ACCEPTED_S = 5.0
 _LONG_TEXT = 1024
 """A string of at least this many characters is sent only once when several steps have it as an argument."""
 _FEW_ITEMS = 50
-_PLAIN = frozenset((int, float, str, bool, type(None), Ref))
+_NUMBERS = frozenset((int, float, bool, type(None), Ref))
+"""Arguments of these types are small and immutable."""
+_PLAIN = _NUMBERS | {str}
+_arguments_of = attrgetter("args", "kwargs")
 
 
 class AsyncClient:
@@ -412,7 +416,7 @@ class AsyncClient:
                 workflow,
                 plan.needs,
                 tuple(map(Payload, arguments)),
-                tuple((len(step.args), tuple(step.kwargs)) for step in steps),
+                tuple([(len(step.args), tuple(step.kwargs)) for step in steps]),
                 shared,
                 timeout,
                 lazy=lazy,
@@ -615,6 +619,9 @@ def _shared_arguments(plan: Plan, memo: Memo | None) -> tuple[list[tuple[Any, An
         memo: For copies of the arguments, which the caller can modify afterwards. None: they are not copied.
     """
     steps = plan.workflow.steps
+    arguments: list[tuple[Any, Any]] = list(map(_arguments_of, steps))
+    if _argument_types(steps) <= _NUMBERS:
+        return arguments, ()
     users: dict[int, list[int]] = {}
     values: dict[int, Any] = {}
     for key, step in enumerate(steps):
@@ -625,7 +632,6 @@ def _shared_arguments(plan: Plan, memo: Memo | None) -> tuple[list[tuple[Any, An
             having = users.setdefault(id(value), [])
             if not having or having[-1] != key:
                 having.append(key)
-    arguments: list[tuple[Any, Any]] = [(step.args, step.kwargs) for step in steps]
     several = [
         address
         for address, having in users.items()
@@ -649,6 +655,15 @@ def _shared_arguments(plan: Plan, memo: Memo | None) -> tuple[list[tuple[Any, An
         )
         for address, name in names.items()
     )
+
+
+def _argument_types(steps: Iterable[Step]) -> set[type]:
+    values: list[Any] = []
+    for step in steps:
+        values += step.args
+        if step.kwargs:
+            values += step.kwargs.values()
+    return set(map(type, values))
 
 
 def is_small(value: Any) -> bool:
@@ -684,7 +699,7 @@ async def result_of_call(run: Run) -> Any:
         run.print_output()
 
 
-def check_arguments(steps: Iterable[Step], check: Callable[[Any, str], object] = check_serialisable) -> None:
+def check_arguments(steps: Sequence[Step], check: Callable[[Any, str], object] = check_serialisable) -> None:
     """Check that all arguments can be serialised.
 
     Args:
@@ -693,6 +708,8 @@ def check_arguments(steps: Iterable[Step], check: Callable[[Any, str], object] =
     Raises:
         UnserialisableArgumentError: If an argument cannot be serialised. Names the step and the argument.
     """
+    if _argument_types(steps) <= _PLAIN:
+        return
     checked: set[int] = set()  # The steps of a fan-out often have the same function or table as an argument.
     for step in steps:
         for position, value in enumerate(step.args):

@@ -318,12 +318,13 @@ class Session:
     def _start_waiting(self) -> None:
         end_s = runtime.monotonic() + _TOGETHER_S
         while True:
-            try:
-                start = self._waiting.popleft()
-            except IndexError:
+            if not self._waiting:
                 self._has_thread = False
                 if not self._waiting:  # Otherwise, a run was added before the previous line.
                     return
+            try:
+                start = self._waiting.popleft()
+            except IndexError:  # Another thread was faster.
                 continue
             start()
             if runtime.monotonic() > end_s:  # The steps start after this report.

@@ -148,10 +148,7 @@ class NodeCalls:
         """
         report, direct = partial(self._report_directly, entry), partial(entry.runs.is_direct, run)
         self.executor.submit(
-            *[
-                Job(run, calls, values, pack=False, origin=entry.name, number=NOT_SENT, direct=direct, report=report)
-                for calls in chains
-            ]
+            *[Job(run, calls, values, False, entry.name, NOT_SENT, direct, report) for calls in chains]
         )
 
     def _report_directly(self, entry: Node, run: RunId, outcomes: Sequence[Outcome]) -> None:
@@ -317,12 +314,7 @@ class NodeCalls:
             self._fail(calls, error)
             return
         run, name, number, direct = calls.run, origin.name, calls.number, origin.is_direct
-        self.executor.submit(
-            *(
-                Job(run, chain.calls, values, pack=pack, origin=name, number=number, direct=direct)
-                for chain in calls.chains
-            )
-        )
+        self.executor.submit(*[Job(run, chain.calls, values, pack, name, number, direct) for chain in calls.chains])
 
     def _fail(self, calls: Calls, error: MpregError) -> None:
         self._report(calls.run, failed_calls(calls, error))

@@ -380,11 +380,14 @@ class ClientRuns:
         if submit.shapes and len(submit.shapes) != len(plan.needs):
             raise ProtocolError("`shapes` must be empty or have one entry for each step of the workflow")
         shapes = submit.shapes or [(None, ())] * len(plan.needs)
-        for step, (positional, keywords) in zip(submit.workflow.steps, shapes, strict=True):
-            if step.name in earlier:
-                continue  # It only runs if its result is lost.
+        checked: set[object] = set()
+        for step, shape in zip(submit.workflow.steps, shapes, strict=True):
+            kind = step.function, step.resources, step.node, shape
+            if kind in checked or step.name in earlier:  # A step in `earlier` only runs if its result is lost.
+                continue
             try:
-                self._router.check(step, positional, keywords)
+                self._router.check(step, *shape)
+                checked.add(kind)
             except RoutingError:
                 if step.wait_for_s is None:
                     raise

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import count
@@ -23,6 +23,7 @@ from mpreg_lab.protocol.messages import (
     CallReturned,
     Calls,
     CallStarted,
+    CallWaiting,
     CancelCalls,
     Chain,
     LocalRun,
@@ -220,7 +221,7 @@ class EntryRun:
         self._numbers = count()
         self._sent_steps: dict[int, tuple[float, int]] = {}
         """When each step was last sent, and the number of the message. Nodes of this process need no message."""
-        self._has: dict[NodeName, set[int]] = {}
+        self._has: dict[NodeName, set[int]] = defaultdict(set)
         """The results that each node has used or computed, without those that are still on their way to it."""
         self._values_here = _ValuesHere(submit.shared, plan.keys, self._scheduler.values)
         self._partial: set[tuple[int, int]] = set()
@@ -321,27 +322,19 @@ class EntryRun:
 
     def take_outcomes(self, reported: Iterable[tuple[NodeName, Sequence[Outcome]]]) -> None:
         """Process the outcomes of calls, each with the node that has executed the call."""
-        now_s, count = self._driver.now_s, len(self._plan.needs)
+        now_s, keys = self._driver.now_s, len(self._plan.needs)
         events: list[Event] = []
         for node, outcomes in reported:
-            opened_s = self._node.peers.open_since_s(node)
             for outcome in outcomes:
-                if not 0 <= outcome.key < count:
+                if not 0 <= outcome.key < keys:
                     continue
-                if (
-                    type(outcome) is CallHandedBack
-                    and outcome.number != self._sent_steps.get(outcome.key, (0.0, NOT_SENT))[1]
-                ):
-                    continue  # A late duplicate. The step was sent again and may have started.
-                event = self._event(node, outcome, now_s, opened_s)
-                if (
-                    type(event) is Returned
-                    and type(event.value) is RemoteResult
-                    and outcome.key in self._wanted
-                    and not self._lazy
-                ):
-                    self._lock.send(partial(self._start_copy, event, event.value))
-                else:
+                if isinstance(outcome, CallReturned):
+                    returned = self._returned(node, outcome, now_s)
+                    if outcome.value is None and outcome.key in self._wanted and not self._lazy:
+                        self._lock.send(partial(self._start_copy, returned, returned.value))
+                    else:
+                        events.append(returned)
+                elif (event := self._event(node, outcome, now_s)) is not None:
                     events.append(event)
         self._driver.feed(events)
 
@@ -400,87 +393,75 @@ class EntryRun:
     # --- messages to nodes ---
 
     def _execute(self, todo: list[Execute | Abort]) -> None:
-        chains: dict[NodeName, list[Chain]] = {}
-        values: dict[NodeName, dict[StepName, Payload]] = {}
-        held: dict[NodeName, dict[StepName, RemoteResult]] = {}
-        items: dict[NodeName, dict[StepName, tuple[int, ...]]] = {}
+        """Carry out instructions of the scheduler. Brief steps for nodes of this process need no message."""
         aborted: dict[tuple[NodeName, bool], list[int]] = {}
-        now_s = self._driver.now_s
-        numbers: dict[NodeName, int] = {}
-        neighbours = {} if self._has_remote_results else self._node.neighbours(self.id)
         direct: dict[NodeName, list[tuple[Call, ...]]] = {}
+        sent: dict[NodeName, list[Execute]] = {}
+        neighbours = {} if self._has_remote_results else self._node.neighbours(self.id)
         is_brief = self._node.dispatcher.is_brief
         for item in todo:
             node = item.node
-            if type(item) is Abort:
+            if not isinstance(item, Execute):
                 aborted.setdefault((node, item.key in self._sent_steps), []).append(item.key)
                 self._unsure.update((node, shared.name) for shared in self._shared_by.get(item.key, ()))
-                continue
-            assert type(item) is Execute
-            if (
+            elif (
                 node in neighbours
                 and is_brief(item.step.function)
-                and (not item.then or all(is_brief(piece.step.function) for piece in item.then))
+                and (not item.then or all(map(is_brief, {piece.step.function for piece in item.then})))
             ):
                 self._sent_steps.pop(item.key, None)
                 calls = tuple(map(self._call, (item, *item.then))) if item.then else (self._call(item),)
-                if node in direct:
-                    direct[node].append(calls)
-                else:
-                    direct[node] = [calls]
-                continue
-            if node not in chains:
-                chains[node], values[node], held[node], items[node] = [], {}, {}, {}
-                numbers[node] = next(self._numbers)
-            pieces = (item, *item.then) if item.then else (item,)
-            made = {piece.key for piece in item.then} | {item.key} if item.then else frozenset()
-            for piece in pieces:
-                self._sent_steps[piece.key] = now_s, numbers[node]
-                self._collect_values(piece.key, node, made, values[node], held[node], items[node])
-            chains[node].append(Chain(tuple(map(self._call, pieces))))
-        self.nodes.update(chains)
-        for (node, sent), keys in aborted.items():
-            self._node.cancel_calls(node, CancelCalls(self.id, tuple(keys)), sent=sent)
-        for node, chains_here in direct.items():
-            neighbours[node].calls.take_directly(self._node, self.id, chains_here, self._values_here)
-        for node, work in chains.items():
-            for place in held[node].values():
-                if place.run != self.id:
-                    self._node.runs.note_copy(place.run, node)
-            self._node.send_calls(
-                node, Calls(self.id, tuple(work), values[node], held[node], items[node], numbers[node])
-            )
+                direct.setdefault(node, []).append(calls)
+            else:
+                sent.setdefault(node, []).append(item)
+        for (node, was_sent), keys in aborted.items():
+            self._node.cancel_calls(node, CancelCalls(self.id, tuple(keys)), sent=was_sent)
+        for node, chains in direct.items():
+            neighbours[node].calls.take_directly(self._node, self.id, chains, self._values_here)
+        for node, items in sent.items():
+            self._send_calls(node, items)
+
+    def _send_calls(self, node: NodeName, items: list[Execute]) -> None:
+        """Send chains to a node in one message, with the values that they need."""
+        message, chains = Calls(self.id, (), number=next(self._numbers)), []
+        sent = self._driver.now_s, message.number
+        for item in items:
+            calls, made = [], {item.key}
+            for piece in (item, *item.then):
+                self._sent_steps[piece.key] = sent
+                self._add_values(message, piece.key, node, made)
+                calls.append(self._call(piece))
+                made.add(piece.key)
+            chains.append(Chain(tuple(calls)))
+        self.nodes.add(node)
+        for place in message.held.values():
+            if place.run != self.id:
+                self._node.runs.note_copy(place.run, node)
+        self._node.send_calls(node, msgspec.structs.replace(message, chains=tuple(chains)))
 
     def _call(self, piece: Execute) -> Call:
         key, step = piece.key, piece.step
-        needs, users = self._plan.needs[key], self._plan.dependents
-        discards: tuple[StepName, ...] = ()
-        if self._partial:
-            unshared = [need for need in needs if (key, need) in self._partial and len(users[need]) == 1]
-            discards = tuple(map(self._name, unshared))
         return Call(
             key,
             step.name,
             step.function,
             self._arguments[key],
             piece.attempt,
-            bool(needs) or key in self._shared_by,
+            bool(self._plan.needs[key]) or key in self._shared_by,
             _caching(step) if step.cache else None,
-            discards,
+            self._discards(key) if self._partial else (),
         )
 
-    def _collect_values(
-        self,
-        key: int,
-        node: NodeName,
-        made: Collection[int],
-        values: dict[StepName, Payload],
-        held: dict[StepName, RemoteResult],
-        items: dict[StepName, tuple[int, ...]],
-    ) -> None:
-        """Collect the values that a step needs, except those that the node has or computes earlier in its chain."""
-        had = self._has_shared.setdefault(node, set())
+    def _discards(self, key: int) -> tuple[StepName, ...]:
+        """Return the results that a node fetches only for this step."""
+        unshared = [need for need in self._plan.needs[key] if len(self._plan.dependents[need]) == 1]
+        return tuple([self._name(need) for need in unshared if (key, need) in self._partial])
+
+    def _add_values(self, message: Calls, key: int, node: NodeName, made: Collection[int]) -> None:
+        """Add the values that a step needs, except those that the node has or computes earlier in its chain."""
+        values, held, items = message.values, message.held, message.items
         for shared in self._shared_by.get(key, ()):
+            had = self._has_shared.setdefault(node, set())
             if shared.name not in had or (node, shared.name) in self._unsure:
                 had.add(shared.name)
                 self._unsure.discard((node, shared.name))
@@ -517,61 +498,58 @@ class EntryRun:
 
     # --- messages from nodes ---
 
-    def _event(self, node: NodeName, outcome: Outcome, now_s: float, opened_s: float) -> Event:
-        """Convert the outcome of a call to an event for the scheduler.
-
-        Args:
-            opened_s: When the link to the node was opened.
-        """
-        key = outcome.key
-        if not isinstance(outcome, (CallReturned, CallFailed)):
-            if isinstance(outcome, CallStarted):
-                return Began(now_s, key, outcome.attempt, now_s)
-            if isinstance(outcome, CallReported):
-                return Reported(now_s, key, outcome.attempt, outcome.printed, outcome.progress)
-            if isinstance(outcome, CallHandedBack):
-                return HandedBack(now_s, key, outcome.attempt)
-            return Waiting(now_s, key, outcome.attempt, outcome.waiting)
-        if outcome.ran_s is None and not self._lost_results.isdisjoint(self._plan.needs[key]):
-            # The node could not fetch a result, which is computed again.
-            return HandedBack(now_s, key, outcome.attempt)
-        usage = outcome.usage
+    def _returned(self, node: NodeName, outcome: CallReturned, now_s: float) -> Returned:
+        """Note where a new result is, and return the event for the scheduler."""
+        key, usage = outcome.key, outcome.usage
         if usage is not None and not self.over:
             usage.in_bytes = self._received_bytes(key, node)
-        ran_s, half_s = outcome.ran_s, 0.0
-        if node != self._node.name:
-            there_s = outcome.waited_s + (ran_s or 0.0) + outcome.idle_s
-            # If the call had to wait for its link to open, the transfer began at that moment.
-            sent_s = max(self._sent_steps.get(key, (now_s, 0))[0], opened_s)
-            half_s = max(0.0, now_s - sent_s - there_s) / 2
-        ended_s = now_s - outcome.idle_s - half_s
-        if isinstance(outcome, CallReturned):
-            started_s = ended_s - outcome.ran_s
-            value: Payload | RemoteResult | None = outcome.value
-            if value is None:
-                value = RemoteResult(node, self.id, self._name(key), 0 if usage is None else usage.out_bytes or 0)
-                self._has_remote_results = True
-            self._lost_results.discard(key)
-            if key in self._sent_steps:
-                has, needs = self._has.setdefault(node, set()), self._plan.needs[key]
-                has.add(key)
-                has.update([need for need in needs if (key, need) not in self._partial] if self._partial else needs)
-            return Returned(
-                now_s,
-                key,
-                outcome.attempt,
-                started_s,
-                ended_s,
-                value,
-                outcome.printed,
-                ended_s + half_s,
-                outcome.cached,
-                usage,
-            )
-        self._unsure.update((node, shared.name) for shared in self._shared_by.get(key, ()))
-        began_s = None if ran_s is None else ended_s - ran_s
-        error, failure, printed = outcome.error, outcome.failure, outcome.printed
-        return Raised(now_s, key, outcome.attempt, began_s, ended_s, error, failure, printed, usage)
+        value: Payload | RemoteResult | None = outcome.value
+        if value is None:
+            value = RemoteResult(node, self.id, self._name(key), 0 if usage is None else usage.out_bytes or 0)
+            self._has_remote_results = True
+        self._lost_results.discard(key)
+        ended_s = known_s = now_s - outcome.idle_s
+        if key in self._sent_steps:
+            ended_s -= self._one_way_s(node, outcome, now_s)
+            has = self._has[node]
+            has.add(key)
+            for need in self._plan.needs[key]:
+                if (key, need) not in self._partial:
+                    has.add(need)
+        started_s, printed = ended_s - outcome.ran_s, outcome.printed
+        return Returned(now_s, key, outcome.attempt, started_s, ended_s, value, printed, known_s, outcome.cached, usage)
+
+    def _event(self, node: NodeName, outcome: Outcome, now_s: float) -> Event | None:
+        """Convert any other outcome to an event for the scheduler. None: it is outdated."""
+        key, attempt = outcome.key, outcome.attempt
+        match outcome:
+            case CallStarted():
+                return Began(now_s, key, attempt, now_s)
+            case CallReported():
+                return Reported(now_s, key, attempt, outcome.printed, outcome.progress)
+            case CallWaiting():
+                return Waiting(now_s, key, attempt, outcome.waiting)
+            # With another number, it is a late duplicate: the step was sent again and may have started.
+            case CallHandedBack() if outcome.number == self._sent_steps.get(key, (0.0, NOT_SENT))[1]:
+                return HandedBack(now_s, key, attempt)
+            case CallFailed(ran_s=None) if not self._lost_results.isdisjoint(self._plan.needs[key]):
+                return HandedBack(now_s, key, attempt)  # The node could not fetch a result, which is computed again.
+            case CallFailed(error=error, failure=failure, usage=usage):
+                if usage is not None and not self.over:
+                    usage.in_bytes = self._received_bytes(key, node)
+                self._unsure.update((node, shared.name) for shared in self._shared_by.get(key, ()))
+                ended_s = now_s - outcome.idle_s - self._one_way_s(node, outcome, now_s)
+                began_s = None if outcome.ran_s is None else ended_s - outcome.ran_s
+                return Raised(now_s, key, attempt, began_s, ended_s, error, failure, outcome.printed, usage)
+        return None
+
+    def _one_way_s(self, node: NodeName, outcome: CallReturned | CallFailed, now_s: float) -> float:
+        """Estimate how long the transfer of an outcome took: half of the time that the call was not on its node."""
+        if node == self._node.name or outcome.key not in self._sent_steps:
+            return 0.0
+        # If the call had to wait for its link to open, the transfer began at that moment.
+        sent_s = max(self._sent_steps[outcome.key][0], self._node.peers.open_since_s(node))
+        return max(0.0, now_s - sent_s - outcome.waited_s - (outcome.ran_s or 0.0) - outcome.idle_s) / 2
 
     def _received_bytes(self, key: int, node: NodeName) -> int | None:
         """Return the size of the values that a node has received for a step. None if no bytes were sent.

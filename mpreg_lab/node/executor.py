@@ -18,6 +18,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, NoReturn
 
+import msgspec
 from msgspec.structs import force_setattr
 
 from mpreg_lab import runtime
@@ -60,6 +61,8 @@ _INTERRUPT_AGAIN_S = 0.01
 INLINE_BYTES = 64 * 1024
 """Packed results up to this size are sent with their outcome. Larger ones stay on the node until they are fetched."""
 _PLAIN = frozenset((int, float, str, bool, type(None)))
+_ENDS = (CallReturned, CallFailed)
+_SET_LATER: Any = None
 
 Report = Callable[[RunId, list[Outcome]], None]
 FindFunction = Callable[[str], tuple[Function, bool] | None]
@@ -82,7 +85,7 @@ INTERNAL: dict[str, Function] = {SENT_FUNCTION: _call_sent_function, EARLIER_RES
 """See INTERNAL_FUNCTIONS."""
 
 
-class Job:
+class Job(msgspec.Struct, eq=False):
     """A chain that this node executes.
 
     Attributes:
@@ -94,53 +97,24 @@ class Job:
         report: Receives the outcomes. None: the `report` of the executor.
     """
 
-    __slots__ = (
-        "arrived_s",
-        "batch",
-        "calls",
-        "direct",
-        "dropped",
-        "executor",
-        "meter",
-        "number",
-        "origin",
-        "pack",
-        "position",
-        "printed",
-        "report",
-        "run",
-        "since_s",
-        "task",
-        "told",
-        "values",
-    )
-
-    executor: Executor
-    batch: Batch
-    printed: Printed
-    meter: Meter | None
-
-    def __init__(
-        self,
-        run: RunId,
-        calls: tuple[Call, ...],
-        values: dict[StepName, Payload],
-        *,
-        pack: bool,
-        origin: NodeName | None = None,
-        number: int = 0,
-        direct: Callable[[], bool] = lambda: False,
-        report: Report | None = None,
-    ) -> None:
-        self.origin, self.number, self.direct, self.report = origin, number, direct, report
-        self.run, self.calls, self.values, self.pack = run, calls, values, pack
-        self.arrived_s = runtime.monotonic()
-        self.position = 0
-        self.since_s: float | None = None  # when the current call started
-        self.told = False  # whether the start of the current call was reported
-        self.dropped: frozenset[int] = frozenset()  # keys of cancelled calls
-        self.task: asyncio.Task[None] | None = None
-        self.meter = None
+    run: RunId
+    calls: tuple[Call, ...]
+    values: dict[StepName, Payload]
+    pack: bool
+    origin: NodeName | None = None
+    number: int = 0
+    direct: Callable[[], bool] = lambda: False
+    report: Report | None = None
+    position: int = 0
+    since_s: float | None = None  # when the current call started
+    told: bool = False  # whether the start of the current call was reported
+    dropped: frozenset[int] = frozenset()  # keys of cancelled calls
+    task: asyncio.Task[None] | None = None
+    meter: Meter | None = None
+    arrived_s: float = _SET_LATER
+    executor: Executor = _SET_LATER
+    batch: Batch = _SET_LATER
+    printed: Printed = _SET_LATER
 
     @property
     def current(self) -> tuple[Call, float] | None:
@@ -226,8 +200,10 @@ class Executor:
             install(self)
             if not self.unfinished:
                 self._busy()
+            now_s = runtime.monotonic()
             for job in jobs:
-                job.executor = self
+                if job.executor is not self:  # Otherwise, its chain continues.
+                    job.executor, job.arrived_s = self, now_s
                 self._schedule(job)
             self.start_waiting()
             self._dispatcher.observe(self)
@@ -395,7 +371,7 @@ class Executor:
 
     def _next_waiting(self) -> Job | None:
         try:
-            return self._waiting.popleft()
+            return self._waiting.popleft() if self._waiting else None
         except IndexError:  # Another thread may have taken the last one.
             return None
 
@@ -412,7 +388,7 @@ class Executor:
             if began_s >= meter.due_s:
                 meter.read(began_s, alone=self._used == 1)
             # Not in a variable: an exception refers to this frame, and would keep itself and all arguments alive.
-            if not self._put(job, self._outcome(job, call, function, began_s, printed)):
+            if not self._put(job, self._call(job, call, function, began_s, printed)):
                 break
         job.meter = None
         if not is_async:
@@ -507,7 +483,7 @@ class Executor:
                 break
         return True
 
-    def _outcome(
+    def _call(
         self, job: Job, call: Call, function: Function | None, began_s: float, printed: Printed
     ) -> CallReturned | CallFailed:
         """Make a call on this thread, and return its outcome."""
@@ -515,26 +491,23 @@ class Executor:
             if function is None:
                 raise _missing_function(call)
             enter_step(job.run, call.step, call.attempt, self._node, printed)
-            return self._call(job, call, function, began_s, printed)
+            args, kwargs = self._arguments(call, job.values)
+            key = None
+            if call.caching is not None and self._cache is not None:
+                key = _key(call, call.caching, function, args, kwargs, printed)
+                if key is not None and (found := self._cache.find_now(key, call.caching.ttl_s)) is not None:
+                    return _cached(job, call, found, began_s)
+            # What it sets for its thread, such as the precision of decimals, must not affect other steps.
+            run = copy_context().run
+            if self.interrupts:
+                value = interruptible(_attempt(job.run, call), run, function, *args, **kwargs)
+            else:
+                value = run(function, *args, **kwargs)
+            del args, kwargs  # Otherwise, `copied_result` would copy a result that is an argument.
+            kept = value if type(value) in _PLAIN or self._share_values else copied_result(value)
+            return self._returned(job, call, kept, began_s, printed, key)
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
             return _raised(job, call, error, began_s, printed)
-
-    def _call(self, job: Job, call: Call, function: Function, began_s: float, printed: Printed) -> CallReturned:
-        args, kwargs = self._arguments(call, job.values)
-        key = None
-        if call.caching is not None and self._cache is not None:
-            key = _key(call, call.caching, function, args, kwargs, printed)
-            if key is not None and (found := self._cache.find_now(key, call.caching.ttl_s)) is not None:
-                return _cached(job, call, found, began_s)
-        # What it sets for its thread, such as the precision of decimals, must not affect other steps.
-        run = copy_context().run
-        if self.interrupts:
-            value = interruptible(_attempt(job.run, call), run, function, *args, **kwargs)
-        else:
-            value = run(function, *args, **kwargs)
-        del args, kwargs  # Otherwise, `copied_result` would copy a result that is an argument.
-        kept = value if type(value) in _PLAIN or self._share_values else copied_result(value)
-        return self._returned(job, call, kept, began_s, printed, key)
 
     async def _call_async(
         self, job: Job, call: Call, function: Function, began_s: float, printed: Printed
@@ -592,7 +565,7 @@ class Executor:
             if usage.out_bytes > INLINE_BYTES:
                 payload = None
         waited_s = began_s - job.arrived_s
-        return CallReturned(call.key, call.attempt, waited_s, ran_s, 0.0, payload, printed.take(), usage=usage)
+        return CallReturned(call.key, call.attempt, waited_s, ran_s, 0.0, payload, printed.take(), False, usage)
 
     def usage(self, job: Job, began_s: float, ran_s: float) -> Usage:
         """Return the processor time and the memory of a step that has just ended, if its function is not async."""
@@ -625,16 +598,14 @@ class Executor:
         found: dict[tuple[RunId, Report | None], list[Outcome]] = {}
         while outbox:
             job, outcome, since_s = outbox.popleft()
-            is_end = isinstance(outcome, (CallReturned, CallFailed))
-            self.ended += is_end
+            if type(outcome) in _ENDS:
+                self.ended += 1
+                if outcome.key in job.dropped:
+                    self.late += 1
+                elif now_s > since_s:  # Its thread may have read the clock later.
+                    force_setattr(outcome, "idle_s", now_s - since_s)  # It has not been sent yet.
             if outcome.key not in job.dropped:
-                if is_end:
-                    # The outcome has not been sent, so it can still be changed. Its thread may have read the clock
-                    # after `now_s`.
-                    force_setattr(outcome, "idle_s", max(0.0, now_s - since_s))
                 found.setdefault((job.run, job.report), []).append(outcome)
-            else:
-                self.late += is_end
         for (run, report), outcomes in found.items():
             (report or self._report)(run, outcomes)
 

@@ -76,7 +76,7 @@ class SingleCall:
         raise error
 
     def _notify(self) -> None:
-        while True:
+        while self._callbacks:
             try:
                 callback = self._callbacks.pop()
             except IndexError:  # Another thread may have called the last one.

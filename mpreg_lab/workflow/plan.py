@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from functools import partial
 from inspect import signature
-from itertools import chain, count
+from itertools import chain, compress, count
 from types import CodeType, FunctionType
 from typing import Any, TypeVar
 
@@ -163,8 +163,8 @@ def validate(workflow: Workflow) -> Plan:
     needs = []
     plain: set[int] = set()  # A large argument of many steps is searched once.
     for step in workflow.steps:
-        found = references(step, plain)
-        for ref in found:
+        wanted: dict[int, None] = {}
+        for ref in references(step, plain):
             if ref.run is not None:
                 workflow, earlier = with_earlier_results(workflow)
                 return replace(validate(workflow), earlier=earlier)
@@ -174,8 +174,8 @@ def validate(workflow: Workflow) -> Plan:
                     + did_you_mean(ref.step, keys, "Its steps: "),
                     step=step.name,
                 )
-        wanted = [keys[ref.step] for ref in found]
-        needs.append(tuple(dict.fromkeys(wanted) if len(wanted) > 1 else wanted))
+            wanted[keys[ref.step]] = None
+        needs.append(tuple(wanted))
     return plan_of(workflow, keys, needs)
 
 
@@ -224,10 +224,13 @@ def make_plan(workflow: Workflow, needs: Sequence[Sequence[int]]) -> Plan:
 def plan_of(workflow: Workflow, keys: dict[StepName, int], needs: Sequence[Sequence[int]]) -> Plan:
     """Return the plan of a workflow whose names have been checked. Raises CycleError and UnknownStepError."""
     dependents: list[list[int]] = [[] for _ in keys]
+    is_sorted = True
     for key, wanted in enumerate(needs):
         for need in wanted:
             dependents[need].append(key)
-    order = _order(workflow, needs, dependents)
+            if need >= key:
+                is_sorted = False
+    order = tuple(range(len(needs))) if is_sorted else _order(workflow, needs, dependents)
     return Plan(
         workflow,
         keys,
@@ -376,7 +379,7 @@ def _returns(workflow: Workflow, keys: dict[StepName, int], dependents: list[lis
                     step=name,
                 )
         return tuple(dict.fromkeys(workflow.returns))
-    return unused(keys, workflow.groups, {name for name, key in keys.items() if dependents[key]})
+    return unused(keys, workflow.groups, set(compress(keys, dependents)))
 
 
 def unused(steps: Iterable[StepName], groups: Iterable[Group], needed: AbstractSet[StepName]) -> tuple[StepName, ...]:

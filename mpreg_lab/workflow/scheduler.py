@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import heapq
 import sys
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Protocol
 
@@ -33,6 +33,8 @@ _EARLY_S = 1e-6
 """Event loops call timers slightly early, by up to the resolution of their clock."""
 LOOK_AGAIN_S = 0.05
 """The interval between attempts to place a step for which no suitable node exists yet."""
+# In Python 3.11, reading a member of an enum takes as long as calling a function.
+_WAITING, _QUEUED, _RETRYING, _DONE = StepStatus.WAITING, StepStatus.QUEUED, StepStatus.RETRYING, StepStatus.DONE
 
 
 class Placer(Protocol):
@@ -237,7 +239,7 @@ class RunScheduler:
         self._placer = placer
         self._steps = plan.workflow.steps
         self._table = self.record.table
-        self._missing = [len(needs) for needs in plan.needs]
+        self._missing = list(map(len, plan.needs))
         self._left = count
         self._is_sent = [False] * count  # whether a node has the step
         # For a step in a chain, these are set early: its record shows it as waiting until the step before has ended.
@@ -246,7 +248,7 @@ class RunScheduler:
         self._next = [-1] * count  # the step that follows in the same chain
         self._begun_s: dict[int, float] = {}  # steps of a chain that began before the previous outcome was received
         self._patience: dict[tuple[int, int], float] = {}  # when (key, attempt) stops waiting for a suitable node
-        self._ready_steps: dict[Demand, deque[int]] = {}  # steps that wait for a free slot
+        self._ready_steps: dict[Demand, deque[int]] = defaultdict(deque)  # steps that wait for a free slot
         self._lent: set[int] = set()  # running steps that have released their slot
         self._lost_results: set[int] = set()  # steps whose results were lost and have not been computed again
         self._waiters: dict[int, list[int]] = {}  # steps that wait for a lost result, by its step
@@ -291,7 +293,7 @@ class RunScheduler:
             self._reuse_results(self._reuse, now_s)
         status = self._table.status
         for key, missing in enumerate(self._missing):
-            if not missing and status[key] is StepStatus.WAITING:
+            if not missing and status[key] is _WAITING:
                 self._ready(key, now_s)
         return self._take_todo(now_s)
 
@@ -357,7 +359,7 @@ class RunScheduler:
         self._unchain(key)
         self._unsend(key)
         table = self._table
-        table.status[key], table.node[key], table.sent_s[key] = StepStatus.WAITING, None, None
+        table.status[key], table.node[key], table.sent_s[key] = _WAITING, None, None
         table.attempts[key] -= 1
 
     def _unsend(self, key: int) -> None:
@@ -386,11 +388,7 @@ class RunScheduler:
                 # The step is in a chain, and the outcome of the step before has not arrived yet.
                 table.node[key], table.attempts[key] = node, event.attempt
                 table.ready_s[key] = table.sent_s[key] = event.started_s
-            table.status[key], table.started_s[key], table.ended_s[key] = (
-                StepStatus.DONE,
-                event.started_s,
-                event.ended_s,
-            )
+            table.started_s[key], table.ended_s[key], table.status[key] = event.started_s, event.ended_s, _DONE
         if event.usage is not None:
             table.usage[key] = event.usage
         self.record.changed(key, known_s)
@@ -412,14 +410,14 @@ class RunScheduler:
                 # Otherwise, its own outcome has arrived before this one.
                 if self._is_sent[dependent]:
                     self._follow(dependent, node, event.ended_s)
-            elif not missing[dependent] and table.status[dependent] is StepStatus.WAITING:
+            elif not missing[dependent] and table.status[dependent] is _WAITING:
                 self._ready(dependent, now_s)
 
     def _follow(self, key: int, node: NodeName, now_s: float) -> None:
         """Record that the node continues with this step, as the one before it in its chain has ended."""
         table = self._table
         started_s = self._begun_s.pop(key, None)
-        table.status[key] = StepStatus.QUEUED if started_s is None else StepStatus.RUNNING
+        table.status[key] = _QUEUED if started_s is None else StepStatus.RUNNING
         table.node[key], table.attempts[key] = node, self._attempt[key]
         table.ready_s[key] = table.sent_s[key] = now_s
         table.started_s[key] = started_s
@@ -539,16 +537,19 @@ class RunScheduler:
         table = self._table
         if self._missing[key]:
             # The step will be retried, but the result of the one before it in its chain has not arrived yet.
-            self._next = [-1 if follower == key else follower for follower in self._next]
-            table.status[key] = StepStatus.WAITING
+            for need in self.plan.needs[key]:
+                if self._next[need] == key:
+                    self._next[need] = -1
+            table.status[key] = _WAITING
             return
-        if (key, self._attempt[key]) not in self._patience:
+        if not self._patience or (key, self._attempt[key]) not in self._patience:
             table.ready_s[key] = now_s
-        demand = _demand(self._steps[key])
+        step = self._steps[key]
+        demand = step.function, step.resources, step.node
         if demand in self._ready_steps or not self._place(key, now_s):
-            self._ready_steps.setdefault(demand, deque()).append(key)
-            if table.status[key] is not StepStatus.RETRYING:
-                table.status[key] = StepStatus.QUEUED
+            self._ready_steps[demand].append(key)
+            if table.status[key] is not _RETRYING:
+                table.status[key] = _QUEUED
             self.record.changed(key, now_s)
 
     def _place(self, key: int, now_s: float) -> bool:
@@ -556,8 +557,10 @@ class RunScheduler:
         if self._lost_results and self._compute_inputs_again(key, now_s):
             return True
         step = self._steps[key]
-        needs = self.plan.needs[key]
-        near = {node for need in needs if (node := self._node[need]) is not None} if needs else ()
+        near = set()
+        for need in self.plan.needs[key]:
+            if (holder := self._node[need]) is not None:
+                near.add(holder)
         try:
             node = self._placer.choose(step, near, self._failed_on.get(key, ()))
         except MpregError as error:
@@ -569,13 +572,10 @@ class RunScheduler:
             return True
         if node is None:
             return False
-        then: tuple[Execute, ...] = ()
-        dependents = self.plan.dependents[key]
-        if len(dependents) == 1 and self._missing[dependents[0]] == 1:
-            then = tuple([self._send(follower, node, now_s) for follower in self._followers(key, node)])
+        then = self._send_chain(key, node, now_s) if len(self.plan.dependents[key]) == 1 else ()
         self._todo.append(self._send(key, node, now_s, then))
         table = self._table
-        table.status[key], table.node[key], table.attempts[key] = StepStatus.QUEUED, node, self._attempt[key]
+        table.status[key], table.node[key], table.attempts[key] = _QUEUED, node, self._attempt[key]
         table.sent_s[key], table.started_s[key], table.ended_s[key] = now_s, None, None
         self.record.changed(key, now_s)
         self._placer.began(node, step)
@@ -586,7 +586,7 @@ class RunScheduler:
         lost = [need for need in self.plan.needs[key] if need in self._lost_results]
         if not lost:
             return False
-        self._table.status[key] = StepStatus.WAITING
+        self._table.status[key] = _WAITING
         for need in lost:
             if self._table.status[need] in (StepStatus.FAILED, StepStatus.SKIPPED):
                 # It could not be computed again, because it or a step before it has failed.
@@ -613,14 +613,14 @@ class RunScheduler:
     def _compute_again(self, key: int, now_s: float) -> None:
         """Run a step again whose result was lost."""
         table, name, node = self._table, self._steps[key].name, self._node[key]
-        if table.status[key] is StepStatus.DONE:
+        if table.status[key] is _DONE:
             error = NodeLostError(f"the result of step {name!r} was lost with node {node!r}", step=name)
             sent_s, ended_s = table.sent_s[key] or 0.0, table.ended_s[key] or now_s
             attempt = Attempt(node, sent_s, table.started_s[key], ended_s, failure_of(error))
             table.earlier[key] = (*table.earlier.get(key, ()), attempt)
         else:
             table.gone.add(key)  # The result was reused or cached.
-        table.status[key] = StepStatus.RETRYING
+        table.status[key] = _RETRYING
         table.usage.pop(key, None)
         self.record.changed(key, now_s)
         del self.values[key]
@@ -650,31 +650,27 @@ class RunScheduler:
         heapq.heappush(self._timers, (again_s, key, self._attempt[key], False))
         return True
 
-    def _followers(self, key: int, node: NodeName) -> list[int]:
-        chain: list[int] = []
-        last = key
-        while len(chain) < CHAIN_LIMIT - 1:
-            # A chain ends at a step with retries or a timeout. When such an attempt is given up, its node may already
-            # have continued with the chain, and a retry would run the following steps twice.
-            if self._steps[last].retries or self._steps[last].timeout_s is not None:
-                break
+    def _send_chain(self, last: int, node: NodeName, now_s: float) -> tuple[Execute, ...]:
+        """Send the steps that can follow this one in a chain."""
+        chain: list[Execute] = []
+        step = self._steps[last]
+        # A chain ends at a step with retries or a timeout. When such an attempt is given up, its node may already
+        # have continued with the chain, and a retry would run the following steps twice.
+        while len(chain) < CHAIN_LIMIT - 1 and not step.retries and step.timeout_s is None:
             dependents = self.plan.dependents[last]
-            if len(dependents) != 1 or self._missing[dependents[0]] != 1:
+            if len(dependents) != 1 or self._missing[follower := dependents[0]] != 1:
                 break
-            follower = dependents[0]
             step = self._steps[follower]
-            if self._table.status[follower] is not StepStatus.WAITING or step.timeout_s is not None:
+            if self._table.status[follower] is not _WAITING or step.timeout_s is not None:
                 break
             if not self._placer.can_run(step, node):
                 break
-            if self._lost_results and any(
-                need in self._lost_results for need in self.plan.needs[follower] if need != last
-            ):
+            if self._lost_results and self._lost_results.intersection(self.plan.needs[follower]) - {last}:
                 break
             self._next[last] = follower
-            chain.append(follower)
+            chain.append(self._send(follower, node, now_s))
             last = follower
-        return chain
+        return tuple(chain)
 
     def _send(self, key: int, node: NodeName, now_s: float, then: tuple[Execute, ...] = ()) -> Execute:
         self._attempt[key] += 1
@@ -702,7 +698,7 @@ class RunScheduler:
         table = self._table
         attempt = Attempt(node, table.sent_s[key] or 0.0, event.started_s, event.now_s, event.failure)
         table.earlier[key] = (*table.earlier.get(key, ()), attempt)
-        table.status[key] = StepStatus.RETRYING
+        table.status[key] = _RETRYING
         table.printed.pop(key, None)
         self.record.changed(key, event.now_s)
         # After a timeout, the step still occupies its node until the Abort has been carried out. Retry it afterwards.
@@ -737,7 +733,7 @@ class RunScheduler:
         """Skip steps and all that depend on them, because a step has failed."""
         table, below = self._table, list(steps)
         for key in below:  # The loop extends this list.
-            if table.status[key] is StepStatus.WAITING and not self._is_sent[key]:
+            if table.status[key] is _WAITING and not self._is_sent[key]:
                 table.status[key], table.because[key] = StepStatus.SKIPPED, table.names[failed]
                 self.record.changed(key, now_s)
                 self._left -= 1
@@ -783,10 +779,6 @@ _HANDLE: dict[type, Callable[[RunScheduler, Any], None]] = {
     Freed: RunScheduler._freed,
     Cancel: RunScheduler._cancel,
 }
-
-
-def _demand(step: Step) -> Demand:
-    return step.function, step.resources, step.node
 
 
 def retry_advice(step: str = "it") -> str:
