@@ -202,7 +202,8 @@ def futures_in(values: Collection[Any]) -> list[CallFuture]:
         found.append(future)
         return future
 
-    substitute([*values], note, CallFuture)
+    # Each object once, because the calls of `map` often share a large argument.
+    substitute([*{id(value): value for value in values}.values()], note, CallFuture)
     return found
 
 

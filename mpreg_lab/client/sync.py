@@ -185,7 +185,7 @@ class Client(Executor):
             Exception: The exception of the next call, if it failed. The other calls are cancelled.
         """
         calls = list(zip(*iterables, strict=False))
-        if futures_in(calls):
+        if futures_in([value for args in calls for value in args]):
             return results_of([self.submit(fn, *args) for args in calls], timeout)
         fn = self._offered(fn)
         name = fn if isinstance(fn, str) else getattr(fn, "__name__", type(fn).__name__)
@@ -204,10 +204,11 @@ class Client(Executor):
 
     def _take(self, run: Run, step: StepName) -> Any:
         """Return a result, and release it if it is large. With a store, it may still have to be saved."""
-        value = run[step]
-        if self.runs.stored is None and not is_small(value):
-            run._discard(step)
-            self._loop.call_soon(self._aio._session.forget, run.id, step)
+        value = run._result(step)
+        if self.runs.stored is not None or is_small(value):
+            return run._noted(step, value)
+        run._discard(step)
+        self._loop.call_soon(self._aio._session.forget, run.id, step)
         return value
 
     def _argument(self, future: CallFuture) -> Any:

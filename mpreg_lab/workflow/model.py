@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import compress
+from itertools import compress, repeat
 from operator import attrgetter, index, is_not
 from typing import TYPE_CHECKING, Any, NoReturn, SupportsIndex
 
@@ -357,8 +357,7 @@ def _search(step: Step, level: list[Any], found: list[Ref]) -> bool:
             if isinstance(container, dict):
                 _refuse_keys(step, container)
                 container = container.values()
-            kinds = set(map(type, container))  # Fast, also for millions of numbers.
-            if Ref not in kinds and not any(issubclass(kind, _CONTAINERS) for kind in kinds):
+            if not _may_contain(container, Ref):
                 continue
             for value in container:
                 if type(value) is Ref:
@@ -367,6 +366,12 @@ def _search(step: Step, level: list[Any], found: list[Ref]) -> bool:
                     below.append(value)
         level, depth = below, depth + 1
     return again
+
+
+def _may_contain(items: Iterable[Any], kind: type) -> bool:
+    """Whether any item is of this type, or is a container. This is fast, also for millions of numbers."""
+    kinds = set(map(type, items))
+    return kind in kinds or any(map(issubclass, kinds, repeat(_CONTAINERS)))
 
 
 def _refuse_loops(step: Step) -> None:
@@ -403,12 +408,12 @@ def _too_deep(step: Step) -> InvalidStepError:
 
 
 def _refuse_keys(step: Step, mapping: Mapping[Any, Any]) -> None:
-    for key in mapping:
-        if type(key) is Ref:
-            raise InvalidStepError(
-                f"step {step.name!r}: the reference {key} is the key of a dict, but only values can be references",
-                step=step.name,
-            )
+    if Ref in map(type, mapping):
+        key = next(key for key in mapping if type(key) is Ref)
+        raise InvalidStepError(
+            f"step {step.name!r}: the reference {key} is the key of a dict, but only values can be references",
+            step=step.name,
+        )
 
 
 def substitute(value: Any, resolve: Callable[[Any], object], kind: type = Ref) -> Any:
@@ -430,6 +435,8 @@ def substitute(value: Any, resolve: Callable[[Any], object], kind: type = Ref) -
 
 
 def _substitute_inside(value: Any, resolve: Callable[[Any], object], kind: type) -> Any:
+    if not _may_contain(value.values() if isinstance(value, dict) else value, kind):
+        return value
     if isinstance(value, dict):
         pairs = {key: substitute(item, resolve, kind) for key, item in value.items()}
         return pairs if any(pairs[key] is not value[key] for key in pairs) else value

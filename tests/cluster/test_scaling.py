@@ -62,6 +62,11 @@ def many_fan_outs(cluster: LocalCluster, count: int) -> None:
     assert len(cluster.run(Workflow(fan_out("echo", count), groups=groups)).results) == count
 
 
+def map_with_a_shared_table(cluster: LocalCluster, count: int) -> None:
+    rows = [(i, i) for i in range(count)]
+    assert list(cluster.map(len, [rows] * count)) == [count] * count
+
+
 def cancelled_futures(cluster: LocalCluster, count: int) -> None:
     wait = endless_function(cluster)
     futures = [cluster.submit("endless", i) for i in range(count)]
@@ -92,7 +97,7 @@ def lines() -> Iterator[Counter[str]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("load", [layers, large_results, many_fan_outs, cancelled_futures])
+@pytest.mark.parametrize("load", [layers, large_results, many_fan_outs, map_with_a_shared_table, cancelled_futures])
 def test_no_function_visits_all_steps_for_each_step(load, lines):
     count = 1000
     with LocalCluster(1, transport="ws") as cluster:
