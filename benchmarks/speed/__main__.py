@@ -75,7 +75,7 @@ def main() -> None:
     """Measure all contenders in turn, several times, and write the results."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.speed", description=__doc__)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--minutes", type=float, default=11, help="no round begins that would not end in this time")
+    parser.add_argument("--minutes", type=float, default=30, help="no round begins that would not end in this time")
     parser.add_argument("--long", action="store_true", help="also workflows of 100,000 steps")
     parser.add_argument("--only", nargs="+", choices=CONTENDERS, default=list(CONTENDERS), metavar="NAME")
     parser.add_argument("--page", action="store_true", help="only write the page again, from the last results")

@@ -31,6 +31,9 @@ class Memory(Contender):
             self.nodes.register(increment)
             yield
 
+    def submit(self, function: Callable[..., Any], *arguments: Any, node: int | None = None) -> Any:
+        return self.nodes.submit(function, *arguments)
+
     def call(self, value: int) -> int:
         return int(self.nodes.call("increment", value))
 
@@ -199,6 +202,9 @@ class Dask(Contender):
     def submit(self, function: Callable[..., Any], *arguments: Any, node: int | None = None) -> Any:
         workers = None if node is None else self.workers[node]
         return self.client.submit(function, *arguments, pure=False, workers=workers)
+
+    def map(self, function: Callable[[int], Any], values: Sequence[int]) -> list[Any]:
+        return self.results(self.client.map(function, values, pure=False))
 
     def results(self, futures: list[Any]) -> list[Any]:
         return list(self.client.gather(futures))

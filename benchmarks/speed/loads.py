@@ -173,7 +173,11 @@ def _call_async(contender: Contender, count: int) -> Prepared:
     return lambda: asyncio.run(calls()), list(range(1, count + 1))
 
 
-def _in_flight(contender: Contender, count: int) -> Prepared:
+def _futures(contender: Contender, count: int) -> Prepared:
+    return lambda: Contender.map(contender, increment, range(count)), list(range(1, count + 1))
+
+
+def _map(contender: Contender, count: int) -> Prepared:
     return lambda: contender.map(increment, range(count)), list(range(1, count + 1))
 
 
@@ -203,7 +207,8 @@ SHAPES = {"chain": chain, "fan-out": fan_out, "layers": layers}
 LOADS = {
     "call": Load("blocking call", "µs", 1, _call),
     "async": Load("async call", "µs", 100, _call_async),
-    "in flight": Load("1,000 calls in flight", "µs", 1_000, _in_flight),
+    "futures": Load("1,000 futures in flight", "µs", 1_000, _futures),
+    "map": Load("map over 1,000 items", "µs", 1_000, _map),
     **{
         f"{name} {steps}": Load(f"{name} of {steps:,} steps", "µs", steps, partial(_workflow, shape, False))
         for name, shape in SHAPES.items()

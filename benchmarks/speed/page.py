@@ -31,7 +31,7 @@ GROUPS = {
     ),
 }
 """Groups of comparable contenders: mpreg_lab, the floors, the peers."""
-CHARTS = ("call", "in flight", "chain 1000", "fan-out 1000", "start", "transfer")
+CHARTS = ("call", "futures", "chain 1000", "fan-out 1000", "start", "transfer")
 
 PAGE = """\
 # Speed
@@ -56,8 +56,9 @@ mpreg_lab is slower.
 
 ## What is measured
 
-- **Calls** add one to a number. A blocking call waits for the result. *In flight* means that all calls are sent before
-  the first result is read. The figure is the time per call.
+- **Calls** add one to a number. A blocking call waits for the result. *In flight* means that each call is submitted
+  separately, and all of them before the first result is read. *Map* passes all items at once to mpreg_lab, joblib and
+  Dask. The other projects submit one call for each item, without chunks. The figure is the time per call.
 - **Workflows** consist of steps that do almost nothing, so the figure is the overhead per step. In a *chain*, each step
   uses the result of the previous one. In a *fan-out*, all steps use the result of the first one. In *layers* of 20
   steps, each step uses two results of the previous layer. *Across nodes* means that each step is pinned to a node, and
