@@ -389,7 +389,7 @@ LINES: dict[str, tuple[str, str]] = {
         "%%mpreg_workflow --timeout 0.5\na = echo(1)\nb = hang()",
         """
         Run(2 steps: 1 done, 1 cancelled)
-        RunTimeoutError: the run took longer than 0.5 s. Under way: b
+        RunTimeoutError: the run took longer than 0.5 s. In progress: b
 
         Available results: a
         """,

@@ -618,7 +618,9 @@ class GrowingRun(OpenRun):
                 left_s = until_s - runtime.monotonic()
                 if left_s <= 0:
                     names = ", ".join(in_doubt(self.record)[:8]) or "no step"
-                    raise RunTimeoutError(f"the run took longer than {self.timeout:g} s. Under way: {names}", run=self)
+                    raise RunTimeoutError(
+                        f"the run took longer than {self.timeout:g} s. In progress: {names}", run=self
+                    )
                 self._changes.wait(None if left_s == math.inf else left_s)
                 self._changes.clear()
                 self._check_parts()

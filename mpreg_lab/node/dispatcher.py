@@ -1,8 +1,9 @@
 """Decides which worker thread makes which calls.
 
-A change of threads and a report take longer than many steps. One thread therefore makes the brief calls of all nodes
-that share a lock, and reports their outcomes together. Each longer call has a thread of its own. If a call takes longer
-than expected, waits for other steps or is cancelled, another thread continues with those behind it.
+For a very short step, switching threads and reporting the outcome take longer than the step itself. One thread
+therefore makes these brief calls for all nodes that share a lock, and reports their outcomes together. Each longer call
+has a thread of its own. If a call takes longer than expected, waits for other steps or is cancelled, another thread
+continues with the calls behind it.
 """
 
 from __future__ import annotations

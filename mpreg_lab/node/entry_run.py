@@ -647,7 +647,7 @@ class EntryRun:
         under_way = (StepStatus.QUEUED, StepStatus.RUNNING)
         out = [name for name, status in zip(table.names, table.status, strict=True) if status in under_way]
         return RunTimeoutError(
-            f"the run took longer than {self._timeout_s:g} s. Under way: {', '.join(out[:8])}"
+            f"the run took longer than {self._timeout_s:g} s. In progress: {', '.join(out[:8])}"
             + (f" and {len(out) - 8} more" if len(out) > 8 else "")
         )
 

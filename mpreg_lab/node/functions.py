@@ -16,12 +16,12 @@ Function = Callable[..., Any]
 
 
 def echo(value: Any) -> Any:
-    """Give back the argument."""
+    """Return the argument."""
     return value
 
 
 def echos(*values: Any) -> list[Any]:
-    """Give back all arguments, as a list."""
+    """Return all arguments, as a list."""
     return list(values)
 
 

@@ -493,7 +493,7 @@ def _module_as_code(name: str | None) -> Iterator[None]:
         cloudpickle.unregister_pickle_by_value(module)
 
 
-# --- whether a value could travel ---------------------------------------------------------------------------------
+# --- whether a value can be sent ----------------------------------------------------------------------------------
 
 _LEAVES = frozenset((type(None), bool, int, float, complex, str, bytes, bytearray))
 _CONTAINERS = frozenset((list, tuple, set, frozenset))
@@ -559,7 +559,7 @@ def _why_not(value: Any) -> Exception | None:
         return None
     try:
         _code_pickler()(sink, 5, buffer_callback=_drop).dump(value)
-    except Exception as exc:  # noqa: BLE001 - pickling runs code of others
+    except Exception as exc:  # noqa: BLE001 - pickling runs code of the value's class
         return exc
     return None
 
@@ -652,7 +652,7 @@ def _noun(value: Any) -> str:
 def _pack_error(error: BaseException) -> Packed:
     try:
         return (_dump_error(error, set()), ())
-    except Exception:  # noqa: BLE001 - such as a chain of causes too long to follow: an error must always travel
+    except Exception:  # noqa: BLE001 - for example, too many causes; an error must always be sent
         return (_dump_error(_stand_in(error), set()), ())
 
 
@@ -762,7 +762,7 @@ def _native(cls: type[BaseException]) -> type[BaseException]:
 def _load_error(blob: bytes, type_name: str, text: str) -> BaseException:
     try:
         return _from_parts(*_loads((blob, ()))) if blob else RemoteError(text, type_name=type_name)
-    except Exception:  # noqa: BLE001 - the class cannot be had here, or its code fails here
+    except Exception:  # noqa: BLE001 - the class cannot be imported here, or its code fails
         return RemoteError(text, type_name=type_name)
 
 

@@ -390,7 +390,7 @@ class Peer:
                 self._on_foreign(self, message)
             else:
                 self._handler(self, message)
-        except Exception as exc:  # noqa: BLE001 - a mistake in one handler must not cost the connection's other requests
+        except Exception as exc:  # noqa: BLE001 - an error in one handler must not affect other requests
             self._refuse(message, exc)
 
     def _take_written(self, message: MemoryWritten) -> None:
@@ -433,7 +433,7 @@ class Peer:
         if self._on_close is not None:
             self._on_close(self)
 
-    # --- a reader that takes nothing ------------------------------------------------------------------------------
+    # --- a peer that does not read --------------------------------------------------------------------------------
 
     def _watch_for_stall(self) -> None:
         taken_bytes = self._sent_bytes - self.pending_bytes

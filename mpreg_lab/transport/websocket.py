@@ -116,7 +116,7 @@ class WebSocketConnection(Connection):
         self._reader = self._loop.create_task(self._read(on_frame, on_end), name=f"mpreg reads {self.peer_name}")
 
     def _on_event(self, event: Any) -> None:
-        """Pass a binary frame on without a change of tasks, which would take longer than most messages."""
+        """Pass a binary frame on without switching tasks, which takes longer than handling most messages."""
         if self._waits and self._on_frame is not None and event.opcode == _BINARY and event.fin:
             self._on_frame(bytes(event.data))
         else:

@@ -159,7 +159,7 @@ def validate(workflow: Workflow) -> Plan:
         )
     keys = _keys(workflow)
     if len(keys) == 1 and not workflow.groups and workflow.returns is None and not references(workflow.steps[0]):
-        return Plan(workflow, keys, ((),), ((),), (0,), tuple(keys))  # A single call, as often as there are calls.
+        return Plan(workflow, keys, ((),), ((),), (0,), tuple(keys))  # A shortcut, because each future has a plan.
     needs = []
     plain: set[int] = set()  # A large argument of many steps is searched once.
     for step in workflow.steps:

@@ -56,5 +56,5 @@ def test_a_client_that_cannot_connect_gives_up_at_the_timeout(cluster, client):
 
 
 def test_the_timeout_error_names_the_running_steps(client):
-    with pytest.raises(RunTimeoutError, match=r"took longer than 0\.2 s\. Under way: s$"):
+    with pytest.raises(RunTimeoutError, match=r"took longer than 0\.2 s\. In progress: s$"):
         client.run(Workflow([Step("s", "sleep", (1,))]), timeout=0.2)

@@ -222,7 +222,7 @@ def test_a_growing_run_can_be_cancelled_and_has_a_time_limit(cluster, tmp_path):
         run.wait(60)
     assert run.status is RunStatus.CANCELLED
 
-    with pytest.raises(RunTimeoutError, match=r"the run took longer than 0.5 s. Under way: "):
+    with pytest.raises(RunTimeoutError, match=r"the run took longer than 0.5 s. In progress: "):
         cluster.run(parse_workflow(text, names).workflow, timeout=0.5)
     Path(names["path"]).touch()
 

@@ -660,7 +660,7 @@ def test_a_run_that_takes_too_long_is_cancelled(shared):
     run = shared.run(Workflow([Step("quick", "echo", (1,)), Step("slow", "hang")]), timeout=0.5, check=False)
 
     assert type(run.exception) is RunTimeoutError
-    assert str(run.exception) == "the run took longer than 0.5 s. Under way: slow"
+    assert str(run.exception) == "the run took longer than 0.5 s. In progress: slow"
     assert isinstance(run.exception, TimeoutError)
     assert run.results == {"quick": 1}
     assert run.record.steps["slow"].status == "cancelled"
