@@ -207,7 +207,7 @@ class AsyncClient:
         try:
             self.start(plan, started, soon=True, waits=waits, listed=listed, lazy=lazy)
         except (ConnectionLostError, CannotTravelError):
-            # The node has ended in the meantime, and `begin` connects to another one. Or it explains the error.
+            # `begin` handles both: it connects to another node, or names the argument that cannot be pickled.
             del started[earlier:]
             return False
         return True
@@ -452,7 +452,7 @@ class AsyncClient:
     async def _connect_for(
         self, workflow: Workflow, timeout_s: float | None, *, uses_earlier: bool
     ) -> Mapping[FunctionName, Callable[..., Any]]:
-        """Connect, and repeat failed attempts as often as all steps allow retries, as no step has started yet.
+        """Refresh the functions and connect. The step with the fewest retries limits the connection attempts.
 
         Returns:
             See `LocalFunctions.refresh`.
@@ -586,7 +586,7 @@ class RunOwner:
 
 
 def with_saved_results(plan: Plan) -> tuple[Plan, Results]:
-    """Return the plan with only those earlier results that are on nodes of the cluster, and the others."""
+    """Split the earlier results: return a plan with those that are on nodes, and the others separately."""
     found: dict[StepName, Payload | None] = {}
     for source in {run.id: run for run, _ in plan.earlier.values()}.values():
         if source.saved is not None:
@@ -744,7 +744,7 @@ def _check_argument(step: Step, argument: str, value: object, check: Callable[[A
 
 
 def _check_wholly(value: object, argument: str) -> None:
-    """Same as check_serialisable, which checks only a sample of large data."""
+    """Like `check_serialisable`, but check all of a large value instead of a sample."""
     try:
         Payload(value).pack()
     except CannotTravelError as exc:

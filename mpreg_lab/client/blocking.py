@@ -122,7 +122,7 @@ def user_frames(frames: TracebackType | None) -> TracebackType | None:
 
 
 _AT_ONCE_S = 0.02
-"""Each wait begins with a plain one of this length, so that short runs do not need the frontend."""
+"""How long `wait` blocks before it uses the frontend, so that short runs do not need the frontend."""
 _SLICE_S = 0.1
 """The maximum duration of one wait: on some systems, a signal does not interrupt a wait or wake an event loop."""
 

@@ -128,7 +128,7 @@ class Run(SavedRun):
         self.copies_results = True
         """Whether results are copied for the caller, because other steps may use the same object."""
         self.template: GrowingWorkflow | None = None
-        """The workflow, if it has fan-outs over results. `workflow` then contains the steps that there were."""
+        """The workflow, if it has fan-outs over results. `workflow` then contains the expanded steps."""
         self.saved: Callable[[Iterable[StepName]], Mapping[StepName, Payload]] | None = None
         """Returns results from the store that the run was loaded from. None: the nodes of the cluster have them."""
         self.flush: Callable[[float], object] | None = None

@@ -86,7 +86,7 @@ class _ActiveRun:
     submit: Submit | None
     """The message that started the run. It is kept until the node confirms the run, in case it must be sent again."""
     sources: tuple[Run, ...]
-    """The runs whose results it reuses. They are kept as long, because nodes discard the results of a deleted run."""
+    """The runs whose results it reuses. Kept as long as `submit`: nodes discard the results of a deleted run."""
     began_s: float
     """When the run was submitted, on the clock of the event loop."""
     shared: RunRecord | None = None
@@ -188,7 +188,7 @@ class Session:
     def accepts_runs(self) -> bool:
         """Whether `submit_soon` is possible: the client is connected, without faults if the node is in this process."""
         peer = self.peer
-        if peer is None or peer.closed or peer.text:  # Whether a value can be sent as text is only known afterwards.
+        if peer is None or peer.closed or peer.text:  # Only encoding a value shows whether JSON supports it.
             return False
         return self.is_direct or not peer.connection.carries_objects
 
@@ -300,7 +300,7 @@ class Session:
                 self._request_thread()
             except KeyboardInterrupt:
                 self._has_thread = False
-                with suppress(ValueError):  # It has started.
+                with suppress(ValueError):  # A worker thread has already taken it.
                     self._waiting.remove(start)
                 raise
 
@@ -450,7 +450,7 @@ class Session:
         if seen >= active.version:
             if active.done is not None and self._remove(active):
                 if active.shared is not None:
-                    # It is a copy if the connection has just ended.
+                    # Restore the shared record: the run has a copy if the connection has just ended.
                     active.run.record = active.shared
                 active.run.finish(active.done)
         elif active.asked != seen:

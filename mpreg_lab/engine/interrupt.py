@@ -38,8 +38,8 @@ def interruptible(key: object, function: Callable[..., _Result], /, *args: Any, 
                     runtime.sleep(0)
                 if thread not in _interrupted:
                     break
-                # The function may have received it. A thread has at most one such exception, so raise it again here. To
-                # withdraw it is not enough: in Python 3.11, profilers and debuggers would then hang.
+                # The interrupt may still be pending. A thread has at most one, so raise it again and catch it here.
+                # Withdrawing it is not enough: in Python 3.11, profilers and debuggers would then hang.
                 _raise_in(thread)
                 while True:
                     pass

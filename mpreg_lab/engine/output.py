@@ -340,7 +340,7 @@ def _print_bars_of_steps(notebook: Any) -> None:
         setattr(kind, name, text_in_steps(name))
 
 
-# Not when a cluster starts, because the function of a step can be the first to import them.
+# Patch these modules on import, not when a cluster starts: a step can be the first to import them.
 after_import("matplotlib._pylab_helpers", _separate_figures)
 after_import("tqdm.std", _separate_bars)
 after_import("tqdm.notebook", _print_bars_of_steps)
@@ -348,12 +348,12 @@ after_import("tqdm.notebook", _print_bars_of_steps)
 
 _lock = runtime.Lock()
 _replaced: deque[_StepStream] = deque(maxlen=16)
-"""The latest streams. While a thread prints, Python does not count its reference to the stream (CPython 3.11)."""
+"""Keeps the latest streams alive, because `print` holds no reference to the stream that it uses (CPython 3.11)."""
 _users: set[int] = set()
 
 
 def install(user: object) -> None:
-    """Replace sys.stdout and sys.stderr, unless this has been done, until `uninstall` was called for all users."""
+    """Replace sys.stdout and sys.stderr if necessary. They stay replaced until all users have called `uninstall`."""
     if id(user) in _users and type(sys.stdout) is type(sys.stderr) is _StepStream:
         return
     with _lock:

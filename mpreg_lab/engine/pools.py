@@ -13,7 +13,7 @@ def send_code() -> None:
 
     By default, they are sent by name, but `__main__` does not contain those that this process has received.
     """
-    from multiprocessing.reduction import ForkingPickler  # It takes 10 ms, and only nodes in other processes need it.
+    from multiprocessing.reduction import ForkingPickler  # The import takes 10 ms; only node processes need it.
 
     ForkingPickler.reducer_override = _reduce  # type: ignore[method-assign]
 

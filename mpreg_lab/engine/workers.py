@@ -12,7 +12,7 @@ from mpreg_lab.loop_thread import uninterrupted
 from .output import Printed, capture_with
 
 _MOST_IDLE = 16
-"""Further idle threads end."""
+"""The maximum number of idle threads. Any further thread ends when it becomes idle."""
 _logger = logging.getLogger(__name__)
 
 

@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 KEPT_RUNS = 64
 """The number of ended runs whose results a node keeps, if their clients do not forget them earlier."""
 MOST_KEPT_RUNS = 50_000
-"""The same for clients that have requested to keep their runs. They forget each run that they no longer need."""
+"""Like KEPT_RUNS, for runs with `keep`. Their clients send Forget for each run that they no longer need."""
 KEEP_S = 30.0
 """How long a run continues after its client has lost the connection."""
 MOST_ALONE = 50_000

@@ -296,7 +296,7 @@ class ClusterPeers:
         self._node.calls.forget_for(name)
 
     def _drop_node(self, name: NodeName, reason: str = "") -> None:
-        """Close all connections to a node immediately, and lose its calls. If it is alive, it cancels them."""
+        """Close all connections to a node immediately, and treat its calls as lost. A live node cancels them."""
         link = self._links.pop(name, None)
         if link is not None:
             link.abort()

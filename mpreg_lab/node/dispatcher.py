@@ -109,7 +109,7 @@ class Dispatcher:
     def forget(self, executor: Executor) -> None:
         """Stop observing a node, because it was stopped."""
         self._busy.pop(executor, None)
-        self.brief = None  # After the last node, the threads end, and may not have begun with it.
+        self.brief = None  # This batch may never start, because the threads end when the last node stops.
 
     def _tick_later(self) -> None:
         self.lock.loop.call_later(TICK_S, self._tick)
@@ -237,7 +237,7 @@ class Batch:
         """Report the outcomes, and let other jobs use the slots."""
         with self._dispatcher.lock:
             self._report_outcomes()
-            # Later, as the steps that follow can use them.
+            # Free the slots after the outcomes are processed, so that the dependent steps can use them.
             self._dispatcher.lock.at_end(self.free_slots)
 
     def _report_outcomes(self) -> None:

@@ -178,10 +178,10 @@ class Executor:
         self._lock = self._dispatcher.lock
         self._jobs: dict[Job, None] = {}  # jobs that have a thread
         self._waiting: deque[Job] = deque()  # jobs that wait for a slot
-        self._taking = runtime.Lock()  # held while a thread moves a job from the second to the first
+        self._taking = runtime.Lock()  # held while a thread moves a job from `_waiting` to `_jobs`
         self._async_jobs: dict[RunId, dict[Job, None]] = {}  # by run, because slots do not limit their number
         self._async_count = 0
-        self._used = 0  # slots in use; briefly more than there are when a thread that waited for other steps continues
+        self._used = 0  # slots in use; can briefly exceed `_slots` when a waiting step resumes
         self._shared_s = 0.0  # when several slots were last in use
         self._outbox: deque[tuple[Job, Outcome, float]] = deque()
         self._woken = False
@@ -296,7 +296,7 @@ class Executor:
         call = job.calls[job.position]
         found = self.find(call.function)
         if found is not None and found[1]:
-            self._jobs.pop(job, None)  # It is there if its chain began with a sync function.
+            self._jobs.pop(job, None)  # The job is in `_jobs` if its chain began with a sync function.
             self._async_jobs.setdefault(job.run, {})[job] = None
             self._async_count += 1
             self._lock.send(partial(self._start_task, job))
@@ -328,7 +328,7 @@ class Executor:
     # --- for the dispatcher. The caller has the lock, except for `take_waiting` and `make_calls` ---
 
     def use_slot(self) -> None:
-        """Use a slot. There may be none if a thread that waited for other steps continues."""
+        """Occupy a slot. A step that resumes after waiting for other steps does so even if none is free."""
         self._used += 1
 
     def free_slot(self) -> None:
@@ -497,7 +497,7 @@ class Executor:
                 key = _key(call, call.caching, function, args, kwargs, printed)
                 if key is not None and (found := self._cache.find_now(key, call.caching.ttl_s)) is not None:
                     return _cached(job, call, found, began_s)
-            # What it sets for its thread, such as the precision of decimals, must not affect other steps.
+            # Context variables of the function, such as the precision of decimals, must not affect other steps.
             run = copy_context().run
             if self.interrupts:
                 value = interruptible(_attempt(job.run, call), run, function, *args, **kwargs)
@@ -602,7 +602,7 @@ class Executor:
                 self.ended += 1
                 if outcome.key in job.dropped:
                     self.late += 1
-                elif now_s > since_s:  # Its thread may have read the clock later.
+                elif now_s > since_s:  # The worker thread may have read the clock after this one.
                     force_setattr(outcome, "idle_s", now_s - since_s)  # It has not been sent yet.
             if outcome.key not in job.dropped:
                 found.setdefault((job.run, job.report), []).append(outcome)

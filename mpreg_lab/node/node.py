@@ -66,11 +66,11 @@ from .router import Router
 from .state_lock import StateLock
 
 _latest_classes: list[type] = []
-"""The classes that were last sent to replace earlier versions. Without references, old results would restore these."""
+"""Keeps the latest versions of classes alive. Otherwise, loading an old result would restore an earlier version."""
 
 
 async def load_functions(message: Register) -> tuple[dict[FunctionName, Function], float]:
-    """Return the functions in a message, if it does not contain classes, and the processor time for loading them.
+    """Return the functions in a message (none if it contains classes), and the processor time for loading them.
 
     They are loaded in a thread, because they may import modules.
 
@@ -217,7 +217,7 @@ if TYPE_CHECKING:
 _STUCK_S = 0.15
 """How long to wait for a cancelled call to end by itself."""
 _QUICK_START_S = 1.0
-"""The processor time for loading the functions of a node, above which it interrupts cancelled calls.
+"""A node interrupts cancelled calls if loading its functions took more processor time than this.
 
 Starting its process again ends all calls, but the new process must load the functions too.
 """

@@ -1,4 +1,4 @@
-"""The calls that a node coordinates without a run: a function, arguments, a node with a free slot, and an answer."""
+"""The calls that a node coordinates without a run. Each is sent directly to a node with a free slot."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class SingleCalls:
                 self._router.check(step, len(step.args), step.kwargs)
                 call.node = self._router.choose(step)
             except MpregError:
-                return False  # The error will be that of the run.
+                return False  # The call becomes a run, which reports the error.
             if call.node is None or call.ended.is_set():
                 return False
             self._calls[call.id] = call

@@ -1,1 +1,1 @@
-"""Define the messages between clients and nodes, and their encoding, without I/O."""
+"""Define the messages between clients and nodes, and their encoding. Only `shared_memory` does I/O."""

@@ -1,4 +1,4 @@
-"""What functions consist of, and cache keys: calls are equal if the code and the values of the arguments are equal.
+"""Function identities and cache keys. Calls are equal if the code and the values of the arguments are equal.
 
 The identity of a function includes its code and defaults, and the variables, functions and classes that it uses, except
 variables that it changes itself. Of libraries, only the names count.
@@ -269,7 +269,7 @@ class VariableUses(NamedTuple):
     read: frozenset[str]
 
 
-@functools.lru_cache(1024)  # It takes most of the time.
+@functools.lru_cache(1024)  # Analysing bytecode is slow.
 def variable_uses(code: CodeType) -> VariableUses:
     """Return how a function uses outer variables."""
     global_names, changed, whole = set[str](), set[str](), set[str]()
@@ -307,7 +307,7 @@ class _Hasher(pickle.Pickler):
     """A pickler whose output is only hashed. It represents arrays by their bytes, and functions by their code.
 
     Args:
-        parts: Receives functions and classes, whose code is then not part of the digest. None: it is.
+        parts: Collects functions and classes, whose code is then not hashed. None: their code is hashed.
     """
 
     def __init__(self, sink: _Sink, parts: list[Any] | None = None) -> None:
@@ -355,8 +355,8 @@ def _variable(value: Any) -> tuple[tuple[bytes, tuple[Any, ...]], int]:
 class Digests(Generic[T]):
     """Digests of variables.
 
-    Those of large objects are only computed once per notebook cell, because it takes a second per GB, and when a sample
-    of an array or table has changed.
+    Hashing takes a second per GB, so a large object is hashed once per notebook cell. An array or table is hashed again
+    if a sample of its items has changed.
 
     Args:
         compute: Returns the digest of a value, and its size in bytes.

@@ -848,7 +848,7 @@ def _build_traceback(frames: list[_FrameText]) -> Generator[TracebackType | None
             traceback = error.__traceback__
             assert traceback is not None
             assert traceback.tb_next is not None
-            # IPython never ends for an instruction that does not exist, such as -1.
+            # IPython hangs on an instruction offset that does not exist, such as -1.
             built.append(TracebackType(built.pop(), traceback.tb_next.tb_frame, traceback.tb_next.tb_lasti, line))
             del traceback
     del builder, names

@@ -26,7 +26,7 @@ _PARTS_AT_ONCE = 512
 _MOST_MAPPINGS = 128
 """The maximum number of mappings of this process, each of which needs two open files. The usual limit is 1,024."""
 _SMALL = 8
-"""A buffer is copied if it is smaller than the frame by this factor. Otherwise, it would keep the whole frame."""
+"""A buffer that is this many times smaller than its frame is copied, so that it does not keep the frame in memory."""
 
 
 def available() -> bool:
@@ -75,7 +75,7 @@ class OutgoingMemory:
                 if os.pwritev(self.descriptor, piece, written_bytes) < piece_bytes:
                     raise OSError("there is not enough shared memory")
             except OSError:
-                # The receiver may have opened it. Later, this would end the process that reads the frame.
+                # Free the memory, which the receiver may have open. Truncating it later would crash a reader.
                 os.ftruncate(self.descriptor, 0)
                 raise
             written_bytes += piece_bytes

@@ -32,7 +32,7 @@ LOOPBACK = frozenset(("127.0.0.1", "localhost", "::1"))
 MAX_WAITING = 128
 _CHECK_S = 0.05
 _MAX_CHECKS = 20
-"""How many checks may pass without a finished handshake while other connections wait, which is a second.
+"""How many checks (one second in total) may pass without a finished handshake while other connections wait.
 
 Checks are counted instead of time: a busy node is also slow to complete the handshakes of good clients, and then checks
 less often.

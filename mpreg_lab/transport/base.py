@@ -98,7 +98,7 @@ class MemoryConnection(Connection):
         self._ended = False
         self._lost = False
         self._woken = True
-        """Whether the delivery of frames is scheduled, or not possible yet or any more."""
+        """True if a delivery is already scheduled. Also True before `receive` and after the connection has ended."""
 
     @classmethod
     def pair(cls, name: str = "memory", other_name: str = "memory") -> tuple[MemoryConnection, MemoryConnection]:

@@ -40,7 +40,7 @@ _JOIN_BYTES = 1 << 18
 _logger = logging.getLogger("mpreg_lab.transport.websocket")
 # Failed handshakes, for example by port scanners, are not relevant in a notebook. Add a handler to see them.
 _logger.addHandler(logging.NullHandler())
-# Messages of INFO report each connection, and those below contain the headers, including the token. Older versions log
+# INFO messages report each connection, and DEBUG messages contain the headers, including the token. Older versions log
 # failed handshakes as errors. Use a filter instead of a level, because a logger with a level would send its messages to
 # handlers that only expect warnings.
 _logger.addFilter(lambda record: record.levelno > logging.INFO and record.msg != "opening handshake failed")

@@ -258,7 +258,7 @@ def levels(workflow: Workflow) -> tuple[tuple[StepName, ...], ...]:
 
 
 def named_groups(workflow: Workflow, latest: Callable[[FunctionName], Callable[..., Any] | None]) -> tuple[Group, ...]:
-    """Return the fan-outs. The parameters of those that have none are the arguments that differ between their steps.
+    """Return the fan-outs. If one has no parameters, derive them from the arguments that differ between its steps.
 
     Args:
         latest: Returns the function with this name, or None if it is not available.

@@ -254,7 +254,7 @@ class RunScheduler:
         self._waiters: dict[int, list[int]] = {}  # steps that wait for a lost result, by its step
         self._failed_on: dict[int, set[NodeName]] = {}
         self._tried: dict[int, tuple[Any, Failure]] = {}  # the last failure of a step that is retried
-        self._timers: list[tuple[float, int, int, bool]] = []  # (due_s, key, attempt, out), a heap
+        self._timers: list[tuple[float, int, int, bool]] = []  # a heap of (due_s, key, attempt, is a timeout)
         self._todo: list[Execute | Abort] = []
 
     @property

@@ -171,7 +171,7 @@ export class ClusterPicture {
   }
 
   /**
-   * The scale at which the picture is that wide, but neither enlarged nor too small to read.
+   * The scale that fits the picture into `width`. It is at most 1, and keeps the text readable.
    *
    * @param {number} width
    */

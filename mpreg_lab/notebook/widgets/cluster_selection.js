@@ -28,7 +28,7 @@ export function moveSelection(selection, before, after) {
 }
 
 /**
- * A link has its first node first.
+ * The link between two nodes, with the lower index first.
  *
  * @param {number} a
  * @param {number} b

@@ -78,7 +78,7 @@ export class ClusterView {
     this.scheduleUpdate = () => {
       this.frame ||= requestAnimationFrame(() => this.update());
     };
-    // After a restart of the kernel the buttons do nothing. The saved picture, if there is one, says as much.
+    // After a restart of the kernel the buttons do nothing. Show the saved picture instead, if there is one.
     this.handleRestart = () => {
       if (this.savedOutputs.any()) this.dispose();
     };
@@ -107,7 +107,7 @@ export class ClusterView {
     this.frame = 0;
     const scene = this.model.get("scene");
     const load = this.model.get("load");
-    // Traits arrive one by one: until both are there, they are about different nodes.
+    // Traits arrive one by one: until both have arrived, `scene` and `load` can describe different nodes.
     if (load.nodes.length !== scene.nodes.length) return;
     const before = this.scene;
     this.scene = scene;

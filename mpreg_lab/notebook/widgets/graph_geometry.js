@@ -27,7 +27,7 @@ export function linksOf(boxCount, edges) {
 }
 
 /**
- * A box with all that it needs and all that needs it, directly or not, and the edges between them.
+ * A box, its direct and indirect dependencies and dependents, and the edges between them.
  *
  * @param {Links[]} links
  * @param {number} box
@@ -37,7 +37,7 @@ export function related(links, box) {
   /** @type {Set<number>} */
   const edges = new Set();
   for (const direction of /** @type {const} */ (["up", "down"])) {
-    // A set that grows while it is iterated: its new items follow.
+    // The loop also visits the items that it adds to the set.
     const reached = new Set([box]);
     for (const from of reached) {
       for (const link of links[from][direction]) {
@@ -90,7 +90,7 @@ export function edgesAlong(edges, path) {
 }
 
 /**
- * How far to scroll so that the range from `low` to `high` is between `start` and `end`; its beginning if it is longer.
+ * How far to scroll to show the range `low` to `high` between `start` and `end`. If it does not fit, `low` is shown.
  *
  * @param {number} low
  * @param {number} high

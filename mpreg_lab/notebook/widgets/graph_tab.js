@@ -10,7 +10,7 @@ import { countsText, failureText, formatClock, formatDuration, formatKnownDurati
 /** @import { RunView } from "./run_view.js" */
 
 const MARGIN = 16;
-const TOP = 8; // What the durations and frames above the boxes need beside the margin.
+const TOP = 8; // Space for the durations and frames above the boxes, in addition to the margin.
 const [MIN_SCALE, MAX_SCALE] = [0.02, 3];
 const ZOOM_STEP = 1.25;
 // A graph that fits into the view at this scale is shown whole.
@@ -36,9 +36,9 @@ export class GraphTab {
     this.run = run;
     this.scene = run.scene; // Folding gives the run another scene and another graph.
     this.scale = previous?.scale ?? null; // null: fit the width.
-    /** A graph that grows does not get larger again when it is too high to be shown whole. */
+    /** Limits the scale, so that a growing graph does not zoom back in when it becomes too tall to fit. */
     this.greatestScale = 1;
-    /** Whether the user wants to see it; null: only for longer runs with dependencies. */
+    /** Whether to show the critical path; null: only for longer runs with dependencies. */
     this.wantsCriticalPath = /** @type {boolean | null} */ (null);
     if (previous) this.wantsCriticalPath = previous.wantsCriticalPath;
     /** @type {RunDetail | null} */
@@ -274,7 +274,7 @@ export class GraphTab {
   }
 
   /**
-   * Names the step under the mouse in its tooltip, which thousands of squares do not have from the start.
+   * Sets the tooltip of the square under the mouse. This happens on demand, as there can be thousands of squares.
    *
    * @param {Event} event
    */
@@ -409,7 +409,7 @@ export class GraphTab {
     return this.scale ?? this.readableScale();
   }
 
-  /** The scale at which the whole graph is visible, or else its width, but neither enlarged nor too small to read. */
+  /** The scale that fits the whole graph, or else its width. It is at most 1, and keeps the text readable. */
   readableScale() {
     const width = Math.min(this.greatestScale, ((this.pane.clientWidth || this.run.width) - 2) / this.width);
     const whole = Math.min(width, MAX_HEIGHT / this.height);

@@ -13,7 +13,7 @@
  */
 
 /**
- * Sends a message to Python, through a channel if it runs in this browser.
+ * Sends a message to Python, through a channel if Python runs in this browser.
  *
  * @param {Model<any>} model
  * @param {object} content

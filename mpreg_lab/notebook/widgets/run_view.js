@@ -206,7 +206,7 @@ export class RunView {
     this.updateTimer();
   }
 
-  /** The view is given another run when the user runs the workflow again: then answers about the last one are wrong. */
+  /** A rerun replaces the run in this view, so answers about the previous run no longer apply. */
   updateRerun() {
     const { count = 0, text = "" } = this.model.get("reruns");
     if (this.runCount === count) return;
@@ -467,7 +467,7 @@ export class RunView {
   }
 
   /**
-   * Sends a question about a step. `onAnswer` is called with the answer; before that with a hint if it takes long.
+   * Sends a question about a step. `onAnswer` receives the answer. If the kernel is slow, it first receives a hint.
    *
    * @param {Question} question
    * @param {number} step

@@ -1,5 +1,5 @@
 // @ts-check
-// What follows from the scene and the statuses of the steps of a run.
+// Values derived from the scene and the statuses of the steps of a run.
 
 /** @import { Picture, RunState, StepStatus } from "./run_messages.d.ts" */
 
