@@ -146,9 +146,9 @@ class Driver:
             self._alarm.cancel()
             self._alarm = None
         if self._due_s is not None and not self._over:
-            self._alarm = self._loop.call_at(self._began_s + self._due_s, self._ring, self._due_s)
+            self._alarm = self._loop.call_at(self._began_s + self._due_s, self._tick, self._due_s)
 
-    def _ring(self, due_s: float) -> None:
+    def _tick(self, due_s: float) -> None:
         # The event loop may call this slightly early, but the scheduler expects the time that it requested.
         with self._lock:
             self._alarm = self._due_s = None

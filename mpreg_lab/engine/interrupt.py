@@ -62,7 +62,8 @@ def interrupt(key: object) -> bool:
                 possible = _is_in_user_code(thread)
                 if possible:
                     _raise_in(thread)
-                    _interrupted.add(thread)  # Not before, because an earlier exception can arrive at any moment.
+                    # Only now: until then, the thread could catch an earlier interrupt and remove this entry.
+                    _interrupted.add(thread)
             _interrupting.discard(thread)
     return possible
 

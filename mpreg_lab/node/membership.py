@@ -279,7 +279,7 @@ class Membership:
         if record is None or name == self._name or record.state >= state:
             return
         if generation is None or generation >= record.member.generation:
-            self._mark_gone(record, state)
+            self._mark_lost_or_left(record, state)
 
     def _begin(self, now_s: float) -> bool:
         """Begin to handle an input. Return False if this node has left.
@@ -374,7 +374,7 @@ class Membership:
         if record is None or not record.live:
             return
         if probe.refused:
-            self._mark_gone(record, NodeState.LOST)
+            self._mark_lost_or_left(record, NodeState.LOST)
             self._tell_some(probe.target, self._timing.helpers)
         elif self._suspect(record):
             # The buddy system (Lifeguard, section IV-C): notify the suspect first, so that it can refute the suspicion.
@@ -402,7 +402,7 @@ class Membership:
         """Consider all members lost if still no messages have arrived."""
         if self._now_s - self._heard_s >= self._timing.silence_s + self._timing.least_suspicion_s:
             for record in self._live_others:
-                self._mark_gone(record, NodeState.LOST)
+                self._mark_lost_or_left(record, NodeState.LOST)
 
     # --- messages ---
 
@@ -519,7 +519,7 @@ class Membership:
         """Apply a rumour if it is newer: the higher incarnation wins, then the worse state."""
         generation = record.member.generation
         if rumour.generation > generation and rumour.state > NodeState.SUSPECTED:
-            self._mark_gone(record, rumour.state)
+            self._mark_lost_or_left(record, rumour.state)
             # This generation has no description yet. The version -1 ensures that it is requested if the node is alive.
             member = msgspec.structs.replace(record.member, generation=rumour.generation, version=-1)
             self._put(Record(member, rumour.incarnation, rumour.state))
@@ -528,7 +528,7 @@ class Membership:
         if (rumour.incarnation, rumour.state) > (record.incarnation, record.state):
             updated = Record(record.member, rumour.incarnation, rumour.state)
             if rumour.state > NodeState.SUSPECTED:
-                self._mark_gone(record, rumour.state, incarnation=rumour.incarnation)
+                self._mark_lost_or_left(record, rumour.state, incarnation=rumour.incarnation)
                 return
             self._revive(record, updated)
             if rumour.state is NodeState.SUSPECTED:
@@ -600,9 +600,9 @@ class Membership:
         """Mark a node as lost if it has not refuted the suspicion in time."""
         suspicion, record = self._suspicions.get(name), self._roster.get(name)
         if suspicion is not None and record is not None and suspicion.ends_s <= self._now_s:
-            self._mark_gone(record, NodeState.LOST)
+            self._mark_lost_or_left(record, NodeState.LOST)
 
-    def _mark_gone(self, record: Record, state: NodeState, *, incarnation: int | None = None) -> None:
+    def _mark_lost_or_left(self, record: Record, state: NodeState, *, incarnation: int | None = None) -> None:
         """Mark a node as lost or left. Its record is kept for a while, so that old rumours do not revive it."""
         name = record.member.name
         self._put(Record(record.member, record.incarnation if incarnation is None else incarnation, state))
