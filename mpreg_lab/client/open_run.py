@@ -338,7 +338,8 @@ class OpenRun(Run):
             return Ref(names[self._rows[run.id, ref.step]], ref.path, ref.otherwise)
 
         steps = zip(run.workflow.steps, part.rows, strict=True)
-        return {r: with_references(replace(step, name=names[r]), rename) for step, r in steps if r is not None}
+        renamed = partial(with_references, resolve=rename, plain={})
+        return {r: renamed(replace(step, name=names[r])) for step, r in steps if r is not None}
 
     @uninterrupted
     def add_call(self, step: Step, needs: Sequence[CallFuture], future: CallFuture) -> Part:
@@ -657,7 +658,8 @@ class GrowingRun(OpenRun):
                 found = self.ref(ref.step)
                 return Ref(found.step, ref.path, ref.otherwise, found.run)
 
-            workflow = Workflow([with_references(step, resolve) for step in ready], self._growth.returned(ready))
+            resolved = map(partial(with_references, resolve=resolve, plain={}), ready)
+            workflow = Workflow(resolved, self._growth.returned(ready))
             run = self._submit(workflow)
             changed = self._changes  # The callback must not refer to `self`, as results would stay until a collection.
             run.on_change(lambda _: changed.set())

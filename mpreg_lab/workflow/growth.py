@@ -16,6 +16,7 @@ from .model import (
     Group,
     GrowingWorkflow,
     ParameterValue,
+    PlainArguments,
     Ref,
     Step,
     Workflow,
@@ -42,7 +43,9 @@ def sketch(workflow: Workflow) -> Workflow:
     growth = Growth(workflow)
     names = {fan_out.step.name for fan_out in workflow.fan_outs}
     steps = (*workflow.steps, *(fan_out.step for fan_out in workflow.fan_outs))
-    indices = (ref.path[0] for step in steps for ref in references(step) if ref.step in names and ref.path)
+    indices = (
+        ref.path[0] for step in steps for ref in references(step, growth._plain) if ref.step in names and ref.path
+    )
     length = max([1, *(index + 1 if index >= 0 else -index for index in indices if type(index) is int)])
     growth.expand(lambda _: StepStatus.DONE, lambda _: (length, {}))
     return Workflow(tuple(growth.waiting.values()), workflow.returns, growth.groups, workflow.name)
@@ -72,6 +75,7 @@ class Growth:
         self._fan_outs = {fan_out.step.name: fan_out for fan_out in workflow.fan_outs}
         self._members: dict[StepName, Group] = {}
         self._items: dict[StepName, tuple[int, Parameters]] = {}
+        self._plain: PlainArguments = {}
         names = (*self.waiting, *self._fan_outs)
         self.returns = unused(names, self.groups, self._needed) if workflow.returns is None else workflow.returns
 
@@ -95,7 +99,7 @@ class Growth:
         blocked: dict[StepName, StepName] = {}
         lost: dict[StepName, StepName] = {}
         for step in self.waiting.values():
-            for need in {ref.step for ref in references(step) if ref.run is None}:
+            for need in {ref.step for ref in references(step, self._plain) if ref.run is None}:
                 if need in self.waiting:
                     dependents.setdefault(need, []).append(step.name)
                 elif cause := self._lost_with(need, status(need)):
@@ -122,7 +126,7 @@ class Growth:
     def _needed(self) -> set[StepName]:
         """The steps and fan-outs whose results are needed by steps that have not started."""
         left = (*self.waiting.values(), *(fan_out.step for fan_out in self._fan_outs.values()))
-        needed = {ref.step for step in left for ref in references(step)}
+        needed = {ref.step for step in left for ref in references(step, self._plain)}
         return needed | {fan_out.items for fan_out in self._fan_outs.values()}
 
     def expand(self, status: Status, describe: Describe) -> None:
@@ -162,10 +166,10 @@ class Growth:
         self._members[template.name] = Group(template.name, names, parameters)
         self.groups = (*self.groups, self._members[template.name])
         for name, step in self.waiting.items():
-            if any(ref.step == template.name for ref in references(step)):
-                self.waiting[name] = with_references(step, self._member)
+            if any(ref.step == template.name for ref in references(step, self._plain)):
+                self.waiting[name] = with_references(step, self._member, plain=self._plain)
         for i, name in enumerate(names):
-            step = with_references(template, partial(self._member, position=i))
+            step = with_references(template, partial(self._member, position=i), plain=self._plain)
             self.waiting[name] = msgspec.structs.replace(step, name=name)
 
     def _member(self, ref: Ref, position: int = 0) -> Ref | list[Ref]:

@@ -311,13 +311,17 @@ MAX_DEPTH = 200
 """The maximum nesting of lists, tuples, sets and dicts in an argument. Pickle and JSON have limits of their own."""
 
 _CONTAINERS = (list, tuple, dict, set, frozenset)
+_FEW_ITEMS = 4
+
+PlainArguments = dict[int, Any]
+"""Arguments without references, by their ids. With it, a large argument of many steps is searched only once."""
 
 
-def references(step: Step, plain: set[int] | None = None) -> list[Ref]:
+def references(step: Step, plain: PlainArguments | None = None) -> list[Ref]:
     """Return all references in the arguments of a step, including those nested in lists, tuples, sets and dict values.
 
     Args:
-        plain: The ids of arguments without references. They are not searched, and others of this step are added.
+        plain: These arguments are not searched. Further arguments without references are added.
 
     Raises:
         InvalidStepError: If a reference is the key of a dict, if arguments are nested too deeply, or if a step with
@@ -330,13 +334,15 @@ def references(step: Step, plain: set[int] | None = None) -> list[Ref]:
             found.append(value)
         elif isinstance(value, _CONTAINERS) and (plain is None or id(value) not in plain):
             deeper.append(value)
-    if deeper:
-        direct = len(found)
-        again = _search(step, deeper, found)
-        if again and found:
-            _refuse_loops(step)
-        elif not again and len(found) == direct and plain is not None:
-            plain.update(map(id, deeper))
+    has_loop = False
+    for value in deeper:
+        before = len(found)
+        if _search(step, [value], found) and _contains_itself(step, value, set(), set()):
+            has_loop = True
+        elif plain is not None and len(found) == before:
+            plain[id(value)] = value
+    if has_loop and found:
+        _refuse_loops(step)
     return found
 
 
@@ -394,7 +400,7 @@ def _contains_itself(step: Step, value: Any, above: set[int], clean: set[int]) -
         raise _too_deep(step)
     above.add(id(value))
     inside = value.values() if isinstance(value, dict) else value
-    if any(_contains_itself(step, item, above, clean) for item in inside):
+    if _may_contain(inside, Ref) and any(_contains_itself(step, item, above, clean) for item in inside):
         return True
     above.discard(id(value))
     clean.add(id(value))
@@ -435,7 +441,7 @@ def substitute(value: Any, resolve: Callable[[Any], object], kind: type = Ref) -
 
 
 def _substitute_inside(value: Any, resolve: Callable[[Any], object], kind: type) -> Any:
-    if not _may_contain(value.values() if isinstance(value, dict) else value, kind):
+    if len(value) > _FEW_ITEMS and not _may_contain(value.values() if isinstance(value, dict) else value, kind):
         return value
     if isinstance(value, dict):
         pairs = {key: substitute(item, resolve, kind) for key, item in value.items()}
@@ -449,10 +455,17 @@ def _substitute_inside(value: Any, resolve: Callable[[Any], object], kind: type)
     return items if container is list else container(items)
 
 
-def with_references(step: Step, resolve: Callable[[Any], object], kind: type = Ref) -> Step:
-    """Return a step whose references are replaced. See `substitute`."""
-    args = tuple([substitute(value, resolve, kind) for value in step.args])
-    kwargs = {key: substitute(value, resolve, kind) for key, value in step.kwargs.items()}
+def with_references(
+    step: Step, resolve: Callable[[Any], object], kind: type = Ref, plain: PlainArguments | None = None
+) -> Step:
+    """Return a step whose references are replaced. See `substitute`, and `references` for `plain`."""
+    if plain is not None and not references(step, plain):
+        return step
+
+    def replaced(value: Any) -> Any:
+        return value if plain and id(value) in plain else substitute(value, resolve, kind)
+
+    args, kwargs = tuple(map(replaced, step.args)), {key: replaced(value) for key, value in step.kwargs.items()}
     return msgspec.structs.replace(step, args=args, kwargs=kwargs)
 
 

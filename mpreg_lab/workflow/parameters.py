@@ -92,11 +92,11 @@ def step_with(group: Group, key: Sequence[object]) -> StepName:
     columns = group.parameters
     if not columns:
         raise UnknownStepError(f"the steps of {group.name!r} have no parameters. Use their positions: {group.name}[0]")
-    known = ", ".join(f"{name} ({_listed(column)})" for name, column in columns.items())
+    known = (f"{name} ({_listed(column)})" for name, column in columns.items())
     if len(key) != len(columns):
         raise UnknownStepError(
             f"a step of {group.name!r} has {len(columns)} parameter{'' if len(columns) == 1 else 's'}, but {len(key)} "
-            f"value{' was' if len(key) == 1 else 's were'} given. Its parameters: {known}"
+            f"value{' was' if len(key) == 1 else 's were'} given. Its parameters: {', '.join(known)}"
         )
     positions: Iterable[int] = range(len(group.steps))
     for value, column in zip(key, columns.values(), strict=True):
@@ -106,7 +106,7 @@ def step_with(group: Group, key: Sequence[object]) -> StepName:
     if len(found) != 1:
         given = ", ".join(f"{name}={_described(value)[0]!r}" for name, value in zip(columns, key, strict=True))
         if not found:
-            raise UnknownStepError(f"{group.name!r} has no step with {given}. Its parameters: {known}")
+            raise UnknownStepError(f"{group.name!r} has no step with {given}. Its parameters: {', '.join(known)}")
         names = ", ".join(group.steps[i] for i in found[:3]) + (", ..." if len(found) > 3 else "")
         raise UnknownStepError(f"{group.name!r} has {len(found)} steps with {given}: {names}. Use one of these names")
     return group.steps[found[0]]

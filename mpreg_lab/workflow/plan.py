@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 import sys
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from functools import partial
 from inspect import signature
@@ -25,7 +25,17 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.types import FunctionName, NodeName, StepName
 
-from .model import Group, GrowingWorkflow, ParameterValue, Ref, Step, Workflow, references, with_references
+from .model import (
+    Group,
+    GrowingWorkflow,
+    ParameterValue,
+    PlainArguments,
+    Ref,
+    Step,
+    Workflow,
+    references,
+    with_references,
+)
 from .parameters import parameters_of
 from .record import RunRecord, StepRecord, StepTable
 
@@ -161,7 +171,7 @@ def validate(workflow: Workflow) -> Plan:
     if len(keys) == 1 and not workflow.groups and workflow.returns is None and not references(workflow.steps[0]):
         return Plan(workflow, keys, ((),), ((),), (0,), tuple(keys))  # A shortcut, because each future has a plan.
     needs = []
-    plain: set[int] = set()  # A large argument of many steps is searched once.
+    plain: PlainArguments = {}
     for step in workflow.steps:
         wanted: dict[int, None] = {}
         for ref in references(step, plain):
@@ -189,18 +199,19 @@ def with_earlier_results(workflow: W) -> tuple[W, dict[StepName, tuple[Any, Step
     taken = {step.name for step in (*workflow.steps, *(fan_out.step for fan_out in fan_outs))}
     taken |= {group.name for group in workflow.groups}
     found: dict[tuple[Any, StepName], StepName] = {}
+    numbers: dict[StepName, Iterator[int]] = {}
 
     def local(ref: Ref) -> Ref:
         if ref.run is None:
             return ref
         source = ref.run, ref.step
         if source not in found:
-            numbered = (StepName(f"{ref.step} {number}") for number in count(2))
+            numbered = (StepName(f"{ref.step} {number}") for number in numbers.setdefault(ref.step, count(2)))
             found[source] = next(name for name in chain((ref.step,), numbered) if name not in taken)
             taken.add(found[source])
         return Ref(found[source], ref.path, ref.otherwise)
 
-    changed = map_steps(workflow, partial(with_references, resolve=local))
+    changed = map_steps(workflow, partial(with_references, resolve=local, plain={}))
     steps = (*changed.steps, *(Step(name, EARLIER_RESULT, (step,)) for (_, step), name in found.items()))
     return replace(changed, steps=steps), {name: source for source, name in found.items()}
 

@@ -9,6 +9,7 @@ import threading
 import tracemalloc
 from collections import Counter
 from collections.abc import Callable, Iterator
+from operator import getitem
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -16,12 +17,12 @@ from typing import Any
 import pytest
 
 import mpreg_lab
-from mpreg_lab import LocalCluster, Ref, Step, Workflow
+from mpreg_lab import LocalCluster, Ref, Step, Workflow, parse_workflow
 from mpreg_lab.node.executor import INLINE_BYTES
 from mpreg_lab.workflow.model import Group
 
 PACKAGE = str(Path(mpreg_lab.__file__).parent)
-TIMERS = ("Executor.report_running", "Executor._started_jobs", "Job.current")
+TIMERS = ("Executor.report_running", "_JobsByRun.all", "Job.current")
 """These run regularly, so their work depends on the speed of the machine."""
 
 
@@ -67,6 +68,17 @@ def map_with_a_shared_table(cluster: LocalCluster, count: int) -> None:
     assert list(cluster.map(len, [rows] * count)) == [count] * count
 
 
+def growth_with_a_shared_table(cluster: LocalCluster, count: int) -> None:
+    text = "items = echo(numbers)\npicked = [getitem(rows, i) for i in items]"
+    names = {"numbers": list(range(count)), "rows": [(i, ()) for i in range(count)]}
+    cluster.register(getitem)
+    assert cluster.run(parse_workflow(text, names).workflow)["picked"] == names["rows"]
+
+
+def call_with_many_futures(cluster: LocalCluster, count: int) -> None:
+    assert cluster.submit(sum, [cluster.submit("echo", 1) for _ in range(count)]).result() == count
+
+
 def cancelled_futures(cluster: LocalCluster, count: int) -> None:
     wait = endless_function(cluster)
     futures = [cluster.submit("endless", i) for i in range(count)]
@@ -97,7 +109,18 @@ def lines() -> Iterator[Counter[str]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("load", [layers, large_results, many_fan_outs, map_with_a_shared_table, cancelled_futures])
+@pytest.mark.parametrize(
+    "load",
+    [
+        layers,
+        large_results,
+        many_fan_outs,
+        map_with_a_shared_table,
+        growth_with_a_shared_table,
+        call_with_many_futures,
+        cancelled_futures,
+    ],
+)
 def test_no_function_visits_all_steps_for_each_step(load, lines):
     count = 1000
     with LocalCluster(1, transport="ws") as cluster:
