@@ -12,7 +12,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.output import failure
-from mpreg_lab.errors import MpregError, OverloadedError, ProtocolError, ReferenceValueError, StepNotFinishedError
+from mpreg_lab.errors import (
+    MpregError,
+    NodeLostError,
+    OverloadedError,
+    ProtocolError,
+    ReferenceValueError,
+    StepNotFinishedError,
+)
 from mpreg_lab.protocol.messages import (
     AwaitCalls,
     Call,
@@ -132,10 +139,22 @@ class NodeCalls:
             values = self.values(calls.run)
             values.update(calls.values)
             self._origins[calls.run] = origin
-            if _missing(calls, values):
-                self._lock.send(lambda: self._node.background.spawn(self._fetch_and_work(calls, values, pack=pack)))
-            else:
-                self._work(calls, values, pack=pack)
+            try:
+                self.check_room()
+            except OverloadedError as error:
+                origin.report(failed_calls(calls, error))
+                return
+            run, name, number, direct = calls.run, origin.name, calls.number, origin.is_direct
+            jobs = [Job(run, chain.calls, values, pack, name, number, direct) for chain in calls.chains]
+            self.submit(calls, jobs, self.executor)
+
+    def submit(self, calls: Calls, jobs: list[Job], to: Executor) -> None:
+        """Submit the jobs of a message to an executor, each one as soon as the results that it needs are here."""
+        if calls.held and jobs and (missing := _missing(calls, jobs[0].values)):
+            to.expect(jobs)
+            self._lock.send(lambda: self._node.background.spawn(self._fetch_and_submit(calls, missing, jobs, to)))
+        else:
+            to.submit(*jobs)
 
     def take_directly(
         self, entry: Node, run: RunId, chains: Iterable[tuple[Call, ...]], values: dict[StepName, Payload]
@@ -262,29 +281,53 @@ class NodeCalls:
         taken.add(calls.number)
         return before
 
-    # --- execution ---
+    # --- results of other nodes ---
 
-    async def _fetch_and_work(self, calls: Calls, values: dict[StepName, Payload], *, pack: bool) -> None:
-        missing = _missing(calls, values)
+    async def _fetch_and_submit(self, calls: Calls, missing: list[StepName], jobs: list[Job], to: Executor) -> None:
+        values = jobs[0].values
+        fetches = {step: asyncio.ensure_future(self._fetch_input(calls, step, values)) for step in missing}
+        default = () if any(call.fetches for job in jobs for call in job.calls) else missing
+
+        async def submit(job: Job) -> None:
+            inputs = [(call, step) for call in job.calls for step in call.fetches or default]
+            for call, step in inputs:
+                if step in fetches and (error := await fetches[step]) is not None:
+                    job.unfetched = _failed(call, self._explained(error, call, calls.held[step]))
+                    break
+            if self._values.get(calls.run) is not values:  # The run was forgotten in the meantime.
+                job.dropped = frozenset(call.key for call in job.calls)
+            to.submit_expected([job])
+
+        await asyncio.gather(*fetches.values(), *map(submit, jobs))
+
+    async def _fetch_input(self, calls: Calls, step: StepName, values: dict[StepName, Payload]) -> MpregError | None:
+        """Fetch a result and add it to the values of the run. Return the error if it is not available."""
+        held = calls.held[step]
         try:
-            fetched = await asyncio.gather(
-                *(self._fetch(calls.held[step], calls.items.get(step, ())) for step in missing)
-            )
+            value = await self._fetch(held, calls.items.get(step, ()))
         except MpregError as error:
-            with self._lock:
-                self._fail(calls, error)
-            return
+            return error
         with self._lock:
-            for step, value in zip(missing, fetched, strict=True):
-                known = values.get(step)
-                if type(value) is not SomeItems:
-                    held = calls.held[step]
-                    values[step] = self.values(held.run)[held.step] = value
-                elif type(known) is SomeItems:
-                    known.value().update(value.value())
-                elif known is None:
-                    values[step] = value
-            self._work(calls, values, pack=pack)
+            if self._values.get(calls.run) is not values:
+                return None  # The run was forgotten, so the result would never be discarded.
+            known = values.get(step)
+            if type(value) is not SomeItems:
+                values[step] = self.values(held.run)[held.step] = value
+            elif type(known) is SomeItems:
+                known.value().update(value.value())
+            elif known is None:
+                values[step] = value
+        return None
+
+    def _explained(self, error: MpregError, call: Call, held: RemoteResult) -> MpregError:
+        """Return the error of a call whose input could not be fetched."""
+        if not isinstance(error, ConnectionError):
+            return error
+        return NodeLostError(
+            f"step {call.step!r} cannot run, because node {self._node.name!r} could not fetch the result of step "
+            f"{held.step!r} from node {held.node!r}: {error}. Run it again: run.rerun(from_failed=True)",
+            step=call.step,
+        )
 
     async def _fetch(self, held: RemoteResult, items: tuple[int, ...]) -> Payload:
         """Fetch a result from the node that stores it, only once for all calls that need it, in any run.
@@ -303,21 +346,6 @@ class NodeCalls:
             fetching = self._fetching[held] = asyncio.ensure_future(self._node.fetch(held.node, held.run, held.step))
             fetching.add_done_callback(lambda _: self._fetching.pop(held))
         return await fetching
-
-    def _work(self, calls: Calls, values: dict[StepName, Payload], *, pack: bool) -> None:
-        origin = self._origins.get(calls.run)
-        if origin is None:
-            return  # The run was forgotten while values were fetched.
-        try:
-            self.check_room()
-        except OverloadedError as error:
-            self._fail(calls, error)
-            return
-        run, name, number, direct = calls.run, origin.name, calls.number, origin.is_direct
-        self.executor.submit(*[Job(run, chain.calls, values, pack, name, number, direct) for chain in calls.chains])
-
-    def _fail(self, calls: Calls, error: MpregError) -> None:
-        self._report(calls.run, failed_calls(calls, error))
 
     def _report(self, run: RunId, outcomes: list[Outcome]) -> None:
         origin = self._origins.get(run)
@@ -345,12 +373,11 @@ def _missing(calls: Calls, values: Mapping[StepName, Payload]) -> list[StepName]
 
 def failed_calls(calls: Calls, error: MpregError) -> list[Outcome]:
     """Return the outcomes of calls that cannot begin. The first call of each chain fails."""
-    description, firsts = failure(error), (chain.calls[0] for chain in calls.chains)
-    return [
-        # A payload for each call, because the client empties it.
-        CallFailed(call.key, call.attempt, 0.0, None, 0.0, Payload(error), description)
-        for call in firsts
-    ]
+    return [_failed(chain.calls[0], error) for chain in calls.chains]
+
+
+def _failed(call: Call | Outcome, error: MpregError) -> CallFailed:
+    return CallFailed(call.key, call.attempt, 0.0, None, 0.0, Payload(error), failure(error))
 
 
 def _report_to(peer: Peer, done: CallsDone) -> None:
@@ -362,9 +389,7 @@ def _report_to(peer: Peer, done: CallsDone) -> None:
             for outcome in done.outcomes:
                 _report_to(peer, CallsDone(done.run, (outcome,)))
             return
-        (bad,) = done.outcomes
-        payload = Payload(error)
-        peer.post(CallsDone(done.run, (CallFailed(bad.key, bad.attempt, 0.0, None, 0.0, payload, failure(error)),)))
+        peer.post(CallsDone(done.run, (_failed(done.outcomes[0], error),)))
 
 
 def _return_memory() -> None:

@@ -195,11 +195,18 @@ class ClientRuns:
         served = self._served.get(run)
         return served is not None and (served.peer is None or not served.peer.connection.carries_objects)
 
-    def lost(self, name: NodeName, unsent: Collection[Calls] = (), reason: str = "") -> None:
-        """Handle the loss of a node. `unsent` contains the calls that it never received."""
+    def lost(
+        self, name: NodeName, unsent: Collection[Calls] = (), reason: str = "", *, is_member: bool = False
+    ) -> None:
+        """Handle the loss of a node.
+
+        Args:
+            unsent: The calls that it never received.
+            is_member: Whether only the connection was lost. The node may still have its results.
+        """
         with self._lock:
             for served in list(self._served.values()):
-                served.run.lost(name, unsent, reason)
+                served.run.lost(name, unsent, reason, is_member=is_member)
             self._single.lost(name, unsent, reason)
 
     def closed(self, peer: Peer) -> None:

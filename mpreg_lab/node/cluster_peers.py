@@ -292,23 +292,23 @@ class ClusterPeers:
         reason = self._node.losing(name)
         self._router.remove(name)
         self._link_monitor.forget(name)
-        self._drop_node(name, reason)
+        self._drop_node(name, reason, is_member=False)
         self._node.calls.forget_for(name)
 
-    def _drop_node(self, name: NodeName, reason: str = "") -> None:
+    def _drop_node(self, name: NodeName, reason: str, *, is_member: bool) -> None:
         """Close all connections to a node immediately, and treat its calls as lost. A live node cancels them."""
         link = self._links.pop(name, None)
         if link is not None:
             link.abort()
         for peer in [peer for peer, other in self._names.items() if other == name]:
             peer.abort()
-        self._lose_calls(name, link, reason)
+        self._lose_calls(name, link, reason, is_member=is_member)
 
-    def _lose_calls(self, name: NodeName, link: Link | None, reason: str) -> None:
+    def _lose_calls(self, name: NodeName, link: Link | None, reason: str, *, is_member: bool) -> None:
         # Record the fault before the runs handle the loss, because they may end then.
         self._record_loss(name)
-        unsent = () if link is None else link.unsent
-        self._node.runs.lost(name, [message for message in unsent if isinstance(message, Calls)], reason)
+        unsent = [] if link is None else [message for message in link.unsent if isinstance(message, Calls)]
+        self._node.runs.lost(name, unsent, reason, is_member=is_member)
 
     def _record_loss(self, name: NodeName) -> None:
         if name not in self._recorded_lost:
@@ -376,7 +376,7 @@ class ClusterPeers:
             # The node remains a member, because others may reach it. The router must know first, so that the lost calls
             # are not sent to the same node again.
             self._router.doubt(name)
-            self._drop_node(name)
+            self._drop_node(name, "", is_member=self.knows(name))
         if owing:
             self._schedule_check()
 
@@ -442,7 +442,7 @@ class ClusterPeers:
             self._link_monitor.refused(name)
             self._router.doubt(name)
         self._gossip.broken(name)
-        self._lose_calls(name, link, reason)
+        self._lose_calls(name, link, reason, is_member=self.knows(name))
 
 
 class Link:

@@ -38,8 +38,8 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import NodeName, RunId, StepName
-from mpreg_lab.workflow.model import Step, references
-from mpreg_lab.workflow.plan import Earlier, Plan, Reuse
+from mpreg_lab.workflow.model import PlainArguments, Step, references
+from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse
 from mpreg_lab.workflow.record import FaultNote, RunRecord, StepStatus
 from mpreg_lab.workflow.scheduler import (
     Abort,
@@ -197,6 +197,7 @@ class EntryRun:
         self._plan = plan
         self._wanted = plan.wanted
         self._arguments = submit.arguments
+        self._plain_arguments: PlainArguments = {}
         self._shared_by: dict[int, list[SharedArgument]] = {}
         for shared in submit.shared:
             for key in shared.steps:
@@ -215,6 +216,7 @@ class EntryRun:
         """The runs whose results this run uses, if these results are still on the nodes that computed them."""
         self._has_remote_results = bool(self.sources)
         self._lost_results: set[int] = set()  # results that were lost with their nodes
+        self._doubtful_results: set[int] = set()  # results on nodes that could not be reached, but may be alive
         _, record, values = submit.local if isinstance(submit.local, LocalRun) else (None, None, None)
         self._scheduler = RunScheduler(plan, placer, reuse, nodes, record, values)
         self.report = RunReport(submit.u, self._scheduler.record, kept=kept, shared=record is not None)
@@ -287,8 +289,8 @@ class EntryRun:
         """Cancel the run. RunDone contains the cause."""
         self._driver.cancel(cause)
 
-    def lost(self, node: NodeName, unsent: Iterable[Calls] = (), reason: str = "") -> None:
-        """Handle the loss of a node. `unsent` contains the calls that it never received."""
+    def lost(self, node: NodeName, unsent: Iterable[Calls], reason: str, *, is_member: bool) -> None:
+        """Handle the loss of a node, or of the connection to it. See `ClientRuns.lost`."""
         self._has.pop(node, None)
         self._has_shared.pop(node, None)
         lost = set()
@@ -299,6 +301,8 @@ class EntryRun:
                     self._scheduler.values[key] = self._copies[key]
                 elif other is not None:
                     self._scheduler.values[key] = RemoteResult(other, self.id, self._name(key), value.packed_bytes)
+                elif is_member and not self._scheduler.can_compute_again(key):
+                    self._doubtful_results.add(key)
                 else:
                     lost.add(key)
         self._lost_results |= lost
@@ -383,10 +387,16 @@ class EntryRun:
         for node, values in discarded.items():
             self._node.send_calls(node, Calls(self.id, (), values, number=next(self._numbers)))
 
-    def earlier(self, step: StepName) -> Earlier | None:
-        """Return the result of a step for another run, or None if it is not available."""
+    def earlier(self, step: StepName, *, can_run: bool) -> Earlier | None:
+        """Return the result of a step for another run, or None if it is not available.
+
+        Args:
+            can_run: Whether that run can compute the result itself. It then does so if the result may be lost.
+        """
         key = self._plan.keys.get(step)
         if key is None or key in self._lost_results or key not in self._scheduler.values:
+            return None
+        if can_run and key in self._doubtful_results:
             return None
         return Earlier(self._scheduler.values[key], self._scheduler.node_of(key))
 
@@ -429,8 +439,7 @@ class EntryRun:
             calls, made = [], {item.key}
             for piece in (item, *item.then):
                 self._sent_steps[piece.key] = sent
-                self._add_values(message, piece.key, node, made)
-                calls.append(self._call(piece))
+                calls.append(self._call(piece, self._add_values(message, piece.key, node, made)))
                 made.add(piece.key)
             chains.append(Chain(tuple(calls)))
         self.nodes.add(node)
@@ -439,7 +448,7 @@ class EntryRun:
                 self._node.runs.note_copy(place.run, node)
         self._node.send_calls(node, msgspec.structs.replace(message, chains=tuple(chains)))
 
-    def _call(self, piece: Execute) -> Call:
+    def _call(self, piece: Execute, fetches: tuple[StepName, ...] = ()) -> Call:
         key, step = piece.key, piece.step
         return Call(
             key,
@@ -450,6 +459,7 @@ class EntryRun:
             bool(self._plan.needs[key]) or key in self._shared_by,
             _caching(step) if step.cache else None,
             self._discards(key) if self._partial else (),
+            fetches,
         )
 
     def _discards(self, key: int) -> tuple[StepName, ...]:
@@ -457,9 +467,13 @@ class EntryRun:
         unshared = [need for need in self._plan.needs[key] if len(self._plan.dependents[need]) == 1]
         return tuple([self._name(need) for need in unshared if (key, need) in self._partial])
 
-    def _add_values(self, message: Calls, key: int, node: NodeName, made: Collection[int]) -> None:
-        """Add the values that a step needs, except those that the node has or computes earlier in its chain."""
-        values, held, items = message.values, message.held, message.items
+    def _add_values(self, message: Calls, key: int, node: NodeName, made: Collection[int]) -> tuple[StepName, ...]:
+        """Add the values that a step needs, except those that the node has or computes earlier in its chain.
+
+        Returns:
+            The results that the node must fetch.
+        """
+        values, remote = message.values, []
         for shared in self._shared_by.get(key, ()):
             had = self._has_shared.setdefault(node, set())
             if shared.name not in had or (node, shared.name) in self._unsure:
@@ -470,31 +484,30 @@ class EntryRun:
         for need in self._plan.needs[key]:
             if need in has or need in made:
                 continue
-            name = self._name(need)
-            value = self._scheduler.values[need]
-            if type(value) is not RemoteResult:
-                values[name] = value
-                continue
-            positions = self._needed_items(key, need, value.packed_bytes)
-            if positions or len(self._plan.dependents[need]) == 1:
+            if type(value := self._scheduler.values[need]) is RemoteResult:
+                remote.append(need)
+            else:
+                values[self._name(need)] = value
+        return self._add_remote_results(message, key, remote) if remote else ()
+
+    def _add_remote_results(self, message: Calls, key: int, needs: list[int]) -> tuple[StepName, ...]:
+        """Add the locations of results, and which of their items a step needs. Return the names of the results."""
+        held, items, names = message.held, message.items, tuple(map(self._name, needs))
+        used: dict[StepName, list[Any]] = {}
+        # The references are only known if the client is in this process.
+        for ref in references(self._plan.workflow.steps[key], self._plain_arguments):
+            used.setdefault(ref.step, []).append(ref.path[0] if ref.path else None)
+        for need, name in zip(needs, names, strict=True):
+            value, users, positions = self._scheduler.values[need], len(self._plan.dependents[need]), used.get(name, [])
+            by_items = {*map(type, positions)} == {int} and value.packed_bytes > INLINE_BYTES * users
+            if by_items or users == 1:
                 self._partial.add((key, need))
-            if positions and (name in items or name not in held):
+            if by_items and (name in items or name not in held):
                 items[name] = tuple(dict.fromkeys((*items.get(name, ()), *positions)))
             else:
                 items.pop(name, None)
             held[name] = value
-
-    def _needed_items(self, key: int, need: int, size_bytes: int) -> list[int]:
-        """Return the positions of the items that a step needs of a list. Empty: the whole list, or its items are small.
-
-        The references are only known if the client is in this process.
-        """
-        if size_bytes <= INLINE_BYTES * len(self._plan.dependents[need]):
-            return []
-        name = self._name(need)
-        paths = [ref.path for ref in references(self._plan.workflow.steps[key]) if ref.step == name]
-        positions = [path[0] for path in paths if path and type(path[0]) is int]
-        return positions if len(positions) == len(paths) else []
+        return names
 
     # --- messages from nodes ---
 
@@ -631,7 +644,7 @@ class EntryRun:
 
     def _drop_arguments(self) -> None:
         """Release the arguments at the end of the run, because its results may be kept for a long time."""
-        self._arguments = ()
+        self._arguments, self._plain_arguments = (), {}
         for node, names in self._has_shared.items():
             if names:
                 self._node.send_calls(
@@ -673,11 +686,11 @@ def _without_arguments(step: Step) -> Step:
 
 
 def _reuse(plan: Plan, submit: Submit, sources: Mapping[RunId, EntryRun], copies: Mapping[int, Payload]) -> Reuse:
-    wanted = plan.wanted
+    wanted, steps = plan.wanted, plan.workflow.steps
     found = {
         plan.keys[here]: earlier
         for here, there, source in _earlier_steps(plan, submit, sources)
-        if (earlier := source.earlier(there)) is not None
+        if (earlier := source.earlier(there, can_run=steps[plan.keys[here]].function != EARLIER_RESULT)) is not None
     }
     found |= {plan.keys[step]: Earlier(result) for step, result in submit.results.items() if result is not None}
     # A result that the client needs must not be lost with the node that holds it.

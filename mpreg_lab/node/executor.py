@@ -13,7 +13,7 @@ import reprlib
 import sys
 import traceback
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextvars import copy_context
 from functools import partial
 from typing import Any, NoReturn
@@ -109,6 +109,7 @@ class Job(msgspec.Struct, eq=False):
     since_s: float | None = None  # when the current call started
     told: bool = False  # whether the start of the current call was reported
     dropped: frozenset[int] = frozenset()  # keys of cancelled calls
+    unfetched: CallFailed | None = None  # the outcome of the first call whose input could not be fetched
     task: asyncio.Task[None] | None = None
     meter: Meter | None = None
     arrived_s: float = _SET_LATER
@@ -128,6 +129,31 @@ class Job(msgspec.Struct, eq=False):
     def function(self) -> FunctionName:
         """The function of the current or the next call."""
         return self.calls[self.position].function
+
+
+class _JobsByRun:
+    """A set of any number of jobs, in which those of one run can be found without visiting the others."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._jobs: dict[RunId, dict[Job, None]] = {}
+
+    def add(self, job: Job) -> None:
+        self._jobs.setdefault(job.run, {})[job] = None
+        self.count += 1
+
+    def remove(self, job: Job) -> None:
+        del self._jobs[job.run][job]
+        if not self._jobs[job.run]:
+            del self._jobs[job.run]
+        self.count -= 1
+
+    def of(self, run: RunId) -> Iterable[Job]:
+        return self._jobs.get(run, ())
+
+    def all(self) -> list[Job]:
+        # Iterate over copies, because other threads may add jobs.
+        return [job for jobs in list(self._jobs.values()) for job in list(jobs)]
 
 
 class Executor:
@@ -179,8 +205,7 @@ class Executor:
         self._jobs: dict[Job, None] = {}  # jobs that have a thread
         self._waiting: deque[Job] = deque()  # jobs that wait for a slot
         self._taking = runtime.Lock()  # held while a thread moves a job from `_waiting` to `_jobs`
-        self._async_jobs: dict[RunId, dict[Job, None]] = {}  # by run, because slots do not limit their number
-        self._async_count = 0
+        self._without_slot = _JobsByRun()  # jobs that have a task, or whose inputs are being fetched
         self._used = 0  # slots in use; can briefly exceed `_slots` when a waiting step resumes
         self._shared_s = 0.0  # when several slots were last in use
         self._outbox: deque[tuple[Job, Outcome, float]] = deque()
@@ -207,6 +232,21 @@ class Executor:
                 self._schedule(job)
             self.start_waiting()
             self._dispatcher.observe(self)
+
+    def expect(self, jobs: Iterable[Job]) -> None:
+        """Add chains whose inputs are being fetched, so that they can be cancelled. `submit_expected` starts them."""
+        with self._lock:
+            if not self.unfinished:
+                self._busy()
+            for job in jobs:
+                self._without_slot.add(job)
+
+    def submit_expected(self, jobs: Collection[Job]) -> None:
+        """Start chains that were passed to `expect`, unless they were cancelled."""
+        with self._lock:
+            for job in jobs:
+                self._without_slot.remove(job)
+            self.submit(*[job for job in jobs if job.calls[0].key not in job.dropped])
 
     def cancel(self, run: RunId, keys: Iterable[int]) -> None:
         """Cancel calls of a run. Calls that have not started are skipped, and async calls are cancelled.
@@ -265,7 +305,7 @@ class Executor:
     @property
     def unfinished(self) -> int:
         """The number of chains that are waiting or running."""
-        return len(self._jobs) + len(self._waiting) + self._async_count
+        return len(self._jobs) + len(self._waiting) + self._without_slot.count
 
     @property
     def under_way(self) -> int:
@@ -297,8 +337,7 @@ class Executor:
         found = self.find(call.function)
         if found is not None and found[1]:
             self._jobs.pop(job, None)  # The job is in `_jobs` if its chain began with a sync function.
-            self._async_jobs.setdefault(job.run, {})[job] = None
-            self._async_count += 1
+            self._without_slot.add(job)
             self._lock.send(partial(self._start_task, job))
         elif self._used < self._slots and not self._dispatcher.is_brief(call.function):
             self._start(job)
@@ -361,13 +400,12 @@ class Executor:
             return (*self._started_jobs(), *self._waiting)
 
     def _started_jobs(self) -> list[Job]:
-        # Copies, because other threads may add jobs.
-        return [*self._jobs, *(job for jobs in list(self._async_jobs.values()) for job in list(jobs))]
+        return [*self._jobs, *self._without_slot.all()]
 
     def _jobs_of(self, run: RunId) -> list[Job]:
         with self._taking:
             with_slots = [job for job in (*self._jobs, *self._waiting) if job.run == run]
-        return [*with_slots, *self._async_jobs.get(run, ())]
+        return [*with_slots, *self._without_slot.of(run)]
 
     def _next_waiting(self) -> Job | None:
         try:
@@ -454,10 +492,7 @@ class Executor:
             ended = await self._await_calls(job, printed)
         job.task = None
         with self._lock:
-            self._async_count -= 1
-            del self._async_jobs[job.run][job]
-            if not self._async_jobs[job.run]:
-                del self._async_jobs[job.run]
+            self._without_slot.remove(job)
             if not ended and not self._stopped:
                 self._schedule(job)
                 self.start_waiting()
@@ -487,11 +522,13 @@ class Executor:
         self, job: Job, call: Call, function: Function | None, began_s: float, printed: Printed
     ) -> CallReturned | CallFailed:
         """Make a call on this thread, and return its outcome."""
+        if job.unfetched is not None and job.unfetched.key == call.key:
+            return job.unfetched
         try:
             if function is None:
                 raise _missing_function(call)
             enter_step(job.run, call.step, call.attempt, self._node, printed)
-            args, kwargs = self._arguments(call, job.values)
+            args, kwargs = self._arguments(job, call)
             key = None
             if call.caching is not None and self._cache is not None:
                 key = _key(call, call.caching, function, args, kwargs, printed)
@@ -512,8 +549,10 @@ class Executor:
     async def _call_async(
         self, job: Job, call: Call, function: Function, began_s: float, printed: Printed
     ) -> CallReturned | CallFailed:
+        if job.unfetched is not None and job.unfetched.key == call.key:
+            return job.unfetched
         try:
-            args, kwargs = self._arguments(call, job.values)
+            args, kwargs = self._arguments(job, call)
             key = None
             if call.caching is not None and self._cache is not None:
                 key = _key(call, call.caching, function, args, kwargs, printed)
@@ -530,10 +569,12 @@ class Executor:
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the loop
             return _raised(job, call, error, began_s, printed)
 
-    def _arguments(self, call: Call, values: dict[StepName, Payload]) -> tuple[Any, dict[str, Any]]:
-        arguments = call.arguments.arguments(values if call.refers else None, self._share_values)
+    def _arguments(self, job: Job, call: Call) -> tuple[Any, dict[str, Any]]:
+        arguments = call.arguments.arguments(job.values if call.refers else None, self._share_values)
         for step in call.discards:
-            values.pop(step, None)
+            with self._lock:
+                if call.key not in job.dropped:  # Otherwise, the next attempt may have arrived, and needs the result.
+                    job.values.pop(step, None)
         return arguments
 
     def _returned(
@@ -574,9 +615,10 @@ class Executor:
 
     def _put(self, job: Job, outcome: CallReturned | CallFailed) -> bool:
         """Store an outcome for the next report. Return whether the chain continues."""
-        function, ran_s = job.calls[job.position].function, outcome.ran_s or 0.0
-        self._typical_s[function] = ran_s
-        self._dispatcher.has_run(function, ran_s)
+        if outcome.ran_s is not None:
+            function = job.calls[job.position].function
+            self._typical_s[function] = outcome.ran_s
+            self._dispatcher.has_run(function, outcome.ran_s)
         job.told = False
         job.since_s = None
         self._outbox.append((job, outcome, runtime.monotonic()))

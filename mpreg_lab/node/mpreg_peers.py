@@ -58,7 +58,7 @@ from mpreg_lab.types import FunctionName, NodeName, Resource, RunId, StepName
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.scheduler import retry_advice
 
-from .calls import Report, failed_calls
+from .calls import Report
 from .dispatcher import Dispatcher
 from .executor import Executor, Job
 from .functions import Function
@@ -250,21 +250,9 @@ class MpregPeers:
         """
         values.update(calls.values)
         to = self._available[name]
-        if calls.held:
-            self._node.background.spawn(self._fetch_and_execute(to, calls, values, report))
-        else:
-            to.execute(calls, values, report)
-
-    async def _fetch_and_execute(
-        self, to: MpregCalls, calls: Calls, values: dict[StepName, Payload], report: Report
-    ) -> None:
-        try:
-            fetched = await asyncio.gather(*(self._node.fetch(at.node, at.run, at.step) for at in calls.held.values()))
-        except MpregError as error:
-            report(failed_calls(calls, error))
-            return
-        values.update(zip(calls.held, fetched, strict=True))
-        to.execute(calls, values, report)
+        to.reports[calls.run] = report
+        jobs = [Job(calls.run, chain.calls, values, pack=False) for chain in calls.chains]
+        self._node.calls.submit(calls, jobs, to.executor)
 
     def cancel(self, message: CancelCalls) -> None:
         """Discard the results of these calls. An MPREG node cannot cancel them."""
@@ -519,25 +507,21 @@ class MpregCalls:
         self.member = member
         self._call_node = call
         self._lock = StateLock()
-        self._reports: dict[RunId, Report] = {}
+        self.reports: dict[RunId, Report] = {}
+        """Receives the outcomes of the calls of each run."""
         dispatcher = Dispatcher(WorkerThreads(), self._lock)
         self.executor = Executor(
             self._find, 0, self._report, node=member.name, share_values=True, dispatcher=dispatcher
         )
-
-    def execute(self, calls: Calls, values: dict[StepName, Payload], report: Report) -> None:
-        """Execute calls, and pass their outcomes to `report`. The results are added to `values`."""
-        self._reports[calls.run] = report
-        self.executor.submit(*(Job(calls.run, chain.calls, values, pack=False) for chain in calls.chains))
 
     def _find(self, name: str) -> tuple[Function, bool]:
         """Return a coroutine function that calls the function of this name."""
         return partial(self._call, FunctionName(name)), True
 
     def _report(self, run: RunId, outcomes: list[Outcome]) -> None:
-        self._lock.send(partial(self._reports[run], outcomes))
+        self._lock.send(partial(self.reports[run], outcomes))
         if not self.executor.unfinished:
-            self._reports.clear()
+            self.reports.clear()
 
     async def _call(self, function: FunctionName, /, *args: Any, **kwargs: Any) -> Any:
         step = current_step().step

@@ -23,7 +23,7 @@ from mpreg_lab.errors import MpregError, NodeLostError, StepTimeoutError
 from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 
 from .model import Step
-from .plan import Plan, Reuse, reusable
+from .plan import EARLIER_RESULT, Plan, Reuse, reusable
 from .record import Attempt, Failure, FaultNote, Progress, RunRecord, RunStatus, StepStatus, Usage
 
 CHAIN_LIMIT = 1000
@@ -287,6 +287,11 @@ class RunScheduler:
         """Return the node that has the step or has computed its result. None if it was not sent to a node."""
         return self._node[key]
 
+    def can_compute_again(self, key: int) -> bool:
+        """Return whether a step may run again if its result is lost."""
+        step = self._steps[key]
+        return self._attempt[key] <= step.retries and step.function != EARLIER_RESULT
+
     def start(self, now_s: float = 0.0) -> list[Execute | Abort]:
         """Begin the run with all steps that do not depend on others, or only on reused results."""
         if self._reuse is not None:
@@ -360,7 +365,7 @@ class RunScheduler:
         self._unsend(key)
         table = self._table
         table.status[key], table.node[key], table.sent_s[key] = _WAITING, None, None
-        table.attempts[key] -= 1
+        table.attempts[key] = self._attempt[key]
 
     def _unsend(self, key: int) -> None:
         self._is_sent[key] = False

@@ -118,7 +118,7 @@ BOTH = {
     "a call of no function": Case(calls(call("no-such")), ["CallsDone failed UnknownFunctionError"]),
     "a call with a missing value": Case(calls(call(refers=True)), ["CallsDone returned"]),
     "values of an unknown node": Case(
-        calls(call(), held={STEP: RemoteResult(THERE, RUN, STEP)}), ["CallsDone failed ConnectError"]
+        calls(call(), held={STEP: RemoteResult(THERE, RUN, STEP)}), ["CallsDone failed NodeLostError"]
     ),
     "values that we do not have": Case(
         calls(call(), held={STEP: RemoteResult(HERE, RUN, STEP)}), ["CallsDone failed StepNotFinishedError"]

@@ -100,7 +100,8 @@ def _failures(run: Run) -> Iterator[str]:
         elif state.failure is not None and state.failure.type_name != getattr(error, "type_name", type(error).__name__):
             yield f"tells {error!r:.100} of {step.name}, which failed with {state.failure.type_name}"
         text = str(error)
-        if isinstance(error, NodeLostError) and not (repr(step.name) in text and re.search("lost (with|before)", text)):
+        names_loss = re.search("lost (with|before)|could not fetch the result of step .* from node", text)
+        if isinstance(error, NodeLostError) and not (repr(step.name) in text and names_loss):
             yield f"does not say what was lost: {error}"
         # If no node is set, no node was left to retry the step.
         if isinstance(error, FlakyError) and state.node is not None and state.attempts != step.retries + 1:

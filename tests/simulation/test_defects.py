@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 
@@ -365,3 +366,90 @@ def test_an_hour_of_virtual_time_takes_no_real_time():
 
     simulate(scenario)
     assert time.perf_counter() - began_s < 3600.0
+
+
+def with_large_result(scenario: Callable[[Simulation, LocalCluster, list[str]], None]) -> None:
+    """Run a scenario on three nodes. It receives the list of the steps that have called `note`."""
+
+    def play(simulation: Simulation) -> None:
+        started: list[str] = []
+
+        def note(*_: object) -> None:
+            started.append(current_step().step)
+
+        with LocalCluster({"a": [], "b": [], "c": []}, transport="ws", token=TOKEN, slots=4) as cluster:
+            for function in (large, after_a_second, note):
+                cluster.register(function)
+            cluster.run(Workflow([LARGE, on_c("opens the link", "large")]))
+            started.clear()
+            scenario(simulation, cluster, started)
+
+    simulate(play)
+
+
+def on_c(name: str, *needs: str, **options: Any) -> Step:
+    return Step(name, "note", map(Ref, needs), node="c", **options)
+
+
+LARGE = Step("large", "large", node="b")
+PAUSE = Step("pause", "after_a_second", node="a")
+
+
+def test_steps_that_are_cancelled_while_their_input_is_fetched_never_start():
+    def scenario(simulation: Simulation, cluster: LocalCluster, started: list[str]) -> None:
+        cluster.faults.delay("b", "c", 0.3)
+        run = cluster.submit(Workflow([LARGE, on_c("first", "large"), on_c("second", "first")]))
+        simulation.sleep(0.2)
+
+        run.cancel()
+        simulation.sleep(5.0)
+
+        assert started == []
+
+    with_large_result(scenario)
+
+
+def test_a_step_that_times_out_while_its_input_is_fetched_can_be_retried():
+    def scenario(_: Simulation, cluster: LocalCluster, started: list[str]) -> None:
+        cluster.faults.delay("b", "c", 0.3)
+
+        run = cluster.run(Workflow([LARGE, on_c("s", "large", timeout_s=0.5, retries=1)]))
+
+        assert (started, run.record.steps[StepName("s")].attempts) == (["s"], 2)
+
+    with_large_result(scenario)
+
+
+def test_a_result_that_cannot_be_fetched_fails_only_the_steps_that_need_it():
+    def scenario(simulation: Simulation, cluster: LocalCluster, started: list[str]) -> None:
+        cluster.faults.cut("b", "c")
+        chain = [on_c("first", "pause"), on_c("second", "first", "large")]
+        run = cluster.submit(Workflow([LARGE, PAUSE, on_c("s", "pause", "large"), on_c("other", "pause"), *chain]))
+
+        simulation.sleep(1.5)
+        assert started == ["other"]
+
+        assert run.join(PATIENCE_S)
+        assert started == ["other", "first"]
+        assert {step: type(error) for step, error in run.errors.items()} == dict.fromkeys(
+            ("s", "second"), NodeLostError
+        )
+        assert "node 'c' could not fetch the result of step 'large' from node 'b'" in str(run.errors["s"])
+
+    with_large_result(scenario)
+
+
+def test_large_results_survive_a_short_cut_between_their_node_and_the_entry_node():
+    def scenario(simulation: Simulation, cluster: LocalCluster, started: list[str]) -> None:
+        earlier = cluster.run(Workflow([LARGE], returns=[]))
+        run = cluster.submit(Workflow([LARGE, PAUSE, on_c("s", "pause", "large")]))
+        simulation.sleep(0.3)
+
+        cluster.faults.cut("a", "b")
+        cluster.faults.heal()
+
+        run.wait()
+        cluster.run(Workflow([Step("later", "note", (earlier.ref("large"),), node="c")]))
+        assert started == ["s", "later"]
+
+    with_large_result(scenario)
