@@ -136,8 +136,7 @@ class NodeCalls:
             pack: Whether the results will leave this process.
         """
         with self._lock:
-            values = self.values(calls.run)
-            values.update(calls.values)
+            values = self.update_values(calls)
             self._origins[calls.run] = origin
             try:
                 self.check_room()
@@ -183,6 +182,14 @@ class NodeCalls:
     def values(self, run: RunId) -> dict[StepName, Payload]:
         """Return the results of a run that are on this node. The dictionary is not a copy."""
         return self._values.setdefault(run, {})
+
+    def update_values(self, calls: Calls) -> dict[StepName, Payload]:
+        """Add and discard the values that a message lists. Return all values of its run."""
+        values = self.values(calls.run)
+        values.update(calls.values)
+        for step in calls.discards:
+            values.pop(step, None)
+        return values
 
     def held(self, run: RunId, step: StepName) -> Payload:
         """Return a result that is on this node.
@@ -234,7 +241,10 @@ class NodeCalls:
     def forget_for(self, name: NodeName) -> None:
         """Discard the results of all runs that a lost node coordinated."""
         with self._lock:
-            self.executor.cancel_jobs(lambda job: job.origin == name)
+            # Calls that came without a message continue if their entry node is alive after all. No connection ends, so
+            # it would never learn that they were cancelled.
+            is_alive = self._node.has_neighbour(name)
+            self.executor.cancel_jobs(lambda job: job.origin == name and not (is_alive and job.number == NOT_SENT))
             for run in [run for run, origin in self._origins.items() if origin.name == name]:
                 self.forget(run)
 

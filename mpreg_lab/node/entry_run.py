@@ -38,7 +38,7 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import NodeName, RunId, StepName
-from mpreg_lab.workflow.model import PlainArguments, Step, references
+from mpreg_lab.workflow.model import Step, references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse
 from mpreg_lab.workflow.record import FaultNote, RunRecord, StepStatus
 from mpreg_lab.workflow.scheduler import (
@@ -197,14 +197,11 @@ class EntryRun:
         self._plan = plan
         self._wanted = plan.wanted
         self._arguments = submit.arguments
-        self._plain_arguments: PlainArguments = {}
         self._shared_by: dict[int, list[SharedArgument]] = {}
         for shared in submit.shared:
             for key in shared.steps:
                 self._shared_by.setdefault(key, []).append(shared)
         self._has_shared: dict[NodeName, set[StepName]] = {}
-        self._unsure: set[tuple[NodeName, StepName]] = set()
-        """Shared arguments that a node may not have, because a step that needs them failed or was cancelled there."""
         self._timeout_s = submit.timeout_s
         self._lazy = submit.lazy
         self._node = node
@@ -217,6 +214,8 @@ class EntryRun:
         self._has_remote_results = bool(self.sources)
         self._lost_results: set[int] = set()  # results that were lost with their nodes
         self._doubtful_results: set[int] = set()  # results on nodes that could not be reached, but may be alive
+        self._moved: dict[int, int] = {}
+        """For results that were lost or replaced by a copy: messages with lower numbers name their old location."""
         _, record, values = submit.local if isinstance(submit.local, LocalRun) else (None, None, None)
         self._scheduler = RunScheduler(plan, placer, reuse, nodes, record, values)
         self.report = RunReport(submit.u, self._scheduler.record, kept=kept, shared=record is not None)
@@ -301,10 +300,12 @@ class EntryRun:
                     self._scheduler.values[key] = self._copies[key]
                 elif other is not None:
                     self._scheduler.values[key] = RemoteResult(other, self.id, self._name(key), value.packed_bytes)
-                elif is_member and not self._scheduler.can_compute_again(key):
-                    self._doubtful_results.add(key)
                 else:
+                    (self._doubtful_results.add if is_member else self._doubtful_results.discard)(key)
+                    if is_member and not self._scheduler.can_compute_again(key):
+                        continue
                     lost.add(key)
+                self._moved[key] = next(self._numbers)
         self._lost_results |= lost
         if lost or self._scheduler.runs_on(node):
             chains = (chain for calls in unsent if calls.run == self.id for chain in calls.chains)
@@ -320,7 +321,7 @@ class EntryRun:
         async def save(key: int) -> None:
             value = await self._value(key)
             if key in values:  # Otherwise, it was discarded in the meantime.
-                values[key] = value
+                values[key], self._moved[key] = value, next(self._numbers)
 
         await asyncio.gather(*map(save, keys), return_exceptions=True)
 
@@ -354,7 +355,7 @@ class EntryRun:
         return self._copies.get(self._plan.keys.get(step, -1))
 
     async def result(self, step: StepName) -> Payload:
-        """Return the result of a step.
+        """Return the result of a step, or a shared argument.
 
         Raises:
             UnknownStepError: If the run has no such step.
@@ -362,6 +363,8 @@ class EntryRun:
         """
         key = self._plan.keys.get(step)
         if key is None:
+            if (shared := self._values_here.get(step)) is not None:
+                return shared
             raise UnknownStepError(f"the run has no step {step!r}", step=step)
         if key not in self._scheduler.values:
             if self._scheduler.record.table.status[key].succeeded:
@@ -372,7 +375,7 @@ class EntryRun:
 
     def forget(self, steps: Iterable[StepName]) -> None:
         """Discard results that the client has received. Those that other steps use are kept."""
-        discarded: dict[NodeName, dict[StepName, Payload]] = {}
+        discarded: dict[NodeName, set[StepName]] = {}
         for name in steps:
             key = self._plan.keys.get(name)
             if key is None or self._plan.dependents[key] or self._scheduler.values.pop(key, None) is None:
@@ -383,9 +386,12 @@ class EntryRun:
                 self.report.done.results.pop(name, None)
             for node, has in self._has.items():
                 if key in has:
-                    discarded.setdefault(node, {})[name] = Payload(None)
-        for node, values in discarded.items():
-            self._node.send_calls(node, Calls(self.id, (), values, number=next(self._numbers)))
+                    discarded.setdefault(node, set()).add(name)
+        self._discard(discarded)
+
+    def _discard(self, values: Mapping[NodeName, set[StepName]]) -> None:
+        for node, names in values.items():
+            self._node.send_calls(node, Calls(self.id, (), number=next(self._numbers), discards=tuple(names)))
 
     def earlier(self, step: StepName, *, can_run: bool) -> Earlier | None:
         """Return the result of a step for another run, or None if it is not available.
@@ -394,9 +400,10 @@ class EntryRun:
             can_run: Whether that run can compute the result itself. It then does so if the result may be lost.
         """
         key = self._plan.keys.get(step)
-        if key is None or key in self._lost_results or key not in self._scheduler.values:
+        if key is None or key not in self._scheduler.values:
             return None
-        if can_run and key in self._doubtful_results:
+        is_usable = not can_run if key in self._doubtful_results else key not in self._lost_results
+        if not is_usable:
             return None
         return Earlier(self._scheduler.values[key], self._scheduler.node_of(key))
 
@@ -413,7 +420,6 @@ class EntryRun:
             node = item.node
             if not isinstance(item, Execute):
                 aborted.setdefault((node, item.key in self._sent_steps), []).append(item.key)
-                self._unsure.update((node, shared.name) for shared in self._shared_by.get(item.key, ()))
             elif (
                 node in neighbours
                 and is_brief(item.step.function)
@@ -471,15 +477,19 @@ class EntryRun:
         """Add the values that a step needs, except those that the node has or computes earlier in its chain.
 
         Returns:
-            The results that the node must fetch.
+            The values that the node must fetch, unless it has them.
         """
         values, remote = message.values, []
+        fetches: tuple[StepName, ...] = ()
         for shared in self._shared_by.get(key, ()):
             had = self._has_shared.setdefault(node, set())
-            if shared.name not in had or (node, shared.name) in self._unsure:
+            if shared.name not in had:
                 had.add(shared.name)
-                self._unsure.discard((node, shared.name))
                 values[shared.name] = shared.value
+            elif shared.name not in values:
+                # The node fetches it from here if the earlier message was lost or overtaken.
+                message.held[shared.name] = RemoteResult(self._node.name, self.id, shared.name)
+                fetches += (shared.name,)
         has = self._has.get(node, ())
         for need in self._plan.needs[key]:
             if need in has or need in made:
@@ -488,19 +498,19 @@ class EntryRun:
                 remote.append(need)
             else:
                 values[self._name(need)] = value
-        return self._add_remote_results(message, key, remote) if remote else ()
+        return fetches + self._add_remote_results(message, key, node, remote) if remote else fetches
 
-    def _add_remote_results(self, message: Calls, key: int, needs: list[int]) -> tuple[StepName, ...]:
+    def _add_remote_results(self, message: Calls, key: int, node: NodeName, needs: list[int]) -> tuple[StepName, ...]:
         """Add the locations of results, and which of their items a step needs. Return the names of the results."""
         held, items, names = message.held, message.items, tuple(map(self._name, needs))
-        used: dict[StepName, list[Any]] = {}
-        # The references are only known if the client is in this process.
-        for ref in references(self._plan.workflow.steps[key], self._plain_arguments):
-            used.setdefault(ref.step, []).append(ref.path[0] if ref.path else None)
+        used = None
         for need, name in zip(needs, names, strict=True):
-            value, users, positions = self._scheduler.values[need], len(self._plan.dependents[need]), used.get(name, [])
-            by_items = {*map(type, positions)} == {int} and value.packed_bytes > INLINE_BYTES * users
-            if by_items or users == 1:
+            value, users, positions = self._scheduler.values[need], len(self._plan.dependents[need]), []
+            if value.packed_bytes > INLINE_BYTES * users:  # Otherwise, its items are small.
+                used = self._used_items(key) if used is None else used
+                positions = used.get(name, [])
+            by_items = {*map(type, positions)} == {int}
+            if (by_items or users == 1) and (value.node, value.run) != (node, self.id):  # Never discard the original.
                 self._partial.add((key, need))
             if by_items and (name in items or name not in held):
                 items[name] = tuple(dict.fromkeys((*items.get(name, ()), *positions)))
@@ -508,6 +518,15 @@ class EntryRun:
                 items.pop(name, None)
             held[name] = value
         return names
+
+    def _used_items(self, key: int) -> dict[StepName, list[Any]]:
+        """Return the items that a step uses of each result. None represents the whole result."""
+        used: dict[StepName, list[Any]] = {}
+        if self.report.shared:  # The arguments of a client in another process are not unpickled here.
+            # The copy of the arguments, because the caller may have modified those in the workflow.
+            for ref in references(Step(self._name(key), "function", *self._arguments[key].value())):
+                used.setdefault(ref.step, []).append(ref.path[0] if ref.path else None)
+        return used
 
     # --- messages from nodes ---
 
@@ -520,7 +539,9 @@ class EntryRun:
         if value is None:
             value = RemoteResult(node, self.id, self._name(key), 0 if usage is None else usage.out_bytes or 0)
             self._has_remote_results = True
-        self._lost_results.discard(key)
+        if key in self._lost_results:
+            self._lost_results.remove(key)
+            self._doubtful_results.discard(key)
         ended_s = known_s = now_s - outcome.idle_s
         if key in self._sent_steps:
             ended_s -= self._one_way_s(node, outcome, now_s)
@@ -545,16 +566,20 @@ class EntryRun:
             # With another number, it is a late duplicate: the step was sent again and may have started.
             case CallHandedBack() if outcome.number == self._sent_steps.get(key, (0.0, NOT_SENT))[1]:
                 return HandedBack(now_s, key, attempt)
-            case CallFailed(ran_s=None) if not self._lost_results.isdisjoint(self._plan.needs[key]):
-                return HandedBack(now_s, key, attempt)  # The node could not fetch a result, which is computed again.
+            case CallFailed(ran_s=None) if self._has_input_moved(key):
+                return HandedBack(now_s, key, attempt)  # The node could not fetch it from its old location.
             case CallFailed(error=error, failure=failure, usage=usage):
                 if usage is not None and not self.over:
                     usage.in_bytes = self._received_bytes(key, node)
-                self._unsure.update((node, shared.name) for shared in self._shared_by.get(key, ()))
                 ended_s = now_s - outcome.idle_s - self._one_way_s(node, outcome, now_s)
                 began_s = None if outcome.ran_s is None else ended_s - outcome.ran_s
                 return Raised(now_s, key, attempt, began_s, ended_s, error, failure, outcome.printed, usage)
         return None
+
+    def _has_input_moved(self, key: int) -> bool:
+        """Whether a result that a step needs was lost or replaced by a copy after the step was sent."""
+        _, number = self._sent_steps.get(key, (0.0, NOT_SENT))
+        return any(self._moved.get(need, NOT_SENT) > number for need in self._plan.needs[key])
 
     def _one_way_s(self, node: NodeName, outcome: CallReturned | CallFailed, now_s: float) -> float:
         """Estimate how long the transfer of an outcome took: half of the time that the call was not on its node."""
@@ -644,12 +669,8 @@ class EntryRun:
 
     def _drop_arguments(self) -> None:
         """Release the arguments at the end of the run, because its results may be kept for a long time."""
-        self._arguments, self._plain_arguments = (), {}
-        for node, names in self._has_shared.items():
-            if names:
-                self._node.send_calls(
-                    node, Calls(self.id, (), dict.fromkeys(names, Payload(None)), number=next(self._numbers))
-                )
+        self._arguments = ()
+        self._discard(self._has_shared)
         self._shared_by, self._has_shared = {}, {}
 
     def _name(self, key: int) -> StepName:

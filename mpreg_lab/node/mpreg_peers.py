@@ -248,7 +248,6 @@ class MpregPeers:
         Args:
             values: The results of the run that are on this node. The results of the calls are added.
         """
-        values.update(calls.values)
         to = self._available[name]
         to.reports[calls.run] = report
         jobs = [Job(calls.run, chain.calls, values, pack=False) for chain in calls.chains]

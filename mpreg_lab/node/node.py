@@ -432,6 +432,10 @@ class Node:
             return {}
         return self._neighbours[0]
 
+    def has_neighbour(self, name: NodeName) -> bool:
+        """Whether a node with this name is running in this process, and can pass steps without messages."""
+        return self._neighbours is not None and name in self._neighbours[0]
+
     def can_reach(self, neighbour: Node) -> bool:
         """Whether the link to another node of this process is open."""
         return self._neighbours is not None and self._neighbours[1].is_open(self.name, neighbour.name)
@@ -459,7 +463,7 @@ class Node:
         if isinstance(message, CancelCalls):
             self.mpreg.cancel(message)
             return
-        values = self.calls.values(message.run)
+        values = self.calls.update_values(message)
         self.mpreg.send_calls(node, message, values, self._reporter(message.run, node))
 
     async def _end_cancelled_calls(

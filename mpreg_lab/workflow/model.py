@@ -337,7 +337,7 @@ def references(step: Step, plain: PlainArguments | None = None) -> list[Ref]:
     has_loop = False
     for value in deeper:
         before = len(found)
-        if _search(step, [value], found) and _contains_itself(step, value, set(), set()):
+        if _search(step, [value], found) and _may_contain_itself(step, value):
             has_loop = True
         elif plain is not None and len(found) == before:
             plain[id(value)] = value
@@ -389,6 +389,13 @@ def _refuse_loops(step: Step) -> None:
                 "replaced. Pass a value without circular references",
                 step=step.name,
             )
+
+
+def _may_contain_itself(step: Step, value: Any) -> bool:
+    try:
+        return _contains_itself(step, value, set(), set())
+    except InvalidStepError:  # It is too deep to tell, which is only an error if the step has references.
+        return True
 
 
 def _contains_itself(step: Step, value: Any, above: set[int], clean: set[int]) -> bool:

@@ -402,3 +402,17 @@ def test_values_that_cannot_be_copied_are_shared():
     assert copy["lock"] is lock
     assert copy["generator"] is generator
     assert copy["data"] is not value["data"]
+
+
+def test_the_items_that_a_node_fetches_do_not_depend_on_later_changes_of_an_argument():
+    with LocalCluster({"a": [], "b": []}, processes=True) as cluster:
+        cluster.register(lambda: [bytes(100_000), bytes(200_000)], name="parts")
+        cluster.register(lambda parts: [len(part) for part in parts], name="sizes")
+        wanted = [Ref("parts")[0], Ref("parts")[1]]
+        cluster.faults.pause("a")
+        run = cluster.submit(Workflow([Step("parts", "parts", node="a"), Step("sizes", "sizes", (wanted,), node="b")]))
+
+        wanted.pop()
+        cluster.faults.resume("a")
+
+        assert run.wait()["sizes"] == [100_000, 200_000]

@@ -12,7 +12,8 @@ import pytest
 
 from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow, current_step
 from mpreg_lab.errors import ConnectionLostError, NodeLostError
-from mpreg_lab.types import StepName
+from mpreg_lab.node.membership import Lost
+from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.workflow.record import FaultKind
 
 from .simulation import Simulation
@@ -441,7 +442,7 @@ def test_a_result_that_cannot_be_fetched_fails_only_the_steps_that_need_it():
 
 def test_large_results_survive_a_short_cut_between_their_node_and_the_entry_node():
     def scenario(simulation: Simulation, cluster: LocalCluster, started: list[str]) -> None:
-        earlier = cluster.run(Workflow([LARGE], returns=[]))
+        earlier = cluster.run(Workflow([Step("large", "large", node="b", retries=1)], returns=[]))
         run = cluster.submit(Workflow([LARGE, PAUSE, on_c("s", "pause", "large")]))
         simulation.sleep(0.3)
 
@@ -453,3 +454,84 @@ def test_large_results_survive_a_short_cut_between_their_node_and_the_entry_node
         assert started == ["s", "later"]
 
     with_large_result(scenario)
+
+
+def test_a_node_keeps_its_own_result_that_it_uses_after_a_short_cut():
+    def scenario(simulation: Simulation, cluster: LocalCluster, _: list[str]) -> None:
+        run = cluster.submit(Workflow([LARGE, PAUSE, Step("s", "note", (Ref("large"), Ref("pause")), node="b")]))
+        simulation.sleep(0.3)
+
+        cluster.faults.cut("a", "b")
+        cluster.faults.heal()
+
+        assert run.wait()["large"] == large()
+
+    with_large_result(scenario)
+
+
+def test_a_step_uses_the_copy_of_a_result_whose_node_dies_while_it_is_fetched():
+    def scenario(simulation: Simulation, cluster: LocalCluster, started: list[str]) -> None:
+        cluster.faults.delay("b", "c", 0.3)
+        run = cluster.submit(Workflow([LARGE, PAUSE, on_c("s", "large", "pause")], returns=["large", "s"]))
+        simulation.sleep(1.1)
+
+        cluster.kill("b")
+
+        run.wait()
+        assert started == ["s"]
+
+    with_large_result(scenario)
+
+
+def sharing_an_argument(**options: Any) -> Workflow:
+    shared = large()
+    later = Step("later", "note", (shared, Ref("pause")), node="c", **options)
+    return Workflow([Step("first", "note", (shared,), node="c"), PAUSE, later])
+
+
+def test_a_step_that_overtakes_its_shared_argument_fetches_it():
+    def scenario(simulation: Simulation, cluster: LocalCluster, started: list[str]) -> None:
+        cluster.faults.reorder("a", "c", 1.0, by_s=2.0)
+        run = cluster.submit(sharing_an_argument())
+        simulation.sleep(0.1)
+        cluster.faults.heal()
+
+        run.wait()
+        assert started == ["later", "first"]
+
+    with_large_result(scenario)
+
+
+def test_an_attempt_that_arrives_after_its_shared_argument_was_released_does_not_start():
+    def scenario(simulation: Simulation, cluster: LocalCluster, started: list[str]) -> None:
+        run = cluster.submit(sharing_an_argument(timeout_s=0.3, retries=1))
+        simulation.sleep(0.9)
+        cluster.faults.reorder("a", "c", 1.0, by_s=2.0)
+        simulation.sleep(0.2)
+        cluster.faults.heal()
+
+        run.wait()
+        simulation.sleep(3.0)
+        assert started == ["first", "later"]
+
+    with_large_result(scenario)
+
+
+def test_a_step_without_a_message_ends_although_its_node_considers_the_entry_node_lost():
+    def scenario(simulation: Simulation) -> None:
+        def nap(pause_s: float) -> None:
+            if pause_s:
+                simulation.sleep(pause_s)
+
+        with LocalCluster({"a": [], "b": []}, token=TOKEN) as cluster:
+            cluster.register(nap)
+            cluster.run(Workflow([Step("s", "nap", (0,), node="a")]))  # Its calls count as brief from now on.
+            run = cluster.submit(Workflow([Step("s", "nap", (1.0,), node="b")]))
+            simulation.sleep(0.1)
+
+            handle: Any = cluster._launcher.handles["b"]
+            cluster._loop.call_soon(handle.node.peers.on_events, [Lost(NodeName("a"))])
+
+            assert run.join(PATIENCE_S)
+
+    simulate(scenario)

@@ -200,3 +200,11 @@ def test_an_argument_may_hold_one_list_in_several_places():
         ladder.append([*ladder[-1:], 1])
     with pytest.raises(InvalidStepError, match="more than 200 levels of nesting"):
         references(Step("s", "f", (ladder[::-1], Ref("a"))))
+
+
+def test_a_list_of_linked_items_is_not_too_deep():
+    items: list[list[object]] = [[] for _ in range(300)]
+    for number, item in enumerate(items[:-1]):
+        item.append(items[number + 1])
+
+    assert references(Step("s", "f", (items,)), {}) == []
