@@ -120,7 +120,7 @@ docs: $(READY) $(NODE_READY)
 lite: $(READY) $(NODE_READY)
 	$(RUN) scripts.lite build/lite
 
-# Measures mpreg_lab and other projects for 12 minutes and writes docs/speed.md. `make bench LONG=1` adds workflows of
+# Measures mpreg_lab and other projects for 25 minutes and writes docs/speed.md. `make bench LONG=1` adds workflows of
 # 100,000 steps. Nothing else should run on the machine.
 bench: $(READY)
 	$(RUN) benchmarks.speed $(if $(LONG),--long)
