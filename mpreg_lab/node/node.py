@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -118,13 +118,14 @@ class Background:
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def spawn(self, work: Awaitable[None]) -> None:
+    def spawn(self, work: Awaitable[None]) -> asyncio.Future[None]:
         """Run a coroutine in the background."""
         task = asyncio.ensure_future(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
-    def reply(self, peer: Peer, u: str, work: Awaitable[Message]) -> None:
+    def reply(self, peer: Peer, u: str, work: Coroutine[Any, Any, Message]) -> None:
         """Execute a request in the background, and send its result or exception as the reply."""
 
         async def reply() -> None:
@@ -137,7 +138,8 @@ class Background:
                 context = {"message": f"request {u!r} failed", "exception": exc}
                 asyncio.get_running_loop().call_exception_handler(context)
 
-        self.spawn(reply())
+        # If the task is cancelled before it starts, Python would warn that `work` was never awaited.
+        self.spawn(reply()).add_done_callback(lambda _: work.close())
 
     def cancel(self) -> None:
         """Cancel all tasks. Use `ended` to wait for them."""

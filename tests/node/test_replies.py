@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple, NoReturn
 
@@ -13,7 +14,7 @@ from mpreg_lab.cluster.inprocess import InProcessLauncher
 from mpreg_lab.cluster.launcher import ListenConfig
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import MpregError
-from mpreg_lab.node.node import Node
+from mpreg_lab.node.node import Background, Node
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import (
     Announce,
@@ -49,6 +50,8 @@ from mpreg_lab.protocol.messages import (
     Welcome,
 )
 from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.transport.base import MemoryConnection
+from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, RunId, Secret, StepName
 from mpreg_lab.workflow.model import Step, Workflow
 
@@ -286,3 +289,14 @@ async def test_a_disconnected_client_leaves_no_run_or_task(served):
         assert served.node.runs
     await peer.close()
     assert not served.node.runs
+
+
+async def test_a_reply_that_is_cancelled_before_it_starts_leaves_no_coroutine_open():
+    background, work = Background(), asyncio.sleep(0, Done("1"))
+    peer = Peer(MemoryConnection.pair()[0], lambda *_: None)
+    background.reply(peer, "1", work)
+
+    background.cancel()
+    await background.ended()
+
+    assert inspect.getcoroutinestate(work) == inspect.CORO_CLOSED  # Otherwise, Python warns that it was never awaited.
