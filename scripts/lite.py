@@ -25,7 +25,7 @@ JUPYTERLITE = (
     *("--with", "jupyterlite-pyodide-kernel==0.8.7,anywidget,jupyter-server"),
 )
 KERNEL = "@jupyterlite/pyodide-kernel-extension:kernel"
-LIBRARIES = ["anywidget", "cloudpickle", "ipython", "micropip", "msgspec", "nest-asyncio2", "websockets"]
+LIBRARIES = ["anywidget", "cloudpickle", "ipython", "micropip", "msgspec", "nest-asyncio2", "websockets", "xxhash"]
 FROM_THE_INTERNET = ["matplotlib", "pandas"]
 """Libraries that PyPI does not offer for browsers. The page loads them from the website of Pyodide on first use."""
 UNSUITABLE = {
