@@ -1,0 +1,175 @@
+"""The notebook whose files are the fixtures. write_fixtures.py runs it as `__main__`, with an earlier package."""
+
+import dataclasses
+import datetime
+import decimal
+import enum
+import sys
+from pathlib import Path
+
+import mpreg_lab
+from mpreg_lab import LocalCluster, Ref, Step, Workflow
+
+RATE = 3
+
+
+@dataclasses.dataclass(repr=False)  # The code of its __repr__ would contain the path of the standard library.
+class Model:
+    weight: int
+
+    def predict(self, x):
+        return self.weight * x + RATE
+
+
+class Color(enum.Enum):
+    RED = 1
+
+
+class TooSmallError(Exception):
+    def __init__(self, size):
+        super().__init__(f"{size} is too small")
+        self.size = size
+
+
+def plain():
+    return {
+        "numbers": [None, True, 1234567890123456789012, -0.5, 2j],
+        "texts": ("Zoë", "a\udc80", b"\x00\xff"),
+        "set": {1, 2},
+        "day": datetime.date(2024, 2, 29),
+        "price": decimal.Decimal("1.10"),
+    }
+
+
+def array(size):
+    import numpy as np
+
+    return np.arange(size, dtype="int32") % 7
+
+
+def table():
+    import pandas as pd
+
+    return pd.DataFrame(
+        {
+            "id": [1234567890123456789, 2],
+            "share": [0.5, 1.5],
+            "name": ["ash", "elm"],
+            "mixed": pd.Series([None, (1, 2)], dtype=object),
+            "count": pd.array([None, 4], dtype="Int64"),
+            "kind": pd.Categorical(["b", "a"]),
+            "day": pd.to_datetime(["2024-01-01", "2024-01-02"]).as_unit("s"),
+        }
+    )
+
+
+def text(size):
+    return "ab" * size
+
+
+def add(a, b):
+    return a + b
+
+
+def look_up(key):
+    try:
+        return {}[key]
+    except KeyError as error:
+        problem = ValueError(f"no price for {key}")
+        problem.add_note("see the price list")
+        raise problem from error
+
+
+def check(size, model=None):
+    raise TooSmallError(size * RATE)
+
+
+def fit(weight):
+    return Model(weight)
+
+
+def predict(model, x):
+    return model.predict(x)
+
+
+def scaler(factor):
+    return lambda x: factor * x + RATE
+
+
+def color():
+    return Color.RED
+
+
+def launched(**options):
+    cluster = LocalCluster(1, **options)
+    for function in (plain, array, table, text, add, look_up, check, fit, predict, scaler, color):
+        cluster.register(function)
+    return cluster
+
+
+def values():
+    steps = [
+        Step("plain", "plain"),
+        Step("small", "array", (5,)),
+        Step("large", "array", (17_000,)),
+        Step("table", "table"),
+        Step("text", "text", (33_000,)),
+        Step("sum", "add", (1, 2)),
+        Step("more", "add", (Ref("sum"), 4), cache=True),
+    ]
+    with launched(store="written/store") as cluster:
+        cluster.run(Workflow(steps, name="values"), timeout=60)
+
+
+def errors():
+    steps = [
+        Step("sum", "add", (1, 2)),
+        Step("price", "look_up", ("tea",)),
+        Step("total", "add", (Ref("sum"), Ref("price"))),
+        Step("checked", "check", (2,)),
+    ]
+    with launched(store="written/store") as cluster:
+        cluster.run(Workflow(steps, name="errors"), check=False)
+
+
+def code():
+    steps = [
+        Step("model", "fit", (2,), cache=True),
+        Step("given", "predict", (Model(5), 10)),
+        Step("scaler", "scaler", (4,)),
+        Step("color", "color"),
+        Step("sum", "add", (1, 2)),
+    ]
+    cell = "sizes = add([1], [2])\nsums = [add(size, 10) for size in sizes]\ntotal = add(sums[0] * 2, 1)"
+    with launched(store="written/store") as cluster:
+        cluster.run(Workflow(steps, name="code"))
+        cluster.run(mpreg_lab.parse_workflow(cell, {}).workflow)
+        with cluster.open_run("calls"):
+            cluster.submit(lambda x: x * RATE, cluster.submit("add", 3, 4)).result()
+
+
+def json():
+    steps = [
+        Step("sum", "add", (1, 2)),
+        Step("list", "add", (["Zoë", None], [{"a": 0.5}])),
+        Step("small", "array", (5,)),
+        Step("price", "look_up", ("tea",)),
+        Step("total", "add", (Ref("sum"), Ref("price"))),
+    ]
+    with launched() as cluster:
+        workflow = Workflow(steps, returns=[step.name for step in steps], name="exported")
+        cluster.run(workflow, check=False).to_json("written/run.json")
+
+
+def failure():
+    steps = [Step("sum", "add", (1, 2)), Step("checked", "check", (Ref("sum"),), {"model": Model(2)})]
+    with launched() as cluster:
+        cluster.run(Workflow(steps), check=False).save_failure("checked", "written/checked.failure")
+
+
+PARTS = {part.__name__: part for part in (values, errors, code, json, failure)}
+
+if __name__ == "__main__":
+    assert Path(mpreg_lab.__file__).parents[1] == Path.cwd()
+    for name in sys.argv[1:] or PARTS:
+        PARTS[name]()

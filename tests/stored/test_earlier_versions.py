@@ -1,0 +1,147 @@
+"""Files that earlier versions have written still open, with every value. Their code is that of Python 3.11."""
+
+from __future__ import annotations
+
+import dataclasses
+import datetime
+import decimal
+import traceback
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from mpreg_lab import LocalCluster, Run, Store
+from tests.stored.copies import FIXTURES, copy_of_store, runs_of
+
+RELEASES = ["ede5bb9"]
+
+
+@pytest.fixture(scope="module", params=RELEASES)
+def store(request, tmp_path_factory):
+    return Store(copy_of_store(request.param, tmp_path_factory.mktemp("fixture")))
+
+
+@pytest.fixture(scope="module")
+def runs(store):
+    with LocalCluster(1, store=store) as cluster:
+        cluster.register(lambda a, b: a + b, name="add")
+        cluster.register(lambda model, x: model.predict(x), name="predict")
+        cluster.register(lambda key: 7, name="look_up")
+        cluster.register(lambda size: size, name="check")
+        yield runs_of(cluster)
+
+
+def statuses(run):
+    return {name: step.status for name, step in run.record.steps.items()}
+
+
+def test_a_store_lists_its_runs(store):
+    assert [(run.name, run.steps, run.status) for run in store.runs[:5]] == [
+        ("values", 7, "done"),
+        ("errors", 4, "failed"),
+        ("code", 5, "done"),
+        ("", 6, "done"),
+        ("calls", 2, "done"),
+    ]
+
+
+def test_plain_values_load(runs):
+    run = runs["values"]
+    assert (run.timeout, run.record.summary) == (60, "7 steps: 7 done")
+    assert run["plain"] == {
+        "numbers": [None, True, 1234567890123456789012, -0.5, 2j],
+        "texts": ("Zoë", "a\udc80", b"\x00\xff"),
+        "set": {1, 2},
+        "day": datetime.date(2024, 2, 29),
+        "price": decimal.Decimal("1.10"),
+    }
+    assert (run["sum"], run["more"], run["text"]) == (3, 7, "ab" * 33_000)
+
+
+def test_arrays_load_and_can_be_modified(runs):
+    for name, size in (("small", 5), ("large", 17_000)):
+        np.testing.assert_array_equal(runs["values"][name], np.arange(size, dtype="int32") % 7, strict=True)
+        assert runs["values"][name].flags.writeable
+
+
+def test_a_table_loads(runs):
+    table = runs["values"]["table"]
+    assert list(map(str, table.dtypes)) == ["int64", "float64", "str", "object", "Int64", "category", "datetime64[s]"]
+    assert table.to_dict("list") == {
+        "id": [1234567890123456789, 2],
+        "share": [0.5, 1.5],
+        "name": ["ash", "elm"],
+        "mixed": [None, (1, 2)],
+        "count": [None, 4],
+        "kind": ["b", "a"],
+        "day": [pd.Timestamp("2024-01-01"), pd.Timestamp("2024-01-02")],
+    }
+
+
+def test_exceptions_load_with_their_causes_notes_and_tracebacks(runs):
+    run = runs["errors"]
+    assert statuses(run) == {"sum": "done", "price": "failed", "total": "skipped", "checked": "failed"}
+    assert run["sum"] == 3
+    price, checked = run.errors["price"], run.errors["checked"]
+    assert (type(price), price.args, price.__notes__[0]) == (ValueError, ("no price for tea",), "see the price list")
+    assert repr(price.__cause__) == "KeyError('tea')"
+    frame = traceback.extract_tb(price.__traceback__)[-1]
+    assert (frame.filename, frame.name, frame.lineno) == ("program.py", "look_up", 80)
+    assert (type(checked).__name__, str(checked), checked.size) == ("TooSmallError", "6 is too small", 6)
+
+
+def test_a_failed_run_continues(runs):
+    again = runs["errors"].rerun(from_failed=True)
+    assert again.results == {"total": 10, "checked": 2}
+    assert statuses(again)["sum"] == "reused"
+
+
+def test_classes_and_functions_of_the_notebook_load(runs):
+    run = runs["code"]
+    assert (dataclasses.asdict(run["model"]), run["model"].predict(10)) == ({"weight": 2}, 23)
+    assert (run["given"], run["scaler"](10), run["sum"]) == (53, 43, 3)
+    assert repr(run["color"]) == "<Color.RED: 1>"
+    assert run.rerun(from_step="given")["given"] == 53
+
+
+def test_a_cell_with_an_expression_and_a_fan_out_runs_again(runs):
+    for run in (runs[""], runs[""].rerun()):
+        assert (run["sizes"], run["sums"], run["total"]) == ([1, 2], [11, 12], 23)
+
+
+def test_the_calls_of_an_open_run_run_again(runs):
+    for run in (runs["calls"], runs["calls"].rerun()):
+        assert [run[name] for name in run.record.steps] == [7, 21]
+
+
+def test_cached_results_load(store):
+    files = sorted(store.cache.folder.iterdir(), key=lambda file: file.stat().st_size)
+    number, model = (store.cache.get(file.name, None).value() for file in files)
+    assert (number, model.predict(10)) == (7, 23)
+
+
+@pytest.mark.parametrize("release", ["3e3ff67", *RELEASES])
+def test_a_json_file_loads(release):
+    run = Run.from_json((FIXTURES / release / "run.json").read_bytes())
+    assert (run.record.name, run.status, run.record.nodes) == ("exported", "failed", ("node-1",))
+    assert statuses(run) == {"sum": "done", "list": "done", "small": "done", "price": "failed", "total": "skipped"}
+    assert (run["sum"], run["list"]) == (3, ["Zoë", None, {"a": 0.5}])
+    assert run["small"].preview.text == "array([0, 1, 2, 3, 4], dtype=int32)"
+    steps = dict(run.record.steps.items())
+    _, _, _, price, total = steps.values()
+    assert price.failure is not None
+    assert (price.failure.type_name, price.failure.message) == ("ValueError", "no price for tea")
+    assert (total.plan.function, total.plan.needs, total.because) == ("add", ("sum", "price"), "price")
+    assert "no price for tea" in run.to_html()
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_failure_file_loads(release):
+    call = Run.load_failure(FIXTURES / release / "checked.failure")
+    assert (call.step.step, call.step.attempt, call.step.node) == ("checked", 1, "node-1")
+    assert (call.args, call.kwargs["model"].predict(10)) == ((3,), 23)
+    assert (type(call.exception).__name__, str(call.exception)) == ("TooSmallError", "9 is too small")
+    assert call.versions["python"].startswith("3.11.")
+    with pytest.raises(type(call.exception), match="15 is too small"):  # type: ignore[arg-type]
+        call.function(5)
