@@ -52,7 +52,7 @@ EVERYWHERE = {"msgspec"}
 
 LIBRARIES = {
     "anywidget": ("notebook",),
-    "cloudpickle": ("protocol.payload",),
+    "cloudpickle": ("protocol.code_pickling",),
     "comm": ("notebook",),
     "dask": ("engine.dask",),
     "distributed": ("engine.dask",),
@@ -68,7 +68,7 @@ LIBRARIES = {
     "nest_asyncio2": ("notebook.waiting",),
     "numpy": ("examples.ml_inference", "testing", "view"),
     "pandas": ("notebook", "view"),
-    "pickle": ("protocol.identity", "protocol.payload"),
+    "pickle": ("protocol",),
     "pyodide": ("browser",),
     "pyodide_js": ("browser",),
     "psutil": ("examples.monitoring",),

@@ -79,12 +79,12 @@ def test_the_package_is_found_at_all():
         (
             "client/aio.py",
             "import cloudpickle",
-            "cloudpickle may be imported by protocol.payload; not by client.aio",
+            "cloudpickle may be imported by protocol.code_pickling; not by client.aio",
         ),
         (
             "node/entry_run.py",
             "from pickle import loads",
-            "pickle may be imported by protocol.identity, protocol.payload; not by node.entry_run",
+            "pickle may be imported by protocol; not by node.entry_run",
         ),
         ("node/entry_run.py", "import shelve", "shelve may be imported by nobody; not by node.entry_run"),
         ("client/sync.py", "import pandas as pd", "pandas may be imported by notebook, view; not by client.sync"),
@@ -128,7 +128,7 @@ def test_a_wrong_import_is_found_with_file_and_line(path: str, line: str, proble
         ("client/sync.py", "from mpreg_lab import errors, types"),
         ("client/sync.py", "from mpreg_lab.workflow.model import Ref\nfrom .aio import AsyncClient"),
         ("transport/websocket.py", "import websockets.asyncio.client\nfrom mpreg_lab import runtime"),
-        ("protocol/payload.py", "import pickle\nimport cloudpickle"),
+        ("protocol/code_pickling.py", "import pickle\nimport cloudpickle"),
         ("engine/dask.py", "from distributed import Client"),
         (
             "notebook/magics.py",

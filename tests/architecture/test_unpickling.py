@@ -47,7 +47,7 @@ def test_there_is_exactly_one_call_that_unpickles():
         for path in sorted(ROOT.rglob("*.py"))
         for line in unpickling(ast.parse(path.read_text(encoding="utf-8")))
     ]
-    assert found == ["protocol/payload.py: return pickle.loads"]
+    assert found == ["protocol/unpickling.py: return pickle.loads"]
 
 
 @pytest.mark.parametrize(

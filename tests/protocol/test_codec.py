@@ -221,7 +221,7 @@ class Canary:
 
 
 def test_nothing_of_a_json_frame_is_ever_unpickled(monkeypatch):
-    monkeypatch.setattr(payload, "_loads", pytest.fail)
+    monkeypatch.setattr(payload, "loads", pytest.fail)
     head = pickle.dumps(Canary())
     disguises: list[Any] = [head.decode("latin-1"), list(head), [head.hex(), 0], {"$": "dict", "items": {"head": "x"}}]
     for disguise in disguises:
@@ -294,7 +294,7 @@ def test_a_message_that_cannot_be_encoded_leaks_nothing():
 
 def test_payloads_that_pass_through_are_not_unpickled(monkeypatch):
     frame = codec.encode(Fetched("1", Payload([1, np.zeros(1000)])), text=False)
-    monkeypatch.setattr(payload, "_loads", None)
+    monkeypatch.setattr(payload, "loads", None)
     assert codec.encode(codec.decode(frame), text=False) == frame
 
 

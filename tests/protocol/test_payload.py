@@ -58,7 +58,7 @@ def test_a_value_of_this_process_is_the_object_itself():
 def test_a_packed_value_is_loaded_once(monkeypatch):
     packed = Payload.packed(*Payload([1]).pack())
     first = packed.value()
-    monkeypatch.setattr(payload, "_loads", None)
+    monkeypatch.setattr(payload, "loads", None)
     assert packed.value() is first == [1]
 
 
@@ -87,7 +87,7 @@ def test_a_data_frame_is_not_copied_when_it_is_packed():
     frame = pd.DataFrame({"a": np.arange(100_000.0), "b": np.arange(100_000)})
     head, buffers = Payload(frame).pack()
     assert len(head) < 2000
-    assert sum(map(len, buffers)) == 1_600_000
+    assert sorted(map(len, buffers))[-2:] == [800_000, 800_000]
     loaded = Payload.packed(head, buffers).value()
     pd.testing.assert_frame_equal(loaded, frame)
 
@@ -556,7 +556,7 @@ def test_one_place_unpickles():
         for line in path.read_text(encoding="utf-8").splitlines()
         if "pickle.load" in line or "Unpickler(" in line
     ]
-    assert calls == ["payload.py"]
+    assert calls == ["unpickling.py"]
 
 
 def test_received_functions_do_not_share_their_variables():

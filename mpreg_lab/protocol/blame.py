@@ -1,0 +1,199 @@
+"""Check whether a value can be pickled, and name the part of it that cannot."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Iterator
+from types import FunctionType, MethodType
+from typing import Any
+
+from mpreg_lab.errors import MpregError
+
+from .code_pickling import code_pickler
+from .identity import variables_of
+
+
+class CannotTravelError(TypeError):
+    """A value cannot be pickled. The caller knows whether it is an argument or a result, and raises a specific error.
+
+    Attributes:
+        culprit: The part that cannot be pickled, such as "a lock (_thread.lock)".
+        path: The location of that part, such as "args[0]['x']".
+    """
+
+    culprit: str
+    path: str
+
+    def __init__(self, culprit: str, path: str, reason: str = "") -> None:
+        super().__init__(f"{culprit} at {path} cannot be sent to another process{reason and ': '}{reason}")
+        self.culprit, self.path = culprit, path
+
+
+def check_serialisable(value: Any, name: str = "value") -> None:
+    """Check quickly whether a value can be pickled. Large plain data is sampled, arrays and DataFrames are not checked.
+
+    Args:
+        value: Any value.
+        name: The name of the value in the path of the error.
+
+    Raises:
+        CannotTravelError: If a part of it cannot be pickled. The message names the part and its location.
+    """
+    if isinstance(value, BaseException):
+        return
+    for item in _not_plain(value):
+        if why_not(item) is not None:
+            raise blame(value, name)
+
+
+def is_plain(value: Any) -> bool:
+    """Whether a value consists of plain data, arrays and DataFrames. Large plain data is sampled."""
+    return next(_not_plain(value), None) is None
+
+
+LEAVES = frozenset((type(None), bool, int, float, complex, str, bytes, bytearray))
+_CONTAINERS = frozenset((list, tuple, set, frozenset))
+_SAMPLE = 1000
+"""The number of items to check in plain data. This takes 50 µs."""
+
+
+def _not_plain(value: Any) -> Iterator[Any]:
+    """Yield everything in the value, at any depth, that is not plain data, an array or a DataFrame."""
+    left = _SAMPLE
+    todo = [iter((value,))]
+    while todo:
+        for item in todo[-1]:
+            if not left:
+                return
+            left -= 1
+            kind = type(item)
+            if kind in LEAVES:
+                continue
+            if kind in _CONTAINERS:
+                todo.append(iter(item))
+                break
+            if kind is dict:
+                todo += (iter(item), iter(item.values()))
+                break
+            if not _is_table(item):
+                yield item
+        else:
+            todo.pop()
+
+
+def _is_table(value: Any) -> bool:
+    kind = type(value)
+    package = kind.__module__.partition(".")[0]
+    if package == "numpy":
+        return not getattr(getattr(value, "dtype", None), "hasobject", True)
+    return package == "pandas" and kind.__name__ in ("DataFrame", "Series", "Index", "Timestamp")
+
+
+class _Sink:
+    """A file object that discards the written data, but records whether it contains __main__."""
+
+    __slots__ = ("names_main",)
+
+    def __init__(self) -> None:
+        self.names_main = False
+
+    def write(self, chunk: Any) -> int:
+        self.names_main = self.names_main or b"__main__" in bytes(chunk[:65536])
+        return len(chunk)
+
+
+def why_not(value: Any) -> Exception | None:
+    """Pickle a value, discard the output, and return the exception if it fails."""
+    if type(value) in LEAVES:
+        return None
+    sink = _Sink()
+    try:
+        pickle.Pickler(sink, 5, buffer_callback=_drop).dump(value)
+    except Exception:  # noqa: BLE001 - as in pack_value
+        sink.names_main = True
+    if not sink.names_main:
+        return None
+    try:
+        code_pickler()(sink, 5, buffer_callback=_drop).dump(value)
+    except Exception as exc:  # noqa: BLE001 - pickling runs code of the value's class
+        return exc
+    return None
+
+
+def _drop(buffer: pickle.PickleBuffer) -> None:
+    """Discard a buffer, so that arrays are not copied during the check."""
+
+
+def blame(value: Any, path: str) -> CannotTravelError:
+    """Return the error for a value that cannot be pickled. It names the innermost part that fails."""
+    for _ in range(50):  # Limit the depth, also for values that contain themselves.
+        if _refuses(value):
+            break
+        for step, child in _children(value):
+            if why_not(child) is not None:
+                value, path = child, path + step
+                break
+        else:
+            break
+    error = why_not(value)
+    # "cannot pickle 'generator' object" adds no information to "a generator".
+    tells = error is not None and type(value).__name__ not in str(error)
+    return CannotTravelError(_noun(value), path, f"{error!s:.200}" if tells else "")
+
+
+def _refuses(value: Any) -> bool:
+    """Return whether the class itself forbids pickling, like Run does. Then its contents are not the cause."""
+    try:
+        value.__reduce_ex__(5)
+    except Exception as exc:  # noqa: BLE001 - as in pack_value
+        return isinstance(exc, MpregError)
+    return False
+
+
+def _children(value: Any) -> Iterator[tuple[str, Any]]:
+    if isinstance(value, dict):
+        for key, item in value.items():
+            yield f"[{key!r:.40}]", item
+            yield f" key {key!r:.40}", key
+    elif isinstance(value, (list, tuple)):
+        for i, item in enumerate(value):
+            yield f"[{i}]", item
+    elif isinstance(value, (set, frozenset)):
+        for item in value:
+            yield f" item {item!r:.40}", item
+    elif hasattr(value, "__struct_fields__"):
+        for name in value.__struct_fields__:
+            yield f".{name}", getattr(value, name, None)
+    elif isinstance(value, MethodType):
+        yield "'s object", value.__self__
+    elif isinstance(value, FunctionType):
+        for name, item in variables_of(value):
+            yield f"'s variable {name!r}", item
+    elif not isinstance(value, type) and isinstance(getattr(value, "__dict__", None), dict):
+        for name, item in vars(value).items():
+            yield f".{name}", item
+
+
+_NOUNS = {
+    "generator": "a generator",
+    "async_generator": "an asynchronous generator",
+    "coroutine": "a coroutine",
+    "TextIOWrapper": "an open file",
+    "BufferedReader": "an open file",
+    "BufferedWriter": "an open file",
+    "BufferedRandom": "an open file",
+    "FileIO": "an open file",
+    "lock": "a lock",
+    "RLock": "a lock",
+    "socket": "a socket",
+    "function": "a function",
+}
+
+
+def _noun(value: Any) -> str:
+    kind = type(value)
+    name = kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
+    noun = _NOUNS.get(kind.__name__)
+    if noun is None:
+        return f"a value of type {name}"
+    return noun if noun.endswith(name) else f"{noun} ({name})"

@@ -1,0 +1,140 @@
+"""Pickle functions and classes that other processes cannot import, such as those of a notebook, as code."""
+
+from __future__ import annotations
+
+import functools
+import linecache
+import math
+import sys
+from collections import ChainMap
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from enum import Enum
+from itertools import count
+from types import CodeType, FunctionType, MappingProxyType
+from typing import Any, ClassVar
+from weakref import WeakKeyDictionary
+
+from .identity import is_library, names_in_texts
+
+
+@functools.cache
+def code_pickler() -> Any:
+    """Return the class of picklers that include code."""
+    import cloudpickle  # The import takes 40 ms, and most values do not need it.
+
+    reduce_code = cloudpickle.Pickler.dispatch_table[CodeType]
+
+    def with_source(code: CodeType) -> tuple[Any, ...]:
+        make, args = reduce_code(code)
+        name = code.co_filename
+        args = tuple(name if arg == "<dynamic-code>" else arg for arg in args)
+        entry: tuple[Any, ...] = linecache.cache.get(name, ())
+        in_no_file = len(entry) == 4 and entry[1] is None
+        return (_made_code, (make, args, name, entry[2])) if in_no_file else (make, args)
+
+    def with_empty_cache(function: Any) -> str | tuple[Any, ...]:
+        name, module = function.__qualname__, function.__module__
+        as_code = {"__main__", *cloudpickle.list_registry_pickle_by_value()}
+        if module not in as_code and getattr(sys.modules.get(module), name, None) is function:
+            return str(name)
+        return _cached, (function.__wrapped__, function.cache_parameters())
+
+    class CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
+        """Preserves what tracebacks need: the file names of code, which cloudpickle 3.1.3 replaces, and the text of
+        those that do not exist, such as notebook cells.
+
+        It also sends functions with `functools.cache` as code, which cloudpickle only pickles by name, and those with
+        `functools.singledispatch`, which refer to a WeakKeyDictionary and a MappingProxyType. Functions keep the
+        variables that they only name in texts for pandas. Classes keep their slots, and are not changed by earlier
+        versions of themselves that come with their instances.
+        """
+
+        dispatch_table: ClassVar = ChainMap(
+            {
+                CodeType: with_source,
+                functools._lru_cache_wrapper: with_empty_cache,
+                # In Python 3.11, they have a lock.
+                functools.cached_property: lambda attribute: (
+                    functools.cached_property,
+                    (attribute.func,),
+                    {"attrname": attribute.attrname},
+                ),
+                WeakKeyDictionary: lambda items: (WeakKeyDictionary, (dict(items),)),
+                MappingProxyType: lambda items: (MappingProxyType, (dict(items),)),
+            },
+            cloudpickle.Pickler.dispatch_table,
+        )
+
+        def reducer_override(self, obj: Any) -> Any:
+            kind = type(obj)
+            if kind is not FunctionType and not issubclass(kind, type):
+                return NotImplemented
+            reduced = super().reducer_override(obj)
+            if kind is FunctionType or type(reduced) is not tuple or len(reduced) < 6:
+                return reduced
+            make, args, state, _, _, set_state = reduced
+            if "__slots__" in vars(obj) and not issubclass(obj, (Enum, tuple)):
+                args[3]["__slots__"] = obj.__slots__
+            version = _class_versions.setdefault(obj, _OWN)
+            version = next(_sent_classes) if version == _OWN else version
+            return make, args, (version, set_state, state), None, None, _set_class_state
+
+        def _dynamic_function_reduce(self, func: FunctionType) -> Any:
+            reduced = super()._dynamic_function_reduce(func)
+            _, slots = reduced[2]
+            known = func.__globals__
+            slots["__globals__"].update({name: known[name] for name in names_in_texts(func.__code__) if name in known})
+            return reduced
+
+    return CodePickler
+
+
+@contextmanager
+def module_as_code(name: str | None) -> Iterator[None]:
+    """Pickle the functions and classes of this module as code, unless it belongs to a library."""
+    import cloudpickle
+
+    module = sys.modules.get(name or "")
+    # Modules without a file are built in, or were created by the program.
+    installed = hasattr(module, "__file__") and is_library(name)
+    if module is None or installed or module.__name__ in cloudpickle.list_registry_pickle_by_value():
+        yield
+        return
+    cloudpickle.register_pickle_by_value(module)
+    try:
+        yield
+    finally:
+        cloudpickle.unregister_pickle_by_value(module)
+
+
+def own_classes() -> list[type]:
+    """Return the classes of the notebook or main program that were sent. Can be called on any thread."""
+    found = [reference() for reference in _class_versions.keyrefs()]
+    return [kind for kind in found if kind and kind.__module__ == "__main__" and _class_versions.get(kind) == _OWN]
+
+
+_OWN = math.inf
+_class_versions: WeakKeyDictionary[type, float] = WeakKeyDictionary()
+"""The versions of classes that were received as code. _OWN: the class was defined here, and was sent."""
+_sent_classes = count(1)
+
+
+def _set_class_state(kind: type, state: tuple[int, Callable[[type, Any], object], Any]) -> None:
+    """Set the attributes of a received class, unless this process has a later version of it.
+
+    Each result that contains an instance also contains the class, as it was when the instance was created.
+    """
+    version, set_state, attributes = state
+    if version > _class_versions.get(kind, 0):
+        set_state(kind, attributes)
+        _class_versions[kind] = version
+
+
+def _made_code(make: Callable[..., CodeType], args: tuple[Any, ...], name: str, lines: list[str]) -> CodeType:
+    linecache.cache[name] = sum(map(len, lines)), None, lines, name
+    return make(*args)
+
+
+def _cached(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
+    return functools.lru_cache(**parameters)(function)
