@@ -6,18 +6,20 @@ import argparse
 import asyncio
 import importlib
 import importlib.util
-import json
+import linecache
 import os
 import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple, NoReturn
+from unicodedata import normalize
 
-from mpreg_lab import __version__
+from mpreg_lab import __version__, files, terminal
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.run import Run
 from mpreg_lab.client.sync import Client
@@ -31,6 +33,7 @@ from mpreg_lab.examples import EXAMPLES, Functions, load, offer
 from mpreg_lab.protocol.messages import Described
 from mpreg_lab.protocol.mpreg import plain
 from mpreg_lab.transport.tls import Tls
+from mpreg_lab.transport.tokens import trimmed, without_tokens
 from mpreg_lab.transport.websocket import url_of
 from mpreg_lab.types import Secret
 from mpreg_lab.workflow.text import plain as plain_text
@@ -44,8 +47,10 @@ class UsageError(Exception):
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command. Return 0 on success, 1 if a workflow failed, and 2 if the command line is invalid."""
+    terminal.never_fail_to_encode()
     try:
         options, rest = _parser().parse_known_args(arguments)
+        _refuse_token_argument(sys.argv[1:] if arguments is None else arguments, options)
         if options.act is _lab:
             options.jupyter = rest
         elif rest:
@@ -55,18 +60,29 @@ def main(arguments: Sequence[str] | None = None) -> int:
         code: int = options.act(options)
         return code
     except UsageError as error:
-        print(f"mpreg-lab: {plain_text(str(error))}", file=sys.stderr)
+        _complain(str(error))
         return 2
     except MpregError as error:
-        print(f"mpreg-lab: {plain_text(str(error))}", file=sys.stderr)
+        _complain(str(error))
         return 1
     except KeyboardInterrupt:
-        print("mpreg-lab: interrupted; the run was cancelled", file=sys.stderr)
+        _complain("interrupted; the run was cancelled")
         return 130
     except BrokenPipeError:
         # The program that reads our output (head, less) has closed the pipe. Python would report an error at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 0
+
+
+def _complain(message: str) -> None:
+    terminal.say(f"mpreg-lab: {without_tokens(message, _token_of_environment())}", sys.stderr)
+
+
+def _refuse_token_argument(arguments: Sequence[str], options: argparse.Namespace) -> None:
+    """Refuse `--token TOKEN`. argparse reads it as `--token-file`, so errors would show the token as a file name."""
+    file = getattr(options, "token_file", None)
+    if file and any(word.partition("=")[0] == "--token" for word in arguments) and not files.user_path(file).exists():
+        raise UsageError("a token cannot be an argument, which other users can see. Use --token-file or MPREG_TOKEN")
 
 
 # --- commands -----------------------------------------------------------------------------------------------------
@@ -86,16 +102,15 @@ def _demo(options: argparse.Namespace) -> int:
 
 
 def _text_of(file: str) -> str:
-    if file == "-":
-        return sys.stdin.read()
-    path = Path(file)
-    if not path.exists() or path.is_dir():
-        what = "is a directory" if path.is_dir() else "does not exist"
-        raise UsageError(f"cannot run {file}: it {what}")
+    path = files.user_path(file)
     try:
-        return path.read_text(encoding="utf-8")
-    except UnicodeDecodeError as exc:
-        raise UsageError(f"{file} is not a text file: {exc.reason} at byte {exc.start}") from exc
+        if file != "-" and (not path.exists() or path.is_dir()):
+            raise UsageError(f"cannot run {file}: it {'is a directory' if path.is_dir() else 'does not exist'}")
+        return files.read_stdin() if file == "-" else files.read_text(path)
+    except OSError as exc:
+        raise UsageError(f"cannot run {file}: {exc.strerror}") from exc
+    except files.NotTextError as exc:
+        raise UsageError(f"{file} is not a text file: {exc}") from exc
 
 
 def _run(options: argparse.Namespace) -> int:
@@ -125,7 +140,7 @@ def _node(options: argparse.Namespace) -> int:
         url=url_of(options.host, options.port, encrypted=bool(options.cert)),
         slots=options.slots,
         name=options.name,
-        resources=resource_names(filter(None, options.resources.split(",")), "the node"),
+        resources=resource_names(filter(None, map(str.strip, options.resources.split(","))), "the node"),
         functions=load_offered(options.functions).functions if options.functions else {},
         join=options.join,
         token=token,
@@ -141,7 +156,7 @@ async def _until_interrupted(wanted: StandaloneNode) -> None:
     leave = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, leave.set)
-    await run_node(wanted, lambda line: print(line, flush=True), leave)
+    await run_node(wanted, lambda line: print(plain_text(line), flush=True), leave)
 
 
 def _status(options: argparse.Namespace) -> int:
@@ -157,7 +172,7 @@ def _status(options: argparse.Namespace) -> int:
 
 def _lab(options: argparse.Namespace) -> int:
     require("lab", "jupyterlab", what="mpreg-lab lab")
-    notebook = _tutorial(Path(options.directory))
+    notebook = _tutorial(files.user_path(options.directory))
     if os.name == "posix" and os.geteuid() == 0 and "--allow-root" not in options.jupyter:
         raise UsageError("JupyterLab should not run as root. In a container of your own: mpreg-lab lab --allow-root")
     return subprocess.call([sys.executable, "-m", "jupyter", "lab", str(notebook), *options.jupyter])
@@ -182,7 +197,9 @@ def load_offered(name: str) -> Offered:
     Raises:
         UsageError: If the module cannot be imported, or has no such functions.
     """
-    module_name, _, wanted = name.partition(":")
+    drive, rest = os.path.splitdrive(name)
+    module_name, _, wanted = rest.partition(":")
+    module_name, wanted = drive + module_name, normalize("NFKC", wanted)
     module = _load(module_name)
     if not wanted and not hasattr(module, "FUNCTIONS"):
         return Offered(module, {"": _public(module)})
@@ -200,7 +217,7 @@ def load_offered(name: str) -> Offered:
 
 def _load(name: str) -> ModuleType:
     try:
-        return _run_file(Path(name)) if name.endswith(".py") else _import(name)
+        return _run_file(files.user_path(name)) if name.lower().endswith(".py") else _import(name)
     except (ImportError, OSError, SyntaxError, ValueError) as exc:
         raise UsageError(f"cannot load functions from {name!r}: {exc}") from exc
 
@@ -212,12 +229,16 @@ def _import(name: str) -> ModuleType:
 
 
 def _run_file(path: Path) -> ModuleType:
-    spec = importlib.util.spec_from_file_location(path.stem, path)
+    """Run a file as a module. As with `python FILE`, it can import the modules in its folder."""
+    source, file = files.read_python(path), str(path.absolute())
+    if (folder := str(path.resolve().parent)) not in sys.path:
+        sys.path.insert(0, folder)
+    # Tracebacks cannot read UTF-16. Without a modification time, linecache does not look for the file.
+    linecache.cache[file] = (len(source), None, [f"{line}\n" for line in source.split("\n")], file)
+    spec = importlib.util.spec_from_file_location(path.stem, file, loader=SourceFileLoader(path.stem, file))
     assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    sys.modules[spec.name] = module
-    spec.loader.exec_module(module)
+    module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+    exec(compile(source, file, "exec", dont_inherit=True), vars(module))  # noqa: S102  # the user's own file
     return module
 
 
@@ -254,11 +275,10 @@ def _print_json(run: Run) -> int:
         raise run.exception
     for step in run.record.failed:
         assert step.failure is not None
-        told = plain_text(f"{step.failure.type_name}: {step.failure.message}")
-        print(f"mpreg-lab: step {step.name!r}: {told}", file=sys.stderr)
+        _complain(f"step {step.name!r}: {step.failure.type_name}: {step.failure.message}")
     if run.exception is not None:
         return 1
-    print(json.dumps(plain(run.results), ensure_ascii=False))
+    terminal.write_json(plain(run.results))
     return 0
 
 
@@ -282,7 +302,11 @@ def _token(options: argparse.Namespace) -> Secret | None:
     """Return the token of a cluster. It is never an argument, because all users of the machine can list those."""
     if options.token_file:
         return read_token(Path(options.token_file))
-    return Secret(os.environ["MPREG_TOKEN"]) if os.environ.get("MPREG_TOKEN") else None
+    return _token_of_environment()
+
+
+def _token_of_environment() -> Secret | None:
+    return trimmed(os.environ.get("MPREG_TOKEN", "")) or None
 
 
 def _tls(options: argparse.Namespace) -> Tls | None:
@@ -291,7 +315,7 @@ def _tls(options: argparse.Namespace) -> Tls | None:
 
 def _node_token(options: argparse.Namespace) -> tuple[Secret | None, Path | None]:
     """Return the token of the node's cluster, or None and the file for the token of a new cluster."""
-    path = Path(options.token_file) if options.token_file else None
+    path = files.user_path(options.token_file) if options.token_file else None
     if path is not None and options.join is None and not path.exists():
         return None, path
     return _token(options), None

@@ -14,13 +14,13 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from importlib import metadata
 from os import PathLike
-from pathlib import Path
 from pdb import Pdb
 from types import CodeType, FrameType, TracebackType
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from mpreg_lab import files, terminal
 from mpreg_lab.errors import (
     DebugError,
     MpregError,
@@ -99,9 +99,7 @@ class StepCall:
         if isinstance(self.exception, NodeLostError | StepTimeoutError):
             # Without a stop, the function could end this process too, or never return.
             steps_through = True
-            sys.stdout.write(
-                f"{_text(self.exception)}\nThe function may do the same here. It stops at its first line\n"
-            )
+            terminal.write(f"{_text(self.exception)}\nThe function may do the same here. It stops at its first line\n")
         enter_step(self.step.run, self.step.step, self.step.attempt, self.step.node)
         with _shown(self._sources):
             try:
@@ -142,10 +140,10 @@ class StepCall:
             _buffers(call),
             None if self.exception is None else _buffers(Payload(self.exception)),
         )
-        Path(path).write_bytes(msgspec.msgpack.encode(file))
+        files.user_path(path).write_bytes(msgspec.msgpack.encode(file))
 
     def _report_success(self, value: object) -> None:
-        sys.stdout.write(
+        terminal.write(
             f"Step {self.step.step!r} failed with {_text(self.exception)}\n"
             f"Here, the function did not fail, but returned {value!r:.200}\n"
             "If you have corrected it, run the workflow again from this step. To go through it line by line, use "
@@ -169,7 +167,7 @@ class _File(msgspec.Struct, frozen=True, tag="mpreg_lab failure"):
 def load_failure(path: str | PathLike[str]) -> StepCall:
     """See Run.load_failure."""
     try:
-        file = msgspec.msgpack.decode(Path(path).read_bytes(), type=_File)
+        file = msgspec.msgpack.decode(files.read_bytes(path, signature="mpreg_lab failure"), type=_File)
     except msgspec.MsgspecError as exc:
         raise DebugError(f"{path} was not written by run.save_failure: {exc}") from None
     python = file.versions.get("python", "?")
@@ -315,10 +313,10 @@ def _no_running_loop() -> Iterator[None]:
 
 def _post_mortem(debugger: Pdb, error: BaseException) -> None:
     """Start the debugger at the frame of the user's code that raised the exception, or called the library that did."""
-    sys.stdout.write(f"{_text(error)}\n")
+    terminal.write(f"{_text(error)}\n")
     traceback = user_frames(error.__traceback__)
     if traceback is None:
-        sys.stdout.write("There are no lines to debug: the function was not entered, or is not written in Python\n")
+        terminal.write("There are no lines to debug: the function was not entered, or is not written in Python\n")
         return
     frames = list(_frames(traceback))
     theirs = [frame for frame in frames if library_of(frame.f_code.co_filename) is None]

@@ -8,13 +8,12 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from concurrent.futures import Future
 from itertools import repeat
 from os import PathLike
-from pathlib import Path
 from types import TracebackType
 from typing import Any, NoReturn, Protocol
 
 from msgspec.structs import replace
 
-from mpreg_lab import runtime
+from mpreg_lab import files, runtime, terminal
 from mpreg_lab.engine.driver import LIVE_S
 from mpreg_lab.errors import (
     MpregError,
@@ -373,7 +372,7 @@ class Run(SavedRun):
     def print_output(self) -> None:
         """Print the output of all steps."""
         for _, printed in sorted(self.record.table.printed.items()):
-            sys.stdout.write(printed)
+            terminal.write(printed)
 
     def ref(self, name: str) -> Any:
         """Return a reference to a result, for use as an argument in other workflows on the same cluster.
@@ -532,7 +531,7 @@ class Run(SavedRun):
         """
         text = python_script(self.template or self.workflow)
         if path is not None:
-            Path(path).write_text(text, encoding="utf-8")
+            files.write_text(path, text)
         return text
 
     def __reduce_ex__(self, protocol: object) -> NoReturn:
@@ -756,7 +755,7 @@ def results_in_order(runs: Sequence[Run], timeout: float | None, take: Callable[
                             run.cancel()  # Exceptions arrive at the end of a run.
                         change.wait(until_s)
                     if key in run.record.table.printed:
-                        sys.stdout.write(run.record.table.printed[key])
+                        terminal.write(run.record.table.printed[key])
                     yield take(run, step.name)
         finally:
             for run in runs:

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from mpreg_lab import runtime
+from mpreg_lab import files, runtime
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.session import pauses
 from mpreg_lab.errors import ClusterSpecError, ConnectError, ConnectionLostError
@@ -35,6 +35,7 @@ T = TypeVar("T")
 
 _LEAVE_S = 3.0
 _TOKEN_S = 2.0
+_TOKEN_FILE_BYTES = 64 << 10
 
 
 class StandaloneNode(msgspec.Struct, frozen=True):
@@ -82,10 +83,10 @@ async def run_node(wanted: StandaloneNode, report: Callable[[str], object], leav
 
 async def _begin(wanted: StandaloneNode, name: NodeName, report: Callable[[str], object], leave: asyncio.Event) -> None:
     token = cluster_token(wanted.token)
-    with ExitStack() as files:
+    with ExitStack() as cleanup:
         path = wanted.token_file
         if path is None:
-            path = Path(files.enter_context(TemporaryDirectory(prefix="mpreg-"))) / "token"
+            path = Path(cleanup.enter_context(TemporaryDirectory(prefix="mpreg-"))) / "token"
         write_token(path, token)
         cluster_id = ClusterId(f"{name}-{runtime.token_hex(4)}")
         async with _open(wanted, name, cluster_id, token) as node:
@@ -184,24 +185,31 @@ def _own_name() -> str:
 def read_token(path: Path) -> Secret:
     """Read a token from a file. Raises ClusterSpecError if the file has no token, or other users can read it."""
     try:
-        mode = stat.S_IMODE(path.stat().st_mode)
-        token = path.read_text(encoding="utf-8").strip()
-    except (OSError, UnicodeDecodeError) as exc:
-        reason = exc.strerror if isinstance(exc, OSError) else "it is not a text file"
+        mode = stat.S_IMODE(files.user_path(path).stat().st_mode)
+        lines = [line.strip() for line in files.read_text(path, _TOKEN_FILE_BYTES).split("\n") if line.strip()]
+    except (OSError, files.NotTextError) as exc:
+        reason = exc.strerror if isinstance(exc, OSError) else exc
         raise ClusterSpecError(f"cannot read a token from {path}: {reason}") from exc
     if mode & 0o077 and sys.platform != "win32":  # Windows has no such file modes.
         raise ClusterSpecError(f"other users can read the token in {path}. Restrict the access: chmod 600 {path}")
-    if not token:
+    if not lines:
         raise ClusterSpecError(f"the token file {path} is empty")
-    return Secret(token)
+    # A token can begin with #, but contains no space.
+    tokens = [line for line in lines if not line.startswith("# ")]
+    if len(tokens) != 1:
+        raise ClusterSpecError(
+            f"the token file {path} has {len(tokens)} lines that are not comments. Keep only the line with the token"
+        )
+    return Secret(tokens[0])
 
 
 def write_token(path: Path, token: Secret) -> None:
     """Write a token to a new file that only its owner can read. Raises ClusterSpecError if the file exists or cannot be
     written.
     """
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
     try:
-        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
+        with os.fdopen(os.open(files.user_path(path), flags, 0o600), "w", encoding="utf-8") as file:
             file.write(f"{token}\n")
     except OSError as exc:
         raise ClusterSpecError(f"cannot write the token to {path}: {exc.strerror}") from exc

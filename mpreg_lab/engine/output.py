@@ -20,6 +20,7 @@ from weakref import WeakSet
 from mpreg_lab import runtime
 from mpreg_lab.import_hook import after_import
 from mpreg_lab.workflow.record import Failure, Progress
+from mpreg_lab.workflow.text import whole
 
 LIMIT = 64 * 1024
 """The maximum number of characters that are kept of the output of a step. The rest is cut off."""
@@ -48,7 +49,7 @@ class Printed:
         self._seen = 0  # the number of writes at the last call of `news`
 
     def report(self, share: float | None, text: str) -> None:
-        self._progress = Progress(share, text)
+        self._progress = Progress(share, whole(text))
         self._writes += 1
 
     def news(self) -> tuple[str, Progress | None] | None:
@@ -61,7 +62,7 @@ class Printed:
 
     @property
     def _text(self) -> str:
-        return "".join(self._parts) if self._screen is None else self._screen.text
+        return whole("".join(self._parts) if self._screen is None else self._screen.text)
 
     def write(self, text: str) -> None:
         """Add text, up to the limit."""

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from mpreg_lab import examples
+from mpreg_lab import examples, files
 from mpreg_lab.client.history import Runs, SavedRun
 from mpreg_lab.client.run import Run
 from mpreg_lab.client.sync import Client
@@ -487,7 +487,7 @@ def _export(
         format: The format, whatever the name of the file
         force: Replace an existing file
     """
-    path = Path(file).expanduser()
+    path = files.user_path(file)
     name = format or _format_of(path)
     endings, what = _FORMATS[name]
     exported = notebook.run(run, cluster)
@@ -529,9 +529,9 @@ def _open(notebook: Notebook, file: str, *, out: str | None = None) -> SavedRun:
     Args:
         file: The file to read
     """
-    path = Path(file).expanduser()
+    path = files.user_path(file)
     try:
-        run = SavedRun.from_json(path.read_bytes())
+        run = SavedRun.from_json(files.read_bytes(path, signature='"mpreg_lab run"'))
     except OSError as exc:
         raise MagicError(f"%mpreg open: {path} cannot be read: {exc.strerror}") from exc
     if out:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from typing import Any
 
-from mpreg_lab import runtime
+from mpreg_lab import runtime, terminal
 from mpreg_lab.errors import MpregError, RunCancelledError
 from mpreg_lab.protocol.messages import CallFailed, CallReturned
 from mpreg_lab.protocol.payload import add_note, loaded_error
@@ -67,7 +66,7 @@ class SingleCall:
             raise answer
         assert answer is not None
         if answer.printed:
-            sys.stdout.write(answer.printed)
+            terminal.write(answer.printed)
         if isinstance(answer, CallReturned):
             assert answer.value is not None
             return answer.value.value()

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import os
 import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import msgspec
 from msgspec.structs import force_setattr
 
+from mpreg_lab import files
 from mpreg_lab.errors import ClusterSpecError
 
 
@@ -51,7 +56,8 @@ def server_context(tls: TlsLike) -> ssl.SSLContext:
         )
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
-        context.load_cert_chain(tls.cert, tls.key)
+        with _for_openssl(tls.cert) as cert, _for_openssl(tls.key) as key:
+            context.load_cert_chain(cert or "", key)
     except (OSError, ValueError) as exc:
         raise ClusterSpecError(f"cannot use the certificate {tls.cert!r} with the key {tls.key!r}: {exc}") from exc
     return context
@@ -67,9 +73,27 @@ def client_context(tls: TlsLike | None) -> ssl.SSLContext:
         return tls
     ca = tls.ca if isinstance(tls, Tls) else None
     try:
-        return ssl.create_default_context(cafile=ca)
+        with _for_openssl(ca) as file:
+            return ssl.create_default_context(cafile=file)
     except (OSError, ValueError) as exc:
         raise ClusterSpecError(f"cannot use the certificates of authorities in {ca!r}: {exc}") from exc
+
+
+@contextmanager
+def _for_openssl(path: str | None) -> Iterator[Path | None]:
+    """Yield the path of a PEM file, or of a private copy without a byte order mark. OpenSSL only loads keys by path."""
+    if not path:
+        yield None
+        return
+    file = files.user_path(path)
+    # A pipe can only be read once.
+    if not file.is_file() or files.marked_encoding(data := files.read_bytes(file)) is None:
+        yield file
+        return
+    with TemporaryDirectory(prefix="mpreg-") as folder:
+        copy = Path(folder, file.name)
+        files.write_text(copy, files.decode(data))
+        yield copy
 
 
 _EXPIRED, _NOT_YET_VALID = 10, 9

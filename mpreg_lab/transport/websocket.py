@@ -23,6 +23,7 @@ from mpreg_lab.types import Frame
 from .auth import LOOPBACK, MAX_HANDSHAKE_BYTES, HandshakeLimitingSocket, HandshakePolicy, public_name
 from .base import OPEN_TIMEOUT_S, Connection, OnEnd, OnFrame, Receiver
 from .tls import TlsLike, client_context, explain_tls_error, server_context
+from .tokens import can_be_sent, trimmed, without_tokens
 
 if TYPE_CHECKING:
     from websockets.asyncio.client import ClientConnection
@@ -268,7 +269,25 @@ async def connect(
     Raises:
         ConnectError: If nothing listens at the address, or one of the sides rejects the other.
     """
+    token = None if token is None else trimmed(token)
+    try:
+        return await _connect(url, token, tls, timeout_s)
+    except ConnectError as error:
+        # The message and its causes repeat the address and the answer of the other side.
+        message = without_tokens(str(error), token)
+        if message == str(error):
+            raise
+        cause = error.__cause__ if isinstance(error.__cause__, OSError) else None  # Callers retry after these.
+    raise ConnectError(message) from cause
+
+
+async def _connect(url: str, token: str | None, tls: TlsLike | None, timeout_s: float) -> Connection:
     host, _, encrypted = _address(url, ConnectError)
+    if token is not None and not can_be_sent(token):
+        raise ConnectError(
+            f"cannot connect to {url}: the token contains a line break, or a character that is not printable ASCII. "
+            "Copy it again"
+        )
     if runtime.network is not None:
         return await runtime.network.connect(url)  # type: ignore[no-any-return]
     if token is not None and not encrypted and host not in LOOPBACK:

@@ -11,7 +11,7 @@ from mpreg_lab.errors import require
 from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import MEASURED_S, Attempt, Failure, RunRecord, StepRecord, StepStatus, consequential
-from mpreg_lab.workflow.text import whole
+from mpreg_lab.workflow.text import has_surrogates, whole
 
 from .style import counted, duration, line, size
 from .values import Sweep
@@ -131,7 +131,9 @@ def _with_columns(table: pd.DataFrame, columns: Mapping[str, Sequence[object]]) 
     for position, (name, values) in enumerate(columns.items()):
         # Without a type, pandas converts integers to floats if values are missing.
         kind = "Int64" if {type(value) for value in values} == {int, type(None)} else None
-        column = pd.Series(list(values), index=table.index, dtype=kind)
+        if any(isinstance(value, str) and has_surrogates(value) for value in values):
+            kind = "object"  # The strings of pyarrow cannot contain surrogates.
+        column, name = pd.Series(list(values), index=table.index, dtype=kind), whole(name)
         table.insert(position, f"{name}_" if name in table.columns else name, column)
     return table
 

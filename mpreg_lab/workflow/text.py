@@ -18,7 +18,7 @@ def plain(text: str) -> str:
 
 def whole(text: str) -> str:
     """Replace lone surrogates, which cannot be encoded in files and messages, with visible codes."""
-    return _SURROGATE.sub(_visible, text)
+    return text if text.isascii() else _SURROGATE.sub(_visible, text)
 
 
 def has_surrogates(text: str) -> bool:

@@ -14,6 +14,7 @@ PACKAGE = "mpreg_lab"
 
 LEVELS = {
     "errors": 0,
+    "files": 0,
     "import_hook": 0,
     "runtime": 0,
     "types": 0,
@@ -22,6 +23,7 @@ LEVELS = {
     "workflow": 1,
     "protocol": 2,
     "view": 2,
+    "terminal": 2,
     "transport": 3,
     "engine": 3,
     "store": 3,

@@ -1,0 +1,69 @@
+"""Write text to standard output and standard error, whatever their encoding is."""
+
+from __future__ import annotations
+
+import codecs
+import io
+import json
+import re
+import sys
+from typing import TextIO
+
+from mpreg_lab.workflow.text import plain
+
+_ERRORS = "mpreg_lab.terminal"
+"""The name of the error handler for codecs."""
+_DRAWN = {
+    **dict.fromkeys("├┤┬┴┼╮╯", "+"),
+    **dict.fromkeys("█▉▊▋▌▅▆▇■", "#"),
+    **dict.fromkeys("▍▎▏│‖", "|"),
+    **dict.fromkeys("▁▂▃▄", "_"),
+    **dict(zip("○◔▶↻✓≡◆✕⇥⊘─←→…\N{MULTIPLICATION SIGN}", "oo>r+=*x-/-<>~x", strict=True)),
+    "\N{MICRO SIGN}": "u",
+}
+"""Replacements for the symbols of text views. Each is one character, so that columns stay aligned."""
+_NOT_ASCII = re.compile("[^ -~]")
+
+
+def say(text: str, stream: TextIO | None = None) -> None:
+    """Write a message and a line end. Control codes in it are shown, so the terminal does not execute them."""
+    write(plain(text) + "\n", stream)
+
+
+def write(text: str, stream: TextIO | None = None) -> None:
+    """Write a text with its control codes. Characters that the stream cannot encode are replaced.
+
+    Args:
+        stream: None: standard output.
+    """
+    stream = stream or sys.stdout
+    if stream is not None:  # Programs without a console have none.
+        encoding = _encoding(stream)
+        stream.write(text if text.isascii() else text.encode(encoding, _ERRORS).decode(encoding))
+
+
+def write_json(value: object) -> None:
+    """Write a value as one line of JSON, which has the same meaning in every encoding of standard output."""
+    text = json.dumps(value, ensure_ascii=codecs.lookup(_encoding(sys.stdout)).name != "utf-8")
+    write(_NOT_ASCII.sub(lambda found: found[0] if found[0].isprintable() else json.dumps(found[0])[1:-1], text) + "\n")
+
+
+def never_fail_to_encode() -> None:
+    """Let `print` replace characters like `write`. Only for programs of this package, which own the streams."""
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(errors=_ERRORS)
+
+
+def _encoding(stream: TextIO) -> str:
+    return getattr(stream, "encoding", None) or "utf-8"
+
+
+def _replace(error: UnicodeError) -> tuple[str, int]:
+    if not isinstance(error, UnicodeEncodeError):
+        raise error
+    characters = error.object[error.start : error.end]
+    return "".join(_DRAWN.get(char) or ascii(char)[1:-1] for char in characters), error.end
+
+
+codecs.register_error(_ERRORS, _replace)

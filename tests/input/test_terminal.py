@@ -1,0 +1,55 @@
+"""Text on terminals and pipes of any encoding."""
+
+import io
+import json
+import sys
+
+from mpreg_lab import LocalCluster, terminal
+from mpreg_lab.cli import main
+from tests.each import each
+
+TEXT = "é 日本 \U0001f427 \x1b[2J \x9b \u202e \udce9"
+
+
+def output(monkeypatch, encoding):
+    """Replace standard output, and return a function that reads it."""
+    stream = io.TextIOWrapper(io.BytesIO(), encoding, write_through=True)
+    monkeypatch.setattr(sys, "stdout", stream)
+    return lambda: stream.buffer.getvalue()
+
+
+@each("encoding", ["ascii", "cp1252", "utf-8"])
+def test_json_has_the_same_meaning_in_every_encoding_and_no_control_codes(monkeypatch, encoding):
+    written = output(monkeypatch, encoding)
+
+    terminal.write_json({TEXT: [TEXT]})
+
+    assert json.loads(written()) == {TEXT: [TEXT]}
+    assert written().decode().removesuffix("\n").isprintable()
+
+
+def test_a_run_is_shown_on_an_ascii_terminal(monkeypatch, tmp_path):
+    (tmp_path / "flow").write_text("a = echo('日')\n", encoding="utf-8")
+    written = output(monkeypatch, "ascii")
+
+    assert main(["run", str(tmp_path / "flow")]) == 0
+    assert b"+  a" in written()
+    assert b"\\u65e5" in written()
+
+
+def test_a_message_shows_control_codes_and_what_the_encoding_lacks(monkeypatch):
+    written = output(monkeypatch, "cp1252")
+
+    terminal.say(TEXT)
+
+    assert written().decode("cp1252") == "é \\u65e5\\u672c \\U0001f427 \\x1b[2J \\x9b \\u202e \\udce9\n"
+
+
+def test_a_call_keeps_its_result_if_its_output_cannot_be_encoded(monkeypatch):
+    written = output(monkeypatch, "ascii")
+    with LocalCluster(1) as cluster:
+        cluster.register(lambda: sys.stdout.write("é\udce9"), name="speak")
+
+        assert cluster.call("speak") == 2
+        assert cluster.submit("speak").result() == 2
+    assert written() == b"\\xe9\\udce9" * 2
