@@ -14,6 +14,7 @@ from typing import Any, Protocol, Self
 import msgspec
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.caller_context import CallerContext, contexts
 from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.errors import (
     ConnectError,
@@ -162,6 +163,7 @@ class AsyncClient:
         workflow: Workflow,
         timeout: float | None,
         started: list[Run],
+        context: CallerContext | None = None,
         *,
         waits: bool = False,
         listed: bool = True,
@@ -171,22 +173,27 @@ class AsyncClient:
 
         Args:
             started: Receives the run before it is sent.
+            context: The settings for the steps. None: those of the current task.
             waits: Whether the caller blocks until the run ends. The arguments are not copied then, as the caller cannot
                 modify them in the meantime.
             listed: Whether to add the run to `runs`.
             lazy: Whether large results stay on their nodes until they are requested.
         """
+        context = context or CallerContext()
         plan = validate(workflow)
         check_arguments(plan.workflow.steps)
         check_timeout(timeout)
         objects = await self._connect_for(workflow, timeout, uses_earlier=bool(plan.earlier))
-        return self.start(plan, started, timeout=timeout, waits=waits, listed=listed, lazy=lazy, objects=objects)
+        return self.start(
+            plan, started, context, timeout=timeout, waits=waits, listed=listed, lazy=lazy, objects=objects
+        )
 
     def begin_now(
         self,
         workflow: Workflow,
         timeout: float | None,
         started: list[Run],
+        context: CallerContext | None = None,
         *,
         waits: bool = False,
         listed: bool = True,
@@ -205,7 +212,7 @@ class AsyncClient:
             return False
         earlier = len(started)
         try:
-            self.start(plan, started, soon=True, waits=waits, listed=listed, lazy=lazy)
+            self.start(plan, started, context, soon=True, waits=waits, listed=listed, lazy=lazy)
         except (ConnectionLostError, CannotTravelError):
             # `begin` handles both: it connects to another node, or names the argument that cannot be pickled.
             del started[earlier:]
@@ -229,6 +236,8 @@ class AsyncClient:
             args, kwargs = copied_arguments(step.args, step.kwargs)
             step = Step(step.name, step.function, args, kwargs)
         call = SingleCall(self._session.next_id(), step, partial(call_soon, self._session.loop, self._session.cancel))
+        call.on_end(partial(contexts.pop, call.id, None))
+        contexts[call.id] = CallerContext()
         self._session.start_call(call)
         return call
 
@@ -327,6 +336,7 @@ class AsyncClient:
         plan: Plan,
         timeout: float | None,
         results: Results = MappingProxyType({}),
+        context: CallerContext | None = None,
         *,
         listed: bool = True,
         lazy: bool = False,
@@ -335,14 +345,14 @@ class AsyncClient:
 
         Args:
             results: Further steps that do not run, and their results. None: the result is not available.
-            listed, lazy: See `begin`.
+            context, listed, lazy: See `begin`.
 
         Raises:
             RoutingError: If no node can run one of the steps. The run is not added to `runs`.
         """
         check_timeout(timeout)
         objects = await self._connect_for(plan.workflow, timeout, uses_earlier=bool(plan.earlier))
-        run = self.start(plan, [], timeout=timeout, results=results, listed=False, lazy=lazy, objects=objects)
+        run = self.start(plan, [], context, timeout=timeout, results=results, listed=False, lazy=lazy, objects=objects)
         await self.check_accepted(run)
         if listed:
             self.runs.add(run)
@@ -365,6 +375,7 @@ class AsyncClient:
         self,
         plan: Plan,
         started: list[Run],
+        context: CallerContext | None = None,
         *,
         soon: bool = False,
         timeout: float | None = None,
@@ -378,7 +389,7 @@ class AsyncClient:
 
         Args:
             soon: Whether to submit it by `Session.submit_soon`.
-            started, waits, listed, lazy: See `begin`.
+            started, context, waits, listed, lazy: See `begin`.
             results: See `rerun`.
             objects: Functions that are sent with the steps that call them.
         """
@@ -403,6 +414,8 @@ class AsyncClient:
         run.can_define = self._functions is not None
         values: dict[int, Payload | RemoteResult] = {}
         plan = with_sent_functions(plan, objects) if objects else plan
+        context = contexts[run_id] = context or CallerContext()
+        run.at_end(partial(contexts.pop, run_id, None))
         try:
             # While the caller waits, it does not modify the arguments, so they are not copied.
             arguments, shared = _shared_arguments(plan, None if waits or self._share_values else SubmittedMemo())
@@ -424,12 +437,15 @@ class AsyncClient:
                 earlier=earlier,
                 results=dict(results),
                 local=local,
+                settings=context.settings if local is None and peer.connection.trusted else "",
             )
             started.append(run)
             send = self._session.submit_soon if soon else self._session.submit
             send(run, submit, tuple(sources.values()))
-        except MpregError:
-            check_arguments(plan.workflow.steps, _check_wholly)
+        except Exception as error:
+            contexts.pop(run_id, None)
+            if isinstance(error, MpregError):
+                check_arguments(plan.workflow.steps, _check_wholly)
             raise
         if self.runs.stored is not None:
             run.produced = values
@@ -576,7 +592,7 @@ class RunOwner:
         plan, results = with_saved_results(plan)
         if self._loop.is_closed():
             raise ConnectionLostError("the cluster was stopped. Run the workflow on another one: run(run.workflow)")
-        return asyncio.run_coroutine_threadsafe(self._client.rerun(plan, timeout, results), self._loop)
+        return asyncio.run_coroutine_threadsafe(self._client.rerun(plan, timeout, results, CallerContext()), self._loop)
 
     @property
     def here(self) -> bool:

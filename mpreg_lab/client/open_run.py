@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Self
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.errors import (
     RunCancelledError,
     RunFailedError,
@@ -564,6 +565,7 @@ class GrowingRun(OpenRun):
         workflow: The workflow.
         timeout: Seconds after which the run is cancelled. None: no limit.
         earlier: Steps whose results are reused, if the workflow runs again. None: it is a new run.
+        context: The settings for the steps. None: those of the current thread.
 
     Raises:
         MpregError: If the first steps cannot start.
@@ -575,8 +577,10 @@ class GrowingRun(OpenRun):
         workflow: GrowingWorkflow,
         timeout: float | None,
         earlier: Earlier | None = None,
+        context: CallerContext | None = None,
     ) -> None:
         super().__init__(client, workflow.name, timeout=timeout)
+        self._context: CallerContext | None = context or CallerContext()
         self._whole, inputs = with_earlier_results(workflow)
         self.template = self._whole
         self._earlier = {**inputs, **(earlier or {})}
@@ -633,6 +637,7 @@ class GrowingRun(OpenRun):
             self.cancel()
         finally:
             self._earlier.clear()  # Otherwise, each run would keep all runs before it.
+            self._context = None
             self.close()
 
     def _check_parts(self) -> None:
@@ -675,12 +680,12 @@ class GrowingRun(OpenRun):
         earlier = {step.name: self._earlier.pop(step.name) for step in workflow.steps if step.name in self._earlier}
         if not earlier and (self._parts or not self._is_rerun):
             with self.collecting():
-                return self._client.submit(workflow)
+                return self._client._submit_workflow(workflow, self._context)
         # A lost result is computed again only if it is returned, or needed in the same part.
         later = self._growth.needed_later([step.name for step in workflow.steps])
         plan = validate(replace(workflow, returns=(*(workflow.returns or ()), *later)))
         plan = replace(plan, earlier={**plan.earlier, **earlier})
-        run = self._client._rerun(plan, None, listed=False, lazy=bool(later))
+        run = self._client._rerun(plan, None, self._context, listed=False, lazy=bool(later))
         self.add_run(run)
         return run
 
@@ -713,10 +718,11 @@ def start_growing(
         earlier: See GrowingRun.
     """
     started: Future[Run] = Future()
+    context = CallerContext()
 
     def start() -> None:
         try:
-            run = GrowingRun(client, workflow, timeout, earlier)
+            run = GrowingRun(client, workflow, timeout, earlier, context)
             client.runs.add(run)
             started.set_result(run)
         except Exception as error:  # noqa: BLE001  # raised where the result is requested

@@ -13,6 +13,7 @@ from typing import Any, Self, TypeVar, overload
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.errors import ConnectionLostError
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.protocol.copying import copied_arguments
@@ -101,7 +102,7 @@ class Client(Executor):
         returns a future. The function is the name of a registered one, or any callable, which is sent with the call.
         """
         if isinstance(work, Workflow):
-            return self._submit_workflow(work, *args, **kwargs)
+            return self._submit_workflow(work, None, *args, **kwargs)
         needs = futures_in((*args, *kwargs.values()))
         waits = not all(need.done() for need in needs)
         work = self._offered(work, waits=waits)
@@ -112,14 +113,14 @@ class Client(Executor):
             function, args = SENT_FUNCTION, (work, *args)
         if waits:
             args, kwargs = copied_arguments(args, kwargs)  # The caller may modify them before the call starts.
-        future = CallFuture()
+        future, context = CallFuture(), CallerContext()
         open_run, part = open_run_of(self), None
 
         def start() -> Run:
             given = substitute((args, kwargs), self._argument, CallFuture) if needs else (args, kwargs)
             workflow = Workflow((self._by_name(Step(name, function, *given)),))
             with _CancelledByInterrupt(self._loop) as started:
-                run = self._submit(workflow, None, started, "submit()", listed=False, lazy=True)
+                run = self._submit(workflow, None, started, "submit()", context, listed=False, lazy=True)
             if open_run is not None and part is not None:
                 open_run.started(part, run)
             return run
@@ -157,10 +158,18 @@ class Client(Executor):
         self.runs.add(run)
         return run
 
-    def _rerun(self, plan: Plan, timeout: float | None, *, listed: bool = True, lazy: bool = False) -> Run:
+    def _rerun(
+        self,
+        plan: Plan,
+        timeout: float | None,
+        context: CallerContext | None,
+        *,
+        listed: bool = True,
+        lazy: bool = False,
+    ) -> Run:
         """Run a workflow again, with the results in `plan.earlier`. See AsyncClient.begin."""
         plan, results = with_saved_results(plan)
-        return self._call(self._aio.rerun(plan, timeout, results, listed=listed, lazy=lazy), "rerun()")
+        return self._call(self._aio.rerun(plan, timeout, results, context, listed=listed, lazy=lazy), "rerun()")
 
     def map(
         self,
@@ -215,9 +224,11 @@ class Client(Executor):
         """Return a reference to the result of a future that has ended, or the result if it is on another cluster."""
         return future.ref() if future.run is None or self.has_run(future.run) else future.result()
 
-    def _submit_workflow(self, workflow: Workflow, *, timeout: float | None = None) -> Run:
+    def _submit_workflow(
+        self, workflow: Workflow, context: CallerContext | None, /, *, timeout: float | None = None
+    ) -> Run:
         with _CancelledByInterrupt(self._loop) as started:
-            return self._submit(workflow, timeout, started, "submit()")
+            return self._submit(workflow, timeout, started, "submit()", context)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Close the connection after the submitted calls have ended.
@@ -238,18 +249,25 @@ class Client(Executor):
         return self._aio.runs
 
     def _submit(
-        self, workflow: Workflow, timeout: float | None, started: list[Run], doing: str, **options: bool
+        self,
+        workflow: Workflow,
+        timeout: float | None,
+        started: list[Run],
+        doing: str,
+        context: CallerContext | None = None,
+        **options: bool,
     ) -> Run:
+        context = context or CallerContext()
         self._loop.check_not_here(doing, waits=options.get("waits", False))
         if isinstance(workflow, GrowingWorkflow):
-            started.append(GrowingRun(self, workflow, timeout))
+            started.append(GrowingRun(self, workflow, timeout, context=context))
             self.runs.add(started[-1])
             return started[-1]
         # The steps of a future are added by `submit`, as it may start later.
         open_run = None if options.get("lazy") else open_run_of(self)
         options["listed"] = options.get("listed", True) and open_run is None
-        if not (self._loop.alive and self._aio.begin_now(workflow, timeout, started, **options)):
-            self._call(self._aio.begin(workflow, timeout, started, **options), doing)
+        if not (self._loop.alive and self._aio.begin_now(workflow, timeout, started, context, **options)):
+            self._call(self._aio.begin(workflow, timeout, started, context, **options), doing)
         if open_run is not None:
             open_run.add_run(started[-1])
         return started[-1]
@@ -355,9 +373,10 @@ class Client(Executor):
         open_run = open_run_of(self)
         options["listed"] = options.get("listed", True) and open_run is None
         started: list[Run] = []
+        context = CallerContext()
         try:
-            if not (self._loop.alive and self._aio.begin_now(workflow, timeout, started, **options)):
-                await self._awaited(self._aio.begin(workflow, timeout, started, **options))
+            if not (self._loop.alive and self._aio.begin_now(workflow, timeout, started, context, **options)):
+                await self._awaited(self._aio.begin(workflow, timeout, started, context, **options))
             if open_run is not None:
                 open_run.add_run(started[0])
             return started[0]

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import sys
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
 from typing import Any
 from weakref import WeakValueDictionary, proxy
@@ -23,10 +24,11 @@ from mpreg_lab import runtime
 from mpreg_lab.client.blocking import hide_internal_frames, wait
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.open_run import open_run_of
-from mpreg_lab.errors import MpregError, RunCancelledError
+from mpreg_lab.engine.caller_context import CallerContext
+from mpreg_lab.errors import MpregError, NoStepError, RunCancelledError
 from mpreg_lab.protocol.copying import copied
 from mpreg_lab.protocol.payload import Payload, add_note
-from mpreg_lab.step_context import release_slot
+from mpreg_lab.step_context import current_step, release_slot
 from mpreg_lab.types import StepName
 from mpreg_lab.view.values import short_text
 from mpreg_lab.workflow.parameters import arguments_of
@@ -35,6 +37,8 @@ from .local import LocalCluster, find_cluster
 from .processes import ProcessLauncher
 
 Task = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
+
+_in_task = ContextVar("mpreg_joblib_task", default=False)
 
 
 class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]  # joblib has no type hints
@@ -64,6 +68,8 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         """Return the number of tasks that run at once, at most one per slot of the cluster."""
         if n_jobs == 0:
             raise ValueError("n_jobs is the number of tasks that run at once, and cannot be 0. Use -1 for all slots")
+        if self._is_nested(self._chosen):
+            return 1
         slots = self._find()._max_workers
         n_jobs = -1 if n_jobs is None else n_jobs
         return min(n_jobs, slots) if n_jobs > 0 else max(1, slots + 1 + n_jobs)
@@ -78,6 +84,8 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         **_: object,
     ) -> int:
         """Prepare a Parallel object. joblib passes its options, and those that it does not know."""
+        if self._is_nested(self._chosen if cluster is None else cluster):
+            raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
         if cluster is not None and cluster != self._chosen:
             # This backend can belong to a `parallel_config`, which other Parallel objects use as well.
             raise FallbackToBackend(MpregBackend(cluster, self.nesting_level))
@@ -99,6 +107,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         client = self._cluster._client
         self._run = open_run_of(client) or frontend().run_of_cell(client, "joblib")
         self._groups: dict[str, StepName] = {}
+        self._context = CallerContext()
         self._calls = _Calls()
 
     def submit(self, func: Any, callback: Callable[[Future[Any]], object]) -> Future[Any]:
@@ -112,11 +121,12 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         except Exception as error:  # noqa: BLE001  # joblib would lose it on the thread of a callback, and never return
             future = Future()
             future.set_exception(error)
-        calls = self._calls
+        calls, context = self._calls, self._context
         calls.add(future)
 
         def go_on(future: Future[Any]) -> None:
             try:
+                context.enter_thread()  # joblib submits the next batch here.
                 callback(future)
             finally:
                 calls.remove(future)
@@ -159,7 +169,8 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         """Return the entry for a large argument, sending it first if necessary. Return None for small ones."""
         if (known := self._large.get(id(value))) is not None:
             return known
-        is_array = hasattr(value, "setflags") and not value.dtype.hasobject
+        numpy = sys.modules.get("numpy")
+        is_array = numpy is not None and issubclass(type(value), numpy.ndarray) and not value.dtype.hasobject
         size_bytes = value.nbytes if is_array else Payload(value).size_bytes if self._remote else 0
         if size_bytes < self._max_nbytes:
             return None
@@ -196,6 +207,22 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             hide_internal_frames(wait)(self._calls, self._calls.ended, None)
         with release_slot():
             yield
+
+    @staticmethod
+    def _is_nested(cluster: LocalCluster | str | None) -> bool:
+        """Whether the caller is a task, or a step in a process that has not launched the cluster."""
+        if _in_task.get():
+            return True
+        try:
+            current_step()
+        except NoStepError:
+            return False
+        if not isinstance(cluster, LocalCluster):
+            try:
+                find_cluster(cluster)
+            except MpregError:
+                return True
+        return False
 
     def _find(self) -> LocalCluster:
         return self._chosen if isinstance(self._chosen, LocalCluster) else find_cluster(self._chosen)
@@ -290,6 +317,7 @@ class _Batch(_Shared):
         def put_back(value: Any) -> Any:
             return values[value] if type(value) is _Place else value
 
+        _in_task.set(True)  # in the context of this step
         # The batches already use all slots of the cluster. More threads or processes would only compete with them.
         with parallel_config(backend=SequentialBackend()):
             return [

@@ -39,11 +39,18 @@ CLIENT = "client"
 
 
 class Location(msgspec.Struct, frozen=True, tag="location"):
-    """Where a process finds modules and files, and its environment variables. None: the variable was deleted."""
+    """Where a process finds modules and files, and what else it passes on to the processes that it starts.
+
+    Attributes:
+        environment: The environment variables. None: the variable was deleted.
+        authkey: The key of `multiprocessing` in hexadecimal digits. Proxies need it to connect to their manager.
+    """
 
     directory: str
     import_path: tuple[str, ...]
     environment: dict[bytes, bytes | None]
+    umask: int
+    authkey: Secret
 
     @classmethod
     def here(cls) -> Location:
@@ -54,13 +61,34 @@ class Location(msgspec.Struct, frozen=True, tag="location"):
         # Reading `os.environ` takes 60 µs, which is too long for each call.
         environment = dict(os.environ._data)  # type: ignore[attr-defined]  # typeshed does not have it
         environment.pop(b"MPREG_TOKEN", None)
-        return cls(directory, tuple([entry or directory for entry in sys.path]), environment)
+        import_path = tuple([entry or directory for entry in sys.path])
+        return cls(directory, import_path, environment, _read_umask(), _authkey())
 
     def since(self, before: Location) -> Location:
         """Return the location with only those environment variables that have changed."""
         changed = {name: value for name, value in self.environment.items() if before.environment.get(name) != value}
         deleted = dict.fromkeys(before.environment.keys() - self.environment.keys())
         return msgspec.structs.replace(self, environment=changed | deleted)
+
+
+_umask = 0o077
+_reading_umask = runtime.Lock()
+
+
+def _read_umask() -> int:
+    """Return the umask. Reading it sets it for all threads, so this sets the one that was read last."""
+    global _umask  # it mirrors state of the process
+    with _reading_umask:
+        if (mask := os.umask(_umask)) != _umask:
+            os.umask(mask)
+            _umask = mask
+    return mask
+
+
+def _authkey() -> Secret:
+    import multiprocessing  # The import takes 10 ms; only clusters with node processes need it.
+
+    return Secret(multiprocessing.current_process().authkey.hex())
 
 
 class Handle(Protocol):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import multiprocessing
 import os
 import select
 import signal
@@ -19,6 +20,7 @@ from mpreg_lab import runtime
 from mpreg_lab.engine import pools
 from mpreg_lab.engine.usage import measure_process
 from mpreg_lab.errors import ClusterError, MpregError
+from mpreg_lab.node.process_state import ProcessState
 from mpreg_lab.protocol.identity import is_library
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.transport import websocket
@@ -75,6 +77,7 @@ async def _live(orders: int, answers: int) -> None:
         loop.call_soon_threadsafe(given.put_nowait, decode_order(line))
 
     runtime.Thread(target=_watch, args=(orders, take), name="mpreg-orders", daemon=True).start()
+    state = ProcessState()
     pools.send_code()
     websocket.load()  # Otherwise, the first heartbeats would be late.
     setup = await given.get()
@@ -90,11 +93,12 @@ async def _live(orders: int, answers: int) -> None:
     measure_process()
     handle = await launcher.start(setup.spec)
     handle.node.loading_s = loading_s
+    handle.node.calls.executor.process_state = state
     os.write(answers, encode(Answer(handle.member)))
     answering: asyncio.Future[None] | None = None
     while not isinstance(order := await given.get(), Leave):
         # Handle orders concurrently, because one order may wait for a link that another one heals.
-        done = loop.create_task(_done(order, handle, launcher.network))
+        done = loop.create_task(_done(order, handle, launcher.network, state))
         answering = loop.create_task(_answer(answers, done, answering))
     await handle.stop()
 
@@ -105,19 +109,14 @@ def _import(modules: Iterable[str]) -> None:
             importlib.import_module(name)
 
 
-async def _done(order: Order, handle: InProcessHandle, network: Network) -> Answer:
+async def _done(order: Order, handle: InProcessHandle, network: Network, state: ProcessState) -> Answer:
     try:
         match order:
             case Introduce():
                 await handle.introduce(order.members, order.left)
             case Location():
-                os.chdir(order.directory)
-                sys.path[:] = order.import_path
-                for name, value in order.environment.items():
-                    if value is None:
-                        os.environb.pop(name, None)
-                    else:
-                        os.environb[name] = value
+                state.relocate(order.directory, order.import_path, order.environment, order.umask)
+                multiprocessing.current_process().authkey = bytes.fromhex(order.authkey)
             case ReloadModules():
                 await asyncio.to_thread(_reload_modules)
             case ListLibraries():

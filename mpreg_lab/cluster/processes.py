@@ -107,6 +107,7 @@ class ProcessHandle(Handle):
     Args:
         dial: Opens a connection to the node.
         on_slow: Called when a function was slow to load.
+        hash_seed: The value of PYTHONHASHSEED.
 
     Raises:
         ClusterError: If the process cannot be started.
@@ -118,7 +119,7 @@ class ProcessHandle(Handle):
 
     pausable = True
 
-    def __init__(self, spec: NodeSpec, dial: Dial, on_slow: Callable[[ProcessHandle], None]) -> None:
+    def __init__(self, spec: NodeSpec, dial: Dial, on_slow: Callable[[ProcessHandle], None], hash_seed: str) -> None:
         self.spec = spec
         self.stopping = False
         self.killed = False
@@ -138,6 +139,7 @@ class ProcessHandle(Handle):
         limits |= dict.fromkeys(_PROCESSOR_LIMITS, spec.threads * spec.slots)
         environment = {name: str(limit) for name, limit in limits.items()} | os.environ | MATPLOTLIB_BACKEND
         environment.pop("MPREG_TOKEN", None)
+        environment["PYTHONHASHSEED"] = hash_seed
         life, held = os.pipe()
         self._life = os.fdopen(held, "wb")  # open as long as this process lives
         try:
@@ -166,8 +168,7 @@ class ProcessHandle(Handle):
             await self.open()
         self.spec = order.spec
         self._member = (await self._execute(order)).member
-        if (here := Location.here()) != self._location:
-            await self.relocate(here.since(self._location))
+        await self.relocate(Location.here().since(self._location))
 
     async def prepare(self, libraries: tuple[str, ...]) -> None:
         """Let the process import libraries before it is launched."""
@@ -473,6 +474,7 @@ class ProcessLauncher(Launcher):
         self.network, self.workers = self._here.network, self._here.workers
         self.mpreg_servers, self.run_observers = self._here.mpreg_servers, self._here.run_observers
         self._on_replace = on_replace
+        self._hash_seed = _hash_seed()
         self.handles: dict[str, Handle] = {}
         self.replacing: defaultdict[NodeName, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._processes: set[ProcessHandle] = set()
@@ -503,7 +505,7 @@ class ProcessLauncher(Launcher):
         return handle
 
     def _start_process(self, spec: NodeSpec) -> ProcessHandle:
-        handle = ProcessHandle(spec, self._here.dial_url, self._plan_spare)
+        handle = ProcessHandle(spec, self._here.dial_url, self._plan_spare, self._hash_seed)
         self._processes.add(handle)
         handle.on_end(partial(self._processes.discard, handle))
         return handle
@@ -663,6 +665,13 @@ class ProcessLauncher(Launcher):
 
     async def look(self, member: Member) -> Connection:
         return await self._here.look(member)
+
+
+def _hash_seed() -> str:
+    """Return the hash seed for all nodes of a cluster. Python cannot tell the seed that it has chosen itself."""
+    given = os.environ.get("PYTHONHASHSEED", "")
+    is_valid = given.isascii() and given.isdigit() and int(given) < 1 << 32
+    return given if is_valid else str(int(runtime.token_hex(4), 16) or 1)
 
 
 def _ignore(_: Peer, message: Message) -> None:

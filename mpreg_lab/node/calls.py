@@ -144,7 +144,10 @@ class NodeCalls:
                 origin.report(failed_calls(calls, error))
                 return
             run, name, number, direct = calls.run, origin.name, calls.number, origin.is_direct
-            jobs = [Job(run, chain.calls, values, pack, name, number, direct) for chain in calls.chains]
+            jobs = [
+                Job(run, chain.calls, values, pack, name, number, direct, None, calls.settings)
+                for chain in calls.chains
+            ]
             self.submit(calls, jobs, self.executor)
 
     def submit(self, calls: Calls, jobs: list[Job], to: Executor) -> None:

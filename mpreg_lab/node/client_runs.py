@@ -342,6 +342,8 @@ class ClientRuns:
                 f"a run with `keep` needs a name that is hard to guess: `u` has {len(submit.u)} characters, and must "
                 f"have at least {_SECRET_CHARACTERS}"
             )
+        if submit.settings and not peer.connection.trusted:
+            raise ProtocolError("a run with `settings` needs the token, because they can affect the steps of others")
         self._node.calls.check_room()
 
         observers: list[Callable[[Message], object]] = []

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from mpreg_lab.engine.caller_context import settings_of
 from mpreg_lab.engine.driver import Driver
 from mpreg_lab.errors import MpregError, NodeLostError, RunTimeoutError, StepNotFinishedError, UnknownStepError
 from mpreg_lab.protocol.messages import (
@@ -204,6 +205,7 @@ class EntryRun:
         self._has_shared: dict[NodeName, set[StepName]] = {}
         self._timeout_s = submit.timeout_s
         self._lazy = submit.lazy
+        self._settings = submit.settings
         self._node = node
         self._send = send
         self._copies = _copies(plan, submit, sources)
@@ -439,7 +441,8 @@ class EntryRun:
 
     def _send_calls(self, node: NodeName, items: list[Execute]) -> None:
         """Send chains to a node in one message, with the values that they need."""
-        message, chains = Calls(self.id, (), number=next(self._numbers)), []
+        settings = self._settings or settings_of(self.id)
+        message, chains = Calls(self.id, (), number=next(self._numbers), settings=settings), []
         sent = self._driver.now_s, message.number
         for item in items:
             calls, made = [], {item.key}

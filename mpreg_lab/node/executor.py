@@ -14,7 +14,7 @@ import sys
 import traceback
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
-from contextvars import copy_context
+from contextvars import Context
 from functools import partial
 from typing import Any, NoReturn
 
@@ -22,8 +22,10 @@ import msgspec
 from msgspec.structs import force_setattr
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.caller_context import awaited_in, context_of
 from mpreg_lab.engine.interrupt import interrupt, interruptible
-from mpreg_lab.engine.output import Printed, capture, failure, install, uninstall
+from mpreg_lab.engine.output import Printed, capture, capture_with, failure, install, uninstall
+from mpreg_lab.engine.seeds import seeding
 from mpreg_lab.engine.usage import Meter
 from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.errors import NodeLostError, RemoteError, UnknownFunctionError, UnserialisableResultError
@@ -49,6 +51,7 @@ from mpreg_lab.workflow.record import MEASURED_S, Usage
 from .cache import Cache
 from .dispatcher import TICK_S, Batch, Dispatcher
 from .functions import Function
+from .process_state import ProcessState
 from .state_lock import StateLock
 
 MAX_CHAINS = 100_000
@@ -95,6 +98,7 @@ class Job(msgspec.Struct, eq=False):
         number: The number of the message that contained the chain.
         direct: Returns whether outcomes reach that node without the event loop.
         report: Receives the outcomes. None: the `report` of the executor.
+        settings: See `Calls.settings`.
     """
 
     run: RunId
@@ -105,6 +109,7 @@ class Job(msgspec.Struct, eq=False):
     number: int = 0
     direct: Callable[[], bool] = lambda: False
     report: Report | None = None
+    settings: str = ""
     position: int = 0
     since_s: float | None = None  # when the current call started
     told: bool = False  # whether the start of the current call was reported
@@ -172,6 +177,7 @@ class Executor:
         ended: The number of calls that have ended, successfully or not.
         late: The number of ended calls whose result was discarded, because they had been cancelled.
         interrupts: Whether cancelled sync functions are interrupted with a KeyboardInterrupt.
+        process_state: None: the process belongs to the user, and keeps the changes that steps make to it.
         find: See FindFunction.
     """
 
@@ -191,6 +197,7 @@ class Executor:
         self.ended = 0
         self.late = 0
         self.interrupts = False
+        self.process_state: ProcessState | None = None
         self._busy = busy
         self._node = node
         self._cache = cache
@@ -528,14 +535,13 @@ class Executor:
             if function is None:
                 raise _missing_function(call)
             enter_step(job.run, call.step, call.attempt, self._node, printed)
+            run = self._enter(job, call, printed).run
             args, kwargs = self._arguments(job, call)
             key = None
             if call.caching is not None and self._cache is not None:
                 key = _key(call, call.caching, function, args, kwargs, printed)
                 if key is not None and (found := self._cache.find_now(key, call.caching.ttl_s)) is not None:
                     return _cached(job, call, found, began_s)
-            # Context variables of the function, such as the precision of decimals, must not affect other steps.
-            run = copy_context().run
             if self.interrupts:
                 value = interruptible(_attempt(job.run, call), run, function, *args, **kwargs)
             else:
@@ -545,6 +551,9 @@ class Executor:
             return self._returned(job, call, kept, began_s, printed, key)
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
             return _raised(job, call, error, began_s, printed)
+        finally:
+            if seeding or self.process_state is not None:
+                self._leave(job, call)
 
     async def _call_async(
         self, job: Job, call: Call, function: Function, began_s: float, printed: Printed
@@ -552,13 +561,14 @@ class Executor:
         if job.unfetched is not None and job.unfetched.key == call.key:
             return job.unfetched
         try:
+            variables = self._enter(job, call, printed)
             args, kwargs = self._arguments(job, call)
             key = None
             if call.caching is not None and self._cache is not None:
                 key = _key(call, call.caching, function, args, kwargs, printed)
                 if key is not None and (found := await self._cache.find(key, call.caching.ttl_s)) is not None:
                     return _cached(job, call, found, began_s)
-            value = await function(*args, **kwargs)
+            value = await awaited_in(variables, function(*args, **kwargs))
             del args, kwargs
             kept = value if self._share_values else copied_result(value)
             return self._returned(job, call, kept, began_s, printed, key)
@@ -568,6 +578,24 @@ class Executor:
             return _raised(job, call, error, began_s, printed)  # the function cancelled itself
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the loop
             return _raised(job, call, error, began_s, printed)
+        finally:
+            self._leave(job, call)
+
+    def _enter(self, job: Job, call: Call, printed: Printed) -> Context:
+        """Give a step the settings of its caller. Return its context variables, which no other step has."""
+        context = context_of(job.run, job.settings)
+        if self.process_state is not None:
+            self.process_state.begin((job.run, call.step, call.attempt), context.pandas)
+        variables = context.enter()
+        variables.run(enter_step, job.run, call.step, call.attempt, self._node, printed)
+        variables.run(capture_with, printed)
+        return variables
+
+    def _leave(self, job: Job, call: Call) -> None:
+        step = job.run, call.step, call.attempt
+        seeding.pop(step, None)
+        if self.process_state is not None:
+            self.process_state.end(step)
 
     def _arguments(self, job: Job, call: Call) -> tuple[Any, dict[str, Any]]:
         arguments = call.arguments.arguments(job.values if call.refers else None, self._share_values)
@@ -713,7 +741,7 @@ def _raised(job: Job, call: Call, error: BaseException, began_s: float, printed:
     )
 
 
-_INTERNAL_FILES = (__file__, interruptible.__code__.co_filename)
+_INTERNAL_FILES = (__file__, interruptible.__code__.co_filename, awaited_in.__code__.co_filename)
 
 
 def _strip_internal_frames(error: BaseException) -> None:

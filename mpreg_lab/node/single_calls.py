@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable
 from functools import partial
 from typing import TYPE_CHECKING
 
+from mpreg_lab.engine.caller_context import settings_of
 from mpreg_lab.errors import MpregError
 from mpreg_lab.protocol.messages import (
     Call,
@@ -63,7 +64,7 @@ class SingleCalls:
             neighbour = self._node.neighbours(call.id).get(call.node)
             call.sent = neighbour is None or not self._node.dispatcher.is_brief(step.function)
             if neighbour is None or call.sent:
-                self._node.send_calls(call.node, Calls(call.id, (Chain(made),)))
+                self._node.send_calls(call.node, Calls(call.id, (Chain(made),), settings=settings_of(call.id)))
             else:
                 neighbour.calls.take_directly(self._node, call.id, (made,), {})
         return True

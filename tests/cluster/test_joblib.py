@@ -341,3 +341,17 @@ def test_a_lost_node_has_no_traceback_of_the_task():
         Parallel()(delayed(os._exit)(3) for _ in range(2))
 
     assert "Traceback" not in "".join(lost.value.__notes__)
+
+
+def test_tasks_that_choose_this_backend_run_their_tasks_in_sequence(cluster: LocalCluster):
+    def steps():
+        return set(Parallel(2, backend="mpreg")(delayed(current_step)() for _ in range(3))) == {current_step()}
+
+    assert Parallel(2)(delayed(steps)() for _ in range(2)) == [True, True]
+
+
+def test_a_step_can_choose_this_backend(cluster: LocalCluster):
+    def inner():
+        return Parallel(2, backend="mpreg")(delayed(abs)(-i) for i in range(3))
+
+    assert cluster.submit(inner).result() == [0, 1, 2]

@@ -1,0 +1,275 @@
+"""Keeps the state of a node process equal to that of the notebook, whatever steps do to it.
+
+The state is the working directory, the environment variables, the import path, the umask and the options of pandas. A
+change lasts until its step ends. Other steps that run meanwhile see it, so there is a warning. Changes that a module
+makes to variables and the import path while it is imported stay, because it is imported only once.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import warnings
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import wraps
+from types import FrameType
+from typing import Any
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.caller_context import Options, set_pandas_options
+from mpreg_lab.engine.seeds import Attempt
+from mpreg_lab.errors import NoStepError
+from mpreg_lab.import_hook import after_import
+from mpreg_lab.step_context import current_step
+
+Part = str | bytes
+"""One of the following constants, or the name of an environment variable."""
+
+_DIRECTORY, _IMPORT_PATH, _UMASK = "the working directory", "sys.path", "the umask"
+_REMEDIES: dict[Part, str] = {
+    _DIRECTORY: "Use absolute paths, or subprocess.run(..., cwd=...)",
+    _IMPORT_PATH: "Change it in the notebook",
+    _UMASK: "Set it in the notebook",
+}
+
+
+class ProcessState:
+    """The state of this process, of which there must be only one. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._process = os.getpid()
+        self._directory, self._umask = _directory() or "/", os.umask(0o077)
+        os.umask(self._umask)
+        self._import_path = list(sys.path)
+        self._added: list[tuple[str, bool]] = []
+        """What imports have added to the import path, and whether it is at the start."""
+        self._variables: dict[bytes, bytes] = os.environ._data  # type: ignore[attr-defined]  # `os.environ` is slow
+        self._environment = dict(self._variables)
+        self._pandas: Options = {}
+        self._has_pandas = False
+        self._running: dict[Attempt, None] = {}
+        self._changed: dict[Part, set[Attempt]] = {}
+        """The parts that running steps have changed."""
+        self._warned: set[Part] = set()
+        self._lock = runtime.RLock()
+        self._restoring = False
+        self._path = sys.path = _ImportPath(sys.path, self._note_path)
+        self._observe()
+        after_import("pandas", self._pandas_imported)
+
+    def relocate(
+        self, directory: str, import_path: Iterable[str], environment: Mapping[bytes, bytes | None], umask: int
+    ) -> None:
+        """Follow the notebook. Parts that running steps have changed follow when these steps end.
+
+        Args:
+            environment: The variables that have changed. None: the variable was deleted.
+        """
+        with self._lock:
+            self._directory, self._umask = directory, umask
+            self._import_path = list(import_path)
+            self._extend_path(self._added)
+            for name, value in environment.items():
+                self._keep_variable(name, value)
+            self._restore()
+
+    def begin(self, step: Attempt, pandas: Options) -> None:
+        """Prepare the process for a step."""
+        with self._lock:
+            self._restore()
+            # Options that a running step has set stay, unless this step needs others than that one began with.
+            if not self._running or pandas != self._pandas:
+                self._pandas = pandas
+                if self._has_pandas:
+                    set_pandas_options(pandas)
+            self._running[step] = None
+            changes = [(part, next(iter(steps))) for part, steps in self._changed.items()]
+        for part, by in changes:
+            self._warn(part, by, step)
+
+    def end(self, step: Attempt) -> None:
+        """Undo the changes of a step."""
+        with self._lock:
+            self._running.pop(step, None)
+            if self._changed:
+                self._changed = {part: left for part, steps in self._changed.items() if (left := steps - {step})}
+                self._restore()
+
+    def _restore(self) -> None:
+        """Reset all parts that no running step has changed. They are compared, as native code can change them too."""
+        changed, self._restoring = self._changed, True
+        try:
+            if _DIRECTORY not in changed and _directory() != self._directory:
+                try:
+                    os.chdir(self._directory)
+                except OSError:  # It was deleted. Relative paths must not find the files of another directory.
+                    os.chdir("/")
+            if _UMASK not in changed:
+                self._set_umask(self._umask)
+            if _IMPORT_PATH not in changed and (sys.path is not self._path or self._path != self._import_path):
+                self._path[:] = self._import_path
+                sys.path = self._path
+            if self._variables != self._environment:
+                for name in {*self._variables, *self._environment} - changed.keys():
+                    if (value := self._environment.get(name)) is None:
+                        os.environb.pop(name, None)
+                    elif value != self._variables.get(name):
+                        os.environb[name] = value
+        finally:
+            self._restoring = False
+
+    def _pandas_imported(self, _: object) -> None:
+        with self._lock:
+            self._has_pandas = True
+            set_pandas_options(self._pandas)
+
+    # --- changes ---
+
+    def _observe(self) -> None:
+        """Replace the functions that change the process. An audit hook would slow down all code."""
+        self._set_umask = os.umask
+        for name in ("chdir", "fchdir"):
+            _replace(name, self._observed(getattr(os, name), self._note_directory))
+        _replace("umask", self._observed(os.umask, self._note_umask))
+        for name in ("putenv", "unsetenv"):  # `os.environ` calls them.
+            _replace(name, self._observed(getattr(os, name), self._note_variable))
+
+    def _observed(self, function: Callable[..., Any], note: Callable[..., Part | None]) -> Callable[..., Any]:
+        @wraps(function)
+        def observed(*args: Any, **kwargs: Any) -> Any:
+            if os.getpid() != self._process:  # After a fork, the lock may be held by a thread that does not exist.
+                return function(*args, **kwargs)
+            with self._lock:
+                result = function(*args, **kwargs)
+                part = None if self._restoring else note(*args)
+                steps = None if part is None else self._hold(part)
+            if part is not None and steps is not None:
+                self._warn(part, *steps)
+            return result
+
+        return observed
+
+    def _note_directory(self, *_: object) -> Part | None:
+        return self._unless_restored(_DIRECTORY, is_restored=_directory() == self._directory)
+
+    def _note_umask(self, mask: int) -> Part | None:
+        return self._unless_restored(_UMASK, is_restored=mask == self._umask)
+
+    def _note_variable(self, name: str | bytes, value: str | bytes | None = None) -> Part | None:
+        name, value = os.fsencode(name), None if value is None else os.fsencode(value)
+        if _is_importing():
+            self._keep_variable(name, value)
+        return self._unless_restored(name, is_restored=value == self._environment.get(name))
+
+    def _keep_variable(self, name: bytes, value: bytes | None) -> None:
+        if value is None:
+            self._environment.pop(name, None)
+        else:
+            self._environment[name] = value
+
+    def _note_path(self, change: Callable[[], Any]) -> Any:
+        """Make a change to the import path, and return its result."""
+        if os.getpid() != self._process:
+            return change()
+        with self._lock:
+            before = list(self._path)
+            result = change()
+            if self._restoring:
+                return result
+            if _is_importing():
+                self._added = [(entry, first) for entry, first in self._added if entry in self._path]
+                added = [(entry, entry != self._path[-1]) for entry in self._path if entry not in before]
+                self._added += added
+                removed = [entry for entry in before if entry not in self._path]
+                self._import_path = [entry for entry in self._import_path if entry not in removed]
+                self._extend_path(added)
+                return result
+            steps = self._hold(_IMPORT_PATH)
+        if steps is not None:
+            self._warn(_IMPORT_PATH, *steps)
+        return result
+
+    def _extend_path(self, added: Iterable[tuple[str, bool]]) -> None:
+        for entry, first in added:
+            if entry not in self._import_path:
+                self._import_path.insert(0 if first else len(self._import_path), entry)
+
+    def _hold(self, part: Part) -> tuple[Attempt, Attempt] | None:
+        """Keep a change until the current step ends. Return this step and another one that runs, if there is one."""
+        step = _current_attempt()
+        # A thread that a step has started does not know its step.
+        steps = [step] if step in self._running else list(self._running)
+        if not steps:
+            return None
+        self._changed.setdefault(part, set()).update(steps)
+        other = next((other for other in self._running if other != steps[0]), None)
+        return None if other is None else (steps[0], other)
+
+    def _unless_restored(self, part: Part, *, is_restored: bool) -> Part | None:
+        """Return a part that was set, or None if it is as the notebook has it."""
+        if not is_restored:
+            return part
+        self._changed.pop(part, None)
+        return None
+
+    def _warn(self, part: Part, by: Attempt, other: Attempt) -> None:
+        if part in self._warned:
+            return
+        self._warned.add(part)
+        what = part if isinstance(part, str) else f"the environment variable {os.fsdecode(part)!r}"
+        remedy = _REMEDIES.get(part, "Set it in the notebook, or use subprocess.run(..., env=...)")
+        warnings.warn(
+            f"step {by[1]!r} has changed {what} of its process, and step {other[1]!r} runs there at the same time and "
+            f"sees the change. {remedy}. Or run one step per process: LocalCluster(..., processes=True, slots=1)",
+            RuntimeWarning,
+            stacklevel=1,
+        )
+
+
+class _ImportPath(list[str]):
+    """Replaces `sys.path`, and passes each change to a function that makes it."""
+
+    def __init__(self, entries: Iterable[str], note: Callable[[Callable[[], Any]], Any]) -> None:
+        super().__init__(entries)
+        self._note = note
+
+    def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
+        return list, (list(self),)
+
+
+def _noted(name: str) -> Callable[..., Any]:
+    method = getattr(list, name)
+    return lambda self, *args: self._note(lambda: method(self, *args))
+
+
+for _name in ("append", "insert", "extend", "remove", "pop", "clear", "__setitem__", "__delitem__", "__iadd__"):
+    setattr(_ImportPath, _name, _noted(_name))
+
+
+def _replace(name: str, function: Callable[..., Any]) -> None:
+    """Replace a function of `os`, also in the module where pickle looks for it."""
+    for module in (os, sys.modules[function.__module__]):
+        setattr(module, name, function)
+
+
+def _directory() -> str | None:
+    try:
+        return os.getcwd()  # noqa: PTH109  # `Path.cwd` takes five times as long
+    except OSError:
+        return None
+
+
+def _current_attempt() -> Attempt | None:
+    with suppress(NoStepError):
+        step = current_step()
+        return step.run, step.step, step.attempt
+    return None
+
+
+def _is_importing() -> bool:
+    """Whether the current thread executes a module that is being imported."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame.f_code.co_filename != "<frozen importlib._bootstrap>":
+        frame = frame.f_back
+    return frame is not None
