@@ -11,7 +11,7 @@ import io
 import math
 import re
 import statistics
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date
 from importlib import resources
@@ -72,16 +72,26 @@ class Line:
 def parse_csv(text: str) -> list[dict[str, str]]:
     """Parse a CSV text. All values are strings.
 
+    Values are separated by commas, semicolons or tabs. Empty rows and a byte order mark are ignored.
+
     Raises:
-        ValueError: If a line has too many or too few values. The message contains the line number.
+        ValueError: If the first row is not a header, a quote is not closed, or a line has too many or too few values.
+            The message contains the line number.
     """
-    lines = csv.reader(io.StringIO(text, newline=""))
-    columns = next(lines, [])
-    rows = []
-    for values in lines:
-        if len(values) != len(columns):
-            raise ValueError(f"line {lines.line_num}: {len(values)} values for {len(columns)} columns")
-        rows.append(dict(zip(columns, values, strict=True)))
+    lines = _lines(text.removeprefix("\ufeff"))
+    first, header = next(lines, (0, []))
+    columns = [name.strip() for name in header]
+    while columns and not columns[-1]:  # Spreadsheets fill all rows up to the same length.
+        columns.pop()
+    rows: list[dict[str, str]] = []
+    for number, values in lines:
+        if len(values) < len(columns) or any(value.strip() for value in values[len(columns) :]):
+            title = f". If line {first} is a title, remove all lines above the header"
+            hint = title if not rows and len(values) > len(columns) else ""
+            raise ValueError(f"line {number}: {len(values)} values for {len(columns)} columns{hint}")
+        rows.append(dict(zip(columns, values, strict=False)))
+    if twice := [name for name in columns if columns.count(name) > 1]:
+        raise ValueError(f"line {first}: two columns are named {twice[0]!r}. This line must be the header")
     return rows
 
 
@@ -216,6 +226,20 @@ def main() -> None:
 
 
 # --- Helpers ------------------------------------------------------------------------------------------------------
+
+
+def _lines(text: str) -> Iterator[tuple[int, list[str]]]:
+    """Yield the line number and the values of each row that is not empty."""
+    # The header shows the separator. Other rows can contain decimal commas, and a title has no separator.
+    unquoted = re.sub('"[^"]*"', "", text[:10_000]).splitlines()
+    separator = max(",;\t", key=next((line for line in unquoted if re.search(r"\S\s*[,;\t]", line)), "").count)
+    lines = csv.reader(io.StringIO(text, newline=""), delimiter=separator, skipinitialspace=True, strict=True)
+    try:
+        for values in lines:
+            if any(value.strip() for value in values):
+                yield lines.line_num, values
+    except csv.Error as exc:
+        raise ValueError(f"line {lines.line_num}: {exc}. Check the quotes up to this line") from exc
 
 
 def _number(value: str) -> float:

@@ -56,6 +56,28 @@ def test_a_text_without_rows_has_no_rows(text: str):
     assert parse_csv(text) == []
 
 
+def test_a_table_is_read_as_spreadsheets_save_it():
+    for text in (
+        '\ufeff"a",b\r\n1,"2,5"\r\n',
+        '\n\na, b\n\n,\n1, "2,5"\n\n',
+        'a,b,,\r1,"2,5",,\r',
+        "a;b\n1;2,5\n",
+        "a\tb\n1\t2,5\n",
+    ):
+        assert parse_csv(text) == [{"a": "1", "b": "2,5"}], text
+
+
+def test_a_title_an_open_quote_and_a_repeated_column_are_named():
+    for text, message in {
+        "Penguins\n\na;b\n1;2\n": "line 3: .* If line 1 is a title",
+        "Penguins,,\na,b,c\n1,2,3\n": "line 2: .* If line 1 is a title",
+        'a,b\n1,"2\n3,4\n': "line 3: .* quotes",
+        "a,a\n1,2\n": "line 1: two columns are named 'a'",
+    }.items():
+        with pytest.raises(ValueError, match=message):
+            parse_csv(text)
+
+
 def test_a_line_of_another_length_is_named():
     with pytest.raises(ValueError, match=r"^line 3: 1 values for 2 columns$"):
         parse_csv("a,b\n1,2\n3\n")
