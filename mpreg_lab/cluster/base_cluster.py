@@ -18,6 +18,7 @@ from mpreg_lab.client.run import Run
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import BUILTINS
 from mpreg_lab.protocol.messages import Described, Member
+from mpreg_lab.view.html import without_math
 from mpreg_lab.view.style import counted
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.text import plain
@@ -129,7 +130,7 @@ class BaseCluster(ABC):
         return cluster_text(type(self).__name__, self.name, *self._displayed())
 
     def _repr_html_(self) -> str:
-        return cluster_html(type(self).__name__, self.name, *self._displayed())
+        return without_math(cluster_html(type(self).__name__, self.name, *self._displayed()))
 
     def _displayed(self) -> tuple[Sequence[Member] | None, Collection[str]]:
         """Return the nodes, or None if the cluster was stopped, and the names of the nodes that are restarting."""

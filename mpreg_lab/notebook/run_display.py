@@ -23,7 +23,7 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.loop_thread import uninterrupted
 from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.types import StepName
-from mpreg_lab.view.html import run_html
+from mpreg_lab.view.html import run_html, without_math
 from mpreg_lab.view.style import counted, line
 from mpreg_lab.view.values import Rendered, rendered
 from mpreg_lab.workflow.growth import sketch
@@ -286,7 +286,7 @@ def _bundle(run: Run, said: str) -> dict[str, str]:
     if not said:
         return bundle
     # The live view finds its static output by this class, and hides it.
-    head = f'<div style="margin-top:8px">{escape(said)}</div>'
+    head = f'<div style="margin-top:8px">{without_math(escape(said))}</div>'
     html = f'<div class="mpreg-run-again">{head}{bundle.get("text/html", "")}</div>'
     return {"text/plain": f"{said}: {bundle['text/plain']}", "text/html": html}
 

@@ -16,7 +16,7 @@ from mpreg_lab.workflow.record import StepStatus
 
 from .cluster_status import Belief, ClusterStatus, Life, LinkFault, NodeState, NodeStatus
 from .graph import EDGE, LABEL_PX, LINE_PX, SUBLABEL_PX, TEXT_LEFT
-from .html import HIDE_WIDGET_ERRORS, html_table
+from .html import HIDE_WIDGET_ERRORS, html_table, without_math
 from .layout import Point
 from .style import BOLD, MARK_PATH, PALETTE, counted, line, listed, shorten, state_css, text_width
 from .values import data_uri
@@ -560,7 +560,7 @@ def cluster_html(status: ClusterStatus) -> str:
         faults = [f"{line(fault.a)} to {line(fault.b)}: {fault_words(fault)}" for fault in status.faults]
         more = [f"and {len(faults) - _LISTED} more"] if len(faults) > _LISTED else []
         parts += [f"<div><small>{escape(text)}</small></div>" for text in faults[:_LISTED] + more]
-    return f'<div class="mpreg-cluster-static">{"".join(parts)}{HIDE_WIDGET_ERRORS}</div>'
+    return f'<div class="mpreg-cluster-static">{without_math("".join(parts))}{HIDE_WIDGET_ERRORS}</div>'
 
 
 def cluster_svg(status: ClusterStatus) -> str:

@@ -14,7 +14,7 @@ from mpreg_lab.workflow.text import whole
 
 from .charts import INK, LEFT, ROW, WIDTH, Chart
 from .graph import EDGE
-from .html import html_table, timing
+from .html import html_table, timing, without_math
 from .style import MARK, counted, duration, line, listed
 from .tables import data_frame
 from .values import data_uri
@@ -176,7 +176,7 @@ class Comparison:
             columns, align = ("Step", "Ran", "In the other run", "Difference"), ["left", *["right"] * 3]
             rows = html_table(columns, map(_times, timed[:200]), align, heads=["left"] * 4)
             parts.append(f"<details><summary>Steps</summary>{rows}</details>")
-        return f'<div class="mpreg-comparison">{"".join(parts)}</div>'
+        return f'<div class="mpreg-comparison">{without_math("".join(parts))}</div>'
 
     def _with_change(self, change: str) -> dict[str, float]:
         found = {str(pair.name): pair.difference_s or 0.0 for pair in self.pairs if pair.change == change}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from html import escape
@@ -94,7 +95,7 @@ def run_html(record: RunRecord, results: Mapping[str, object], *, begun: bool = 
         _events(record) if begun else "",
         HIDE_WIDGET_ERRORS,
     ]
-    return single_line(f'<div class="mpreg-run-static">{"".join(parts)}</div>')
+    return single_line(f'<div class="mpreg-run-static">{without_math("".join(parts))}</div>')
 
 
 def timing(text: str) -> str:
@@ -257,6 +258,15 @@ display a `<style>` element as text.
 """
 
 
+_MATH = re.compile(r"\$|\\[(\[a-z]")
+"""Matches where MathJax starts to typeset: a dollar sign, a bracket after a backslash, or a command of LaTeX."""
+
+
+def without_math(html: str) -> str:
+    """Return HTML whose text is not typeset by MathJax, which reads "$5 and $10" as a formula. For all HTML outputs."""
+    return f'<div class="tex2jax_ignore mathjax_ignore">{html}</div>' if _MATH.search(html) else html
+
+
 def single_line(html: str) -> str:
     """Return the HTML on a single line, with the line breaks in its text encoded.
 
@@ -294,9 +304,8 @@ def runs_html(runs: Sequence[RunRecord]) -> str:
     if not runs:
         return "<div>No runs yet</div>"
     columns = ("", "Name", "Began", "State", "Steps", "Took", "Failed")
-    return f"<div><b>{counted(len(runs), 'run')}</b></div>" + html_table(
-        columns, map(_row, count(), runs), ["left"] * 7
-    )
+    table = html_table(columns, map(_row, count(), runs), ["left"] * 7)
+    return f"<div><b>{counted(len(runs), 'run')}</b></div>{without_math(table)}"
 
 
 def _row(number: int, record: RunRecord) -> Iterable[str]:

@@ -92,7 +92,7 @@ def values(text: str) -> dict[str, object]:
         "list": [text, {text}],
         "dict": {text: text, "in": {text: [text]}},
         "rows": [{text: text, "n": 1}],
-        "frame": pd.DataFrame({text: [text, "b"]}, index=[text, "c"]),
+        "frame": pd.DataFrame([[text], ["b"]], pd.Index([text, "c"], object), pd.Index([text], object), object),
         "object": Shown(text),
         "class": type(text.replace("\0", "").encode(errors="replace").decode() or "C", (), {})(),
     }

@@ -61,7 +61,11 @@ export class ClusterView {
     this.root = element(
       "div",
       // JupyterLab would handle Enter and the arrow keys itself.
-      { class: "mpreg-cluster", "data-lm-suppress-shortcuts": "true", onkeydown: (event) => this.handleKey(event) },
+      {
+        class: "mpreg-cluster tex2jax_ignore mathjax_ignore",
+        "data-lm-suppress-shortcuts": "true",
+        onkeydown: (event) => this.handleKey(event),
+      },
       element(
         "div",
         { class: "mpreg-header" },

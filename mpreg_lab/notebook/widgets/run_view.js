@@ -133,7 +133,11 @@ export class RunView {
     this.root = element(
       "div",
       // JupyterLab would handle Enter and the arrow keys itself.
-      { class: "mpreg-run", "data-lm-suppress-shortcuts": "true", onkeydown: (event) => this.handleKey(event) },
+      {
+        class: "mpreg-run tex2jax_ignore mathjax_ignore",
+        "data-lm-suppress-shortcuts": "true",
+        onkeydown: (event) => this.handleKey(event),
+      },
       element(
         "div",
         { class: "mpreg-header" },
