@@ -231,8 +231,7 @@ def call_of(any_run: SavedRun, name: str | None, function: Callable[..., Any] | 
 
 
 def _step_to_debug(run: SavedRun, name: str | None) -> StepName:
-    groups = {str(group.name): group.steps for group in run.record.groups}
-    steps = tuple(run.record.steps) if name is None else groups.get(name, (StepName(name),))
+    steps = tuple(run.record.steps) if name is None else run.record.members(run.record.known(name))
     if not run.record.steps.keys() >= set(steps):
         raise run._unknown(name)
     failed = [step for step in steps if run.record.steps[step].status is StepStatus.FAILED]

@@ -41,6 +41,7 @@ from mpreg_lab.types import FunctionName, RunId, StepName
 from mpreg_lab.view.style import listed
 from mpreg_lab.workflow.export import python_script
 from mpreg_lab.workflow.model import Group, GrowingWorkflow, Ref, Workflow
+from mpreg_lab.workflow.names import by_name
 from mpreg_lab.workflow.plan import (
     DEFINE,
     EARLIER_RESULT,
@@ -172,7 +173,7 @@ class Run(SavedRun):
                 found[name] = self._noted(name, self._own(name))
             elif all(map(self._has_result, members(name))):
                 found[name] = self._noted(name, self._item(name))
-        return found
+        return by_name(found)
 
     @property
     def _returned(self) -> tuple[StepName, ...]:
@@ -223,6 +224,8 @@ class Run(SavedRun):
             StepSkippedError: If the step was skipped.
             Exception: The exception of the step, if it failed.
         """
+        if not isinstance(name, tuple):
+            name = self.record.known(name)
         return self._noted(name, self._item(name))
 
     def _noted(self, name: str | tuple[Any, ...], found: Any) -> Any:
@@ -266,7 +269,7 @@ class Run(SavedRun):
     @property
     def errors(self) -> dict[str, Exception]:
         """The exceptions of all failed steps, by the name of the step."""
-        return {str(step): error for step, error in self._errors.items()}
+        return by_name({str(step): error for step, error in self._errors.items()})
 
     @property
     def exception(self) -> Exception | None:
@@ -384,6 +387,7 @@ class Run(SavedRun):
             StepNotFinishedError: If the step has not ended.
             Exception: The exception of the step, if it failed.
         """
+        name = self.record.known(name)
         if (group := self.record.group(name)) is not None:
             return [self.ref(member) for member in group.steps]
         run, found = self._find(StepName(name))
@@ -482,7 +486,7 @@ class Run(SavedRun):
             if from_failed:
                 return kept_steps(self.plan, self.record.steps, ())
             return tuple([step.name for step in self.workflow.steps if step.function == EARLIER_RESULT])
-        again = self.record.members(StepName(from_step))
+        again = self.record.members(self.record.known(from_step))
         if not self.record.steps.keys() >= set(again):
             raise self._unknown(from_step)
         return kept_steps(self.plan, self.record.steps, again)

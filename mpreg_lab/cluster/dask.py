@@ -33,6 +33,7 @@ from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.protocol.payload import CannotTravelError, Payload
 from mpreg_lab.types import FunctionName, RunId, StepName
 from mpreg_lab.workflow.model import Workflow
+from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.plan import DEFINE, SENT_FUNCTION, Plan, validate
 
 from .base_cluster import BaseCluster
@@ -172,7 +173,7 @@ class DaskCluster(BaseCluster):
     def unregister(self, name: str) -> None:
         """Remove a function from all workers. Does nothing if no worker has it."""
         self._check_running()
-        self._loop.call(self._unregister(FunctionName(name)), doing="unregister()")
+        self._loop.call(self._unregister(FunctionName(normal_name(name))), doing="unregister()")
 
     # --- life ---
 

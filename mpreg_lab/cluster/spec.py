@@ -9,6 +9,7 @@ import msgspec
 
 from mpreg_lab.errors import ClusterSpecError
 from mpreg_lab.types import NodeName, Resource
+from mpreg_lab.workflow.limits import limited
 from mpreg_lab.workflow.text import has_surrogates
 
 MAX_NODES = 200
@@ -90,7 +91,7 @@ def resource_names(resources: Iterable[str] | str, owner: str) -> frozenset[Reso
     names = (resources,) if isinstance(resources, str) else resources
     if not isinstance(names, Iterable):
         raise ClusterSpecError(f"the resources of {owner} must be a list of names, not {resources!r:.40}")
-    found = tuple(names)
+    found = limited(names, f"resources of {owner}", ClusterSpecError)
     for name in found:
         if not isinstance(name, str) or not name:
             raise ClusterSpecError(f"the resources of {owner} must be names, not {name!r:.40}")

@@ -10,6 +10,7 @@ from typing import Any
 from mpreg_lab.errors import FunctionError
 from mpreg_lab.protocol.messages import FunctionInfo, Parameter, ParameterKind
 from mpreg_lab.types import FunctionName, Resource
+from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.text import has_surrogates, whole
 
 Function = Callable[..., Any]
@@ -85,7 +86,7 @@ def function_name(function: Function, name: str | None = None) -> FunctionName:
         raise FunctionError(f"a {kind} has no name. Give it one: register(..., name='my_function')")
     if has_surrogates(found):
         raise FunctionError(f"the name of a function must not contain surrogates, but {found!r:.40} does")
-    return FunctionName(found)
+    return FunctionName(normal_name(found))
 
 
 def describe(function: Function, name: FunctionName, resources: Iterable[Resource] = ()) -> FunctionInfo:

@@ -56,6 +56,7 @@ from mpreg_lab.transport import websocket
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import FunctionName, NodeName, Resource, RunId, StepName
 from mpreg_lab.workflow.model import Step, Workflow
+from mpreg_lab.workflow.names import known_name
 from mpreg_lab.workflow.scheduler import retry_advice
 
 from .calls import Report
@@ -515,7 +516,8 @@ class MpregCalls:
 
     def _find(self, name: str) -> tuple[Function, bool]:
         """Return a coroutine function that calls the function of this name."""
-        return partial(self._call, FunctionName(name)), True
+        offered = known_name(name, [info.name for info in self.member.functions]) if not name.isascii() else name
+        return partial(self._call, FunctionName(offered)), True
 
     def _report(self, run: RunId, outcomes: list[Outcome]) -> None:
         self._lock.send(partial(self.reports[run], outcomes))

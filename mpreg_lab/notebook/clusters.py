@@ -15,6 +15,7 @@ from mpreg_lab.cluster.dask import DaskCluster, running_dask_clusters
 from mpreg_lab.cluster.local import LocalCluster, find_cluster, running_clusters
 from mpreg_lab.errors import MagicError
 from mpreg_lab.protocol.messages import Member
+from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.plan import did_you_mean
 
 from . import settings
@@ -43,7 +44,7 @@ class Notebook(NamedTuple):
     def cluster(self, wanted: str | None) -> AnyCluster:
         """Return the cluster with this variable or name. None: the default."""
         wanted = wanted or settings.current.cluster
-        named = self.names.get(wanted) if wanted else None
+        named = self.names.get(normal_name(wanted)) if wanted else None
         if isinstance(named, (LocalCluster, Client, DaskCluster)):
             return named
         if named is not None:
@@ -78,7 +79,7 @@ class Notebook(NamedTuple):
                 return runs[number]
             except IndexError as exc:
                 raise MagicError(f"{exc}. %mpreg runs lists them" if len(runs) else str(exc)) from exc
-        held = self.names.get(word)
+        held = self.names.get(normal_name(word))
         if isinstance(held, SavedRun):
             return held
         if held is not None:

@@ -11,11 +11,15 @@ import inspect
 import keyword
 import re
 import shlex
+import sys
 import textwrap
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import pairwise
 from typing import Any, NamedTuple, NoReturn
 
 from mpreg_lab.errors import MagicError
+from mpreg_lab.workflow.names import normal_name
+from mpreg_lab.workflow.typed import pasted_character, without_comment
 
 _WIDTH = 80
 _COLUMN = 26
@@ -28,7 +32,7 @@ def identifier(text: str) -> str:
     """The name of a variable."""
     if not text.isidentifier() or keyword.iskeyword(text):
         raise argparse.ArgumentTypeError(f"{text!r} is not a name for a variable")
-    return text
+    return normal_name(text)
 
 
 def seconds(text: str) -> float:
@@ -53,7 +57,7 @@ def whole(text: str) -> int:
 
 def names(text: str) -> list[str]:
     """Names, separated by commas."""
-    return [name for name in text.split(",") if name]
+    return [name.strip() for name in text.split(",") if name.strip()]
 
 
 def _number(text: str, accepts: Callable[[float], bool], expected: str) -> float:
@@ -214,12 +218,23 @@ class Command:
         return " ".join([self.magic, *(argument.written for argument in self.positionals), *options])
 
     def words(self, line: str) -> list[str]:
-        splitter = shlex.shlex(line, posix=True, punctuation_chars=";" if self.commands else "")
+        """Split a line like a shell. Raises MagicError if the words would not be what they look like."""
+        splitter = shlex.shlex(typed_line(self.magic, line), posix=True, punctuation_chars=";" if self.commands else "")
         splitter.whitespace_split, splitter.commenters = True, ""
+        if sys.platform == "win32":
+            splitter.escape = ""  # Backslashes separate folders.
         try:
-            return list(splitter)
+            words = list(splitter)
         except ValueError as exc:
             raise MagicError(f"{self.magic}: {str(exc).lower()}. Close the quotation mark") from exc
+        for word, following in pairwise(words):
+            # `a=gpu, b=cpu` is two nodes. In `a=gpu, model`, the second resource would become a node.
+            if word.endswith(",") and not ("=" in word and re.search("[=:]", following)) and following[:1] != "-":
+                raise MagicError(
+                    f"{self.magic}: {word!r} ends with a comma. Remove the space after it to continue a list, or the "
+                    "comma to separate words"
+                )
+        return words
 
     def call(self, target: Any, words: Sequence[str]) -> Any:
         parser = _Parser(self)
@@ -263,6 +278,14 @@ class Command:
         if self.more:
             yield ""
             yield self.more()
+
+
+def typed_line(magic: str, line: str) -> str:
+    """Return the line of a magic without its comment. Raises MagicError for curly quotes and other look-alikes."""
+    line = without_comment(line)
+    if problem := pasted_character(line):
+        raise MagicError(f"{magic}: {problem}. To keep it, put the word in straight quotes")
+    return line
 
 
 def _arguments(

@@ -26,9 +26,12 @@ from mpreg_lab.cluster.faults import Action, Faults, Playing
 from mpreg_lab.cluster.local import LocalCluster, running_clusters
 from mpreg_lab.errors import MagicError, require
 from mpreg_lab.view.compare import Comparison
+from mpreg_lab.view.html import without_math
 from mpreg_lab.view.style import counted
+from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.record import RunStatus
+from mpreg_lab.workflow.text import plain
 
 from . import settings
 from .clusters import Notebook, members, start, stop
@@ -71,9 +74,10 @@ def _table(rows: Iterable[Sequence[object]], columns: list[str]) -> pd.DataFrame
 
         def _repr_html_(self) -> Any:
             with pd.option_context("display.max_colwidth", None):
-                return super()._repr_html_()  # type: ignore[misc]  # the stubs of pandas leave it out
+                html = super()._repr_html_()  # type: ignore[misc]  # the stubs of pandas leave it out
+            return html and without_math(html)
 
-    return Table(rows, columns=columns)
+    return Table(([plain(cell) if isinstance(cell, str) else cell for cell in row] for row in rows), columns=columns)
 
 
 # --- clusters -----------------------------------------------------------------------------------------------------
@@ -97,7 +101,7 @@ def _start(
         nodes: A number of nodes, or NAME=RESOURCE,RESOURCE for each. Default: 3
         name: The name of the cluster
     """
-    described = int(nodes[0]) if len(nodes) == 1 and nodes[0].isdigit() else _described(nodes) if nodes else 3
+    described = int(nodes[0]) if len(nodes) == 1 and nodes[0].isdecimal() else _described(nodes) if nodes else 3
     return start(notebook, "%mpreg start 3", as_, name, nodes=described, **options)
 
 
@@ -164,7 +168,7 @@ def _unregister(notebook: Notebook, *functions: str, cluster: str | None = None)
         raise MagicError("%mpreg unregister: this cluster was started elsewhere; it is read-only here")
     known = {info.name for member in members(target) for info in member.functions}
     for name in functions:
-        if name not in known:
+        if normal_name(name) not in known:
             near = did_you_mean(name, sorted(known), "It has: ")
             raise MagicError(f"%mpreg unregister: the cluster has no function {name!r}. {near}")
     for name in functions:

@@ -14,6 +14,7 @@ import msgspec
 from IPython.core import magic as ipython
 from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 
+from mpreg_lab import terminal
 from mpreg_lab.client.run import Run
 from mpreg_lab.cluster.dask import DaskCluster
 from mpreg_lab.engine.output import failure
@@ -28,7 +29,7 @@ from mpreg_lab.workflow.syntax import WITH_ITEMS
 
 from . import notebook_shell, settings
 from .clusters import AnyCluster, Notebook, members
-from .command_line import PARAMETERS, Command, in_columns
+from .command_line import PARAMETERS, Command, in_columns, typed_line
 from .commands import command, overview
 from .errors import displayed_as, error_lines
 from .run_display import WorkflowPreview, shown_if_slow, watch
@@ -328,18 +329,19 @@ class MpregMagics(Magics):
     @_can_be_silenced
     @line_magic
     def mpreg(self, line: str) -> Any:
-        name, _, rest = line.strip().removesuffix(";").strip().partition(" ")
-        if name in ("", "--help"):
-            print(overview())
-            return None
         with _without_traceback():
+            line = typed_line("%mpreg", line)
+            name, rest, *_ = *line.strip().removesuffix(";").strip().split(maxsplit=1), "", ""
+            if name in ("", "--help"):
+                print(overview())
+                return None
             return _run(command(name), rest, self._notebook(line))
 
     def _notebook(self, text: str) -> Notebook:
         """Return the notebook, which shows nothing if the text ends with a semicolon."""
         view = settings.current.view
         plain, silent = view == "plain" or notebook_shell() is None, view == "none" or text.rstrip().endswith(";")
-        return Notebook(self._shell.user_ns, print, plain, silent)
+        return Notebook(self._shell.user_ns, terminal.say, plain, silent)
 
     @property
     def _shell(self) -> InteractiveShell:

@@ -29,6 +29,7 @@ from mpreg_lab.errors import (
     WorkflowError,
 )
 from mpreg_lab.types import ClusterId, Frame, FunctionName, Resource, RunId, StepName
+from mpreg_lab.workflow.limits import limited
 from mpreg_lab.workflow.model import Ref, Step, Workflow, with_references
 from mpreg_lab.workflow.plan import levels, validate
 from mpreg_lab.workflow.record import RunRecord
@@ -81,7 +82,7 @@ def workflow_of(commands: Iterable[RPCCommand]) -> Workflow:
     Raises:
         WorkflowError: If the workflow is invalid.
     """
-    commands = tuple(commands)
+    commands = limited(commands, "commands in a request")
     for command in commands:
         if not isinstance(command, RPCCommand):
             raise InvalidStepError(f"a request must be a list of RPCCommand objects, but contains {command!r:.60}")

@@ -157,8 +157,10 @@ class Growth:
 
     def _add_steps(self, template: Step, count: int, parameters: Parameters) -> None:
         if len(self.waiting) + count > MAX_STEPS:
+            # The notation stops reading items after the first one that is too many.
+            many = f"more than {MAX_STEPS:,}" if count == MAX_STEPS + 1 else f"{count:,}"
             raise WorkflowError(
-                f"{template.name!r} would have {count:,} steps. The maximum is {MAX_STEPS:,}: do more work in each",
+                f"{template.name!r} would have {many} steps. The maximum is {MAX_STEPS:,}: do more work in each",
                 step=template.name,
             )
         names = tuple([StepName(f"{template.name}[{i}]") for i in range(count)])

@@ -14,6 +14,8 @@ from msgspec.structs import force_setattr
 from mpreg_lab.errors import InvalidStepError, ReferenceValueError, UnknownStepError
 from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 
+from .limits import limited
+from .names import known_name, normal_name
 from .step_options import STEP_OPTIONS
 
 
@@ -131,10 +133,12 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
             raise InvalidStepError(f"a step's name must be a non-empty string, not {name!r}")
         if not isinstance(self.function, str) or not self.function:
             raise _wrong(name, "function", "the name of a function", self.function)
+        if not self.function.isascii():
+            force_setattr(self, "function", normal_name(self.function))
         if type(self.args) is not tuple:
             if isinstance(self.args, (str, bytes, dict)) or not isinstance(self.args, Iterable):
                 raise _wrong(name, "args", "a tuple of arguments, such as (x,)", self.args)
-            force_setattr(self, "args", tuple(self.args))
+            force_setattr(self, "args", limited(self.args, "arguments of a step", InvalidStepError))
         if self.kwargs and not all(isinstance(k, str) for k in self.kwargs):
             raise _wrong(name, "kwargs", "a dict with string keys", self.kwargs)
         if type(self.resources) is not frozenset:
@@ -189,9 +193,10 @@ class Group(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def __post_init__(self) -> None:
         if type(self.steps) is not tuple:
-            force_setattr(self, "steps", tuple(self.steps))
+            force_setattr(self, "steps", limited(self.steps, "steps in a fan-out"))
         if self.parameters:
-            force_setattr(self, "parameters", {name: tuple(values) for name, values in self.parameters.items()})
+            columns = {name: limited(values, "values of a parameter") for name, values in self.parameters.items()}
+            force_setattr(self, "parameters", columns)
             for name, values in self.parameters.items():
                 if len(values) != len(self.steps):
                     raise InvalidStepError(
@@ -232,15 +237,15 @@ class Workflow(msgspec.Struct, frozen=True):
         if isinstance(self.steps, (Step, str)) or not isinstance(self.steps, Iterable):
             raise InvalidStepError(f"a workflow needs a list of steps, Workflow([Step(...)]), not {self.steps!r:.60}")
         if type(self.steps) is not tuple:
-            force_setattr(self, "steps", tuple(self.steps))
+            force_setattr(self, "steps", limited(self.steps, "steps in a workflow"))
         for step in self.steps:
             if type(step) is not Step:
                 raise InvalidStepError(f"a workflow needs Step objects, not {type(step).__name__}: {step!r:.60}")
         if self.returns is not None and type(self.returns) is not tuple:
-            names = (self.returns,) if isinstance(self.returns, str) else tuple(self.returns)
+            names = (self.returns,) if isinstance(self.returns, str) else limited(self.returns, "results to return")
             force_setattr(self, "returns", names)
         if type(self.groups) is not tuple:
-            force_setattr(self, "groups", tuple(self.groups))
+            force_setattr(self, "groups", limited(self.groups, "fan-outs in a workflow"))
 
     def step(self, name: str) -> Step:
         """Return the step with this name.
@@ -251,6 +256,8 @@ class Workflow(msgspec.Struct, frozen=True):
         for step in self.steps:
             if step.name == name:
                 return step
+        if (known := known_name(name, [step.name for step in self.steps])) != name:
+            return self.step(known)
         raise UnknownStepError(f"the workflow has no step {name!r}", step=name)
 
     def __repr__(self) -> str:
@@ -297,7 +304,7 @@ def _resources(step: str, resources: object) -> frozenset[Resource]:
     items = (resources,) if isinstance(resources, str) else resources
     if not isinstance(items, Iterable):
         raise _wrong(step, "resources", "names of resources", resources)
-    names = tuple(items)
+    names = limited(items, "resources of a step", InvalidStepError)
     if not all(isinstance(name, str) and name for name in names):
         raise _wrong(step, "resources", "names of resources", resources)
     return frozenset(names)

@@ -23,7 +23,9 @@ from mpreg_lab.errors import InvalidStepError, NotationError
 from mpreg_lab.types import FunctionName, StepName
 
 from .export import to_notation as to_notation
+from .limits import MAX_STEPS
 from .model import EACH, FanOut, Group, GrowingWorkflow, Ref, ReferenceKeyError, Step, Workflow, substitute
+from .names import normal_name
 from .parameters import parameters_of, step_with
 from .plan import SENT_FUNCTION, did_you_mean, is_expression
 from .step_options import STEP_OPTIONS, written_fields
@@ -45,7 +47,7 @@ from .syntax import (
 )
 from .syntax import format_error as format_error
 
-MAX_FAN_OUT = 100_000
+MAX_FAN_OUT = MAX_STEPS
 """The maximum number of steps of a fan-out. An infinite iterable causes an error instead of an endless loop."""
 
 Evaluate = Callable[[CodeType, Mapping[str, object]], object]
@@ -165,10 +167,11 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
     Raises:
         NotationError: If a line is invalid, or an expression in it raises an exception.
     """
+    variables = {normal_name(name): value for name, value in namespace.items()} | dict(namespace)
 
     def evaluate(code: CodeType, local: Mapping[str, object]) -> object:
         # A single dict, because nested lambdas and comprehensions cannot access the locals of eval.
-        names = {**namespace, WITH_ITEMS: lambda variable, *_keys: variable, **local}
+        names = {**variables, WITH_ITEMS: lambda variable, *_keys: variable, **local}
         return eval(code, names)  # noqa: S307 expressions that the caller wrote
 
     return parse(text).build(evaluate)
@@ -401,6 +404,7 @@ class _Evaluation:
         self._source, self._evaluate, self._defaults = source, evaluate, defaults
         self._known: dict[StepName, Ref | _Members] = {name: Ref(name) for name in lines}
         self._groups: dict[StepName, Group] = {}
+        self._calls = 0
         self._names: set[str] = set(lines)
         self._made = {name: _LineSteps(line) for name, line in lines.items()}
 
@@ -422,6 +426,10 @@ class _Evaluation:
             calls = list(islice(value, MAX_FAN_OUT + 1)) if line.is_group else [((), value)]
         if len(calls) > MAX_FAN_OUT:
             message = f"{line.name!r} would have more than {MAX_FAN_OUT:,} steps. Do more work in each step"
+            raise self._source.error(line.statement.value, message, step=line.name)
+        self._calls += len(calls) if line.items is None else 0
+        if self._calls > MAX_STEPS:
+            message = f"with {line.name!r}, the workflow has more than {MAX_STEPS:,} steps. Split it into several"
             raise self._source.error(line.statement.value, message, step=line.name)
         if line.is_group:
             made.groups[line.name] = []

@@ -25,6 +25,7 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.types import FunctionName, NodeName, StepName
 
+from .limits import MAX_STEPS as MAX_STEPS
 from .model import (
     Group,
     GrowingWorkflow,
@@ -36,12 +37,13 @@ from .model import (
     references,
     with_references,
 )
+from .names import normal_name
 from .parameters import parameters_of
 from .record import RunRecord, StepRecord, StepTable
+from .text import plain
 
 W = TypeVar("W", bound=Workflow)
 
-MAX_STEPS = 100_000
 EARLIER_RESULT = FunctionName("earlier result")
 """The function of a step that represents a result of an earlier run. It is only called if the result was lost."""
 SENT_FUNCTION = FunctionName("sent function")
@@ -313,11 +315,13 @@ DEFINE = "Define it first (in a notebook, run its cell), or register it: @cluste
 def did_you_mean(name: str, known: Iterable[str], listing: str) -> str:
     """Return a hint for a mistyped name: the most similar known name, or `listing` and the first known names."""
     names = list(known)
+    if alike := [other for other in names[:10_000] if other != name and normal_name(other) == normal_name(name)]:
+        return f"Did you mean {alike[0]!a}? It looks the same as {name!a}, but has other characters"
     near = difflib.get_close_matches(name, names[:10_000], 1, 0.75) if len(name) < 80 else []
     if near:
         return f"Did you mean {near[0]!r}?"
     more = f" and {len(names) - 8} more" if len(names) > 8 else ""
-    return listing + ", ".join(names[:8]) + more if names else listing + "none"
+    return listing + plain(", ".join(names[:8])) + more if names else listing + "none"
 
 
 def _keys(workflow: Workflow) -> dict[StepName, int]:

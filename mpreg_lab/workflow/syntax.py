@@ -5,21 +5,26 @@ from __future__ import annotations
 import ast
 import copy
 import difflib
+import io
 import itertools
 import linecache
 import re
+import tokenize
 import unicodedata
 import zlib
 from collections import ChainMap
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from types import CodeType
-from typing import Any, Literal, NoReturn, Self
+from typing import Any, Literal, NoReturn, Self, cast
 
 from mpreg_lab.errors import NotationError
 from mpreg_lab.types import FunctionName, StepName
 
+from .limits import MAX_STEPS
 from .plan import SENT_FUNCTION, is_expression
 from .step_options import STEP_OPTIONS, signature, signatures
+from .typed import dedented, look_alike
 
 FILENAME = "<workflow>"
 """The file name of the text in tracebacks and warnings."""
@@ -29,6 +34,7 @@ _LINE_FILE = "<workflow %08x>"
 _WIDTH = 80
 _INDENT = "    "
 _FORBIDDEN = re.compile("[\0\ud800-\udfff]")
+_INVALID = re.compile(r"invalid .*character .*U\+([0-9A-F]+)")
 _MAGIC = re.compile(r"\s*(\w+\s*=\s*)?[%!]|.*\?\s*$")
 
 
@@ -36,26 +42,37 @@ class Source:
     """A text in the notation. Creates errors with positions in it.
 
     Attributes:
-        text: The text.
+        text: The text, without the indentation that its lines have in common.
         lines: The lines without line endings, split in the same way as by Python.
     """
 
     def __init__(self, text: str) -> None:
-        self.text = text
-        self.lines = re.split(r"\r\n?|\n", text)
+        self.text = dedented(text)
+        self.lines = re.split(r"\r\n?|\n", self.text)
 
     def tree(self) -> ast.Module:
         """Return the syntax tree of the text.
 
         Raises:
-            NotationError: If the text contains an invalid character.
+            NotationError: If the text contains an invalid character, or too many steps.
             SyntaxError: If the text is not valid Python.
         """
         for line, content in enumerate(self.lines, 1):
             if found := _FORBIDDEN.search(content):
                 message = f"not valid Python: the character {found[0]!a} is not allowed in code"
                 raise self.error_at(line, found.start(), found.end(), message)
+        if len(self.lines) > MAX_STEPS + 2:  # Fewer cannot be too many, with a magic and the results to return.
+            self._check_length()
         return ast.parse(self.text, FILENAME)
+
+    def _check_length(self) -> None:
+        """Refuse too many statements before they are parsed. Their syntax tree needs kilobytes for each."""
+        tokens = tokenize.generate_tokens(io.StringIO(self.text, newline=None).readline)
+        ends = (token.start[0] for token in tokens if token.type == tokenize.NEWLINE)
+        with suppress(tokenize.TokenError, SyntaxError):  # The parser reports it.
+            for line in itertools.islice(ends, MAX_STEPS + 1, None):
+                message = f"the workflow has more than {MAX_STEPS:,} steps. Split it into several"
+                raise self.error_at(line, 0, None, message)
 
     def error(self, node: ast.stmt | ast.expr, message: str, *, step: str | None = None) -> NotationError:
         """Return an error at a node of the syntax tree."""
@@ -72,6 +89,11 @@ class Source:
         """Convert a SyntaxError of Python."""
         line = min(exc.lineno or 1, len(self.lines))
         text = self.lines[line - 1]
+        invalid = _INVALID.match(exc.msg)
+        if invalid and (char := chr(int(invalid[1], 16))) in text and (problem := look_alike(char)):
+            column = (exc.offset or 0) - 1
+            column = column if text[column : column + 1] == char else text.index(char)
+            return self.error_at(line, column, column + 1, f"not valid Python: {problem}")
         if _MAGIC.match(text):
             message = "magics, shell commands and ? are not allowed in a workflow. Use a separate cell"
             return self.error_at(line, _indentation(text), len(text.rstrip()), message)
@@ -429,7 +451,8 @@ class Line:
         else:
             names: list[ast.expr] = [ast.Name(name, ast.Load()) for name in variables]
             item = names[0] if len(names) == 1 else ast.Tuple(names, ast.Load())
-            values = self._as_function(ast.copy_location(ast.ListComp(item, fan_out.generators), fan_out))
+            values = self._as_function(ast.copy_location(ast.GeneratorExp(item, fan_out.generators), fan_out))
+            _limit_items(cast("ast.Lambda", values[0]))
             self.items = self._compiled(ast.copy_location(ast.Tuple(values, ast.Load()), fan_out))
         self._kinds.update(dict.fromkeys(variables, "member"))
         function, call = self._call(fan_out.elt)
@@ -689,6 +712,16 @@ def _has_constant_keys(node: ast.expr) -> bool:
             return False
         node = node.value
     return True
+
+
+def _limit_items(function: ast.Lambda) -> None:
+    """Let a function that returns a generator return a list instead, with at most one item more than a fan-out has.
+
+    The code uses no variable, because it runs on a node, and the notebook can redefine names such as `list`.
+    """
+    module = ast.Call(ast.Name("__import__", ast.Load()), [ast.Constant("itertools")], [])
+    items = ast.Call(ast.Attribute(module, "islice", ast.Load()), [function.body, ast.Constant(MAX_STEPS + 1)], [])
+    function.body = ast.copy_location(ast.List([ast.Starred(items, ast.Load())], ast.Load()), function.body)
 
 
 def _with_items(variable: ast.Name, keys: list[ast.expr]) -> ast.expr:
