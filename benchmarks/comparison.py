@@ -1,4 +1,4 @@
-"""Measures the versions of a task on the page docs/comparison.md, and writes the table on it.
+"""Measures the versions of a task on the page docs/comparison.md, and writes a table into docs/measurements.md.
 
 python -m benchmarks.comparison [ROUNDS]
 """
@@ -6,6 +6,8 @@ python -m benchmarks.comparison [ROUNDS]
 from __future__ import annotations
 
 import json
+import os
+import platform
 import re
 import statistics
 import subprocess
@@ -13,10 +15,11 @@ import sys
 import tempfile
 from pathlib import Path
 
+from benchmarks.sections import replace_section
 from tests.docs.pages import ROOT, blocks
 
 PAGE = ROOT / "docs" / "comparison.md"
-BEGIN, END = "<!-- figures -->\n", "<!-- end -->"
+GRID = Path(__file__).with_name("grid.py")
 VERSIONS = ["mpreg_lab: workflow cell", "mpreg_lab: executor", "joblib", "Dask", "pipefunc"]
 _MPREG = "from mpreg_lab import LocalCluster; cluster = LocalCluster(2, processes=True)"
 WORKERS = dict(
@@ -59,7 +62,7 @@ if __name__ == "__main__":
 
 def code(version: str) -> str:
     """Return the block of a version on the page."""
-    return blocks(PAGE)[1 + VERSIONS.index(version)].text
+    return blocks(PAGE)[VERSIONS.index(version)].text
 
 
 def measure(version: str, changes: str = "") -> tuple[float, float, str]:
@@ -71,7 +74,7 @@ def measure(version: str, changes: str = "") -> tuple[float, float, str]:
     before, after = WORKERS[version]
     cells = ["%load_ext mpreg_lab", "from grid import *", before, code(version), after]
     with tempfile.TemporaryDirectory() as folder:
-        Path(folder, "grid.py").write_text(f"{blocks(PAGE)[0].text}\n{changes}")
+        Path(folder, "grid.py").write_text(f"{GRID.read_text()}\n{changes}")
         program = Path(folder, "program.py")
         program.write_text(_PROGRAM)
         command = [sys.executable, str(program), json.dumps(cells)]
@@ -94,9 +97,8 @@ def main(rounds: int) -> None:
         lines = [line for line in code(version).splitlines() if line and not re.match("%|from |import ", line)]
         wall_s, cpu_s = statistics.median(run[0] for run in runs), statistics.median(run[1] for run in runs)
         rows.append(f"| {version} | {len(lines)} lines | {wall_s:.1f} | {cpu_s:.1f} |")
-    text = PAGE.read_text()
-    begin, end = text.index(BEGIN) + len(BEGIN), text.index(END)
-    PAGE.write_text(f"{text[:begin]}\n" + "\n".join(rows) + f"\n\n{text[end:]}")
+    machine = f"Machine: {os.cpu_count()} processors, Python {platform.python_version()}. Medians of {rounds} runs."
+    replace_section(ROOT / "docs" / "measurements.md", "comparison", "\n".join([machine, "", *rows]))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Measure mpreg_lab beside its floors and its peers, and write `docs/speed.md`: `make bench`."""
+"""Measure mpreg_lab beside its floors and its peers, for `docs/measurements.md`: `make bench`."""
 
 from __future__ import annotations
 
@@ -78,10 +78,10 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=30, help="no round begins that would not end in this time")
     parser.add_argument("--long", action="store_true", help="also workflows of 100,000 steps")
     parser.add_argument("--only", nargs="+", choices=CONTENDERS, default=list(CONTENDERS), metavar="NAME")
-    parser.add_argument("--page", action="store_true", help="only write the page again, from the last results")
+    parser.add_argument("--page", action="store_true", help="only write the figures again, from the last results")
     options = parser.parse_args()
     if options.page:
-        print(write(json.loads((BUILD / "speed.json").read_text()), ROOT / "docs"))
+        print(write(json.loads((BUILD / "speed.json").read_text()), ROOT))
         return
 
     # Not the load average, which remembers the last minutes.
@@ -122,8 +122,8 @@ def main() -> None:
         machine += ", busy with other work"
     results: Results = {"machine": machine, "rounds": rounds, "figures": figures, "missing": missing}
     (BUILD / "speed.json").write_text(json.dumps(results, indent=1))
-    print(write(results, ROOT / "docs"))
-    print(f"docs/speed.md and build/bench/speed.json are written, after {time.monotonic() - begun_s:.0f} s")
+    print(write(results, ROOT))
+    print(f"The pages and build/bench/speed.json are written, after {time.monotonic() - begun_s:.0f} s")
 
 
 if __name__ == "__main__":

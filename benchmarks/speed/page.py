@@ -1,4 +1,4 @@
-"""Write the page `docs/speed.md` and its chart from the results of a run."""
+"""Write the results of a run into `docs/measurements.md`, its chart, and the README."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from html import escape
 from pathlib import Path
 from typing import TypedDict
 
+from benchmarks.sections import replace_section
 from benchmarks.speed.contenders import CONTENDERS, FLOORS, OURS
 from benchmarks.speed.loads import LOADS
 
@@ -32,72 +33,39 @@ GROUPS = {
 }
 """Groups of comparable contenders: mpreg_lab, the floors, the peers."""
 CHARTS = ("call", "futures", "chain 1000", "fan-out 1000", "start", "transfer")
-
-PAGE = """\
-# Speed
-
-`make bench` measures mpreg_lab and other projects in turn, and writes this page. The figures are medians. Times differ
-between machines, so compare the figures of a row with each other.
-
-Machine: {machine}. Rounds: {rounds}.
-
-![The time of six loads for each project, on a logarithmic scale](images/speed.svg)
-
-Blue dots are mpreg_lab, hollow dots are floors: the least that the same work takes in Python. Calls and steps are in
-µs each, the other loads in ms.
-
-{tables}
-The last columns divide the best time of mpreg_lab by that of the floor and of the fastest other project. Above 1,
-mpreg_lab is slower.
-
-## Where other projects are faster
-
-{faster}
-
-## What is measured
-
-- **Calls** add one to a number. A blocking call waits for the result. *In flight* means that each call is submitted
-  separately, and all of them before the first result is read. *Map* passes all items at once to mpreg_lab, joblib and
-  Dask. The other projects submit one call for each item, without chunks. The figure is the time per call.
-- **Workflows** consist of steps that do almost nothing, so the figure is the overhead per step. In a *chain*, each step
-  uses the result of the previous one. In a *fan-out*, all steps use the result of the first one. In *layers* of 20
-  steps, each step uses two results of the previous layer. *Across nodes* means that each step is pinned to a node, and
-  neighbours to different ones.
-- **Start** is the time until new nodes have registered a function and answered a call.
-- **100 MB** is an array that one node creates and another one reads.
-- **Fits** are 33 small scikit-learn models. The figure is the processor time of all processes.
-
-In each round, every project runs in a new process with three workers, one project after the other. A load is repeated
-for 0.4 seconds. {reduced} run 200 calls and steps instead of 1,000. The pools of `concurrent.futures` and ipyparallel
-return each result to the caller, which passes it on. joblib has no workflows. pipefunc runs them in the thread of the
-caller, one step after the other.
-
-The floors are `asyncio.run_coroutine_threadsafe` for calls in one process, a plain Python loop for workflows and fits,
-and a blocking function that sends a message to a websocket echo.
-
-Upstream MPREG is not installed by this command. It was measured in 2026 on a 2-core machine: 560 µs a call, 107-430 µs
-a step.
-{missing}"""
+HEADLINE_LOADS = ("start", "call", "fan-out 1000")
+HEADLINE_CONTENDERS = ("Processes", "ProcessPool", "Dask")
 
 
-def write(results: Results, docs: Path) -> str:
-    """Write the page and its chart into a folder. Returns the tables."""
+def write(results: Results, root: Path) -> str:
+    """Write the sections and the chart into a checkout. Returns the tables."""
     figures = results["figures"]
-    tables = "\n".join(f"## {title}\n\n{_table(figures, *group)}" for title, group in GROUPS.items())
+    tables = "\n".join(f"### {title}\n\n{_table(figures, *group)}" for title, group in GROUPS.items())
     reduced = [contender.title for contender in CONTENDERS.values() if contender.most_steps < 1_000]
-    missing = "".join(f"- {what}: {why}\n" for what, why in sorted(results["missing"].items()))
-    page = PAGE.format(
-        rounds=results["rounds"],
-        machine=results["machine"],
-        tables=tables,
-        faster=_faster(figures),
-        reduced=f"{', '.join(reduced[:-1])} and {reduced[-1]}",
-        missing=missing and f"\n## Not measured\n\n{missing}",
+    machine = f"Machine: {results['machine']}."
+    text = (
+        f"{machine} Rounds: {results['rounds']}. "
+        f"{', '.join(reduced[:-1])} and {reduced[-1]} run 200 calls and steps instead of 1,000.\n\n{tables}"
     )
-    (docs / "images").mkdir(exist_ok=True)
-    (docs / "speed.md").write_text(page)
-    (docs / "images" / "speed.svg").write_text(chart(figures))
+    if results["missing"]:
+        text += "\nNot measured:\n\n" + "".join(
+            f"- {what}: {why}\n" for what, why in sorted(results["missing"].items())
+        )
+    replace_section(root / "docs" / "measurements.md", "speed", text)
+    replace_section(root / "README.md", "headline", f"{_headline(figures)}\n{machine}")
+    (root / "docs" / "images" / "speed.svg").write_text(chart(figures), encoding="utf-8")
     return tables
+
+
+def _headline(figures: dict[str, dict[str, float]]) -> str:
+    rows = [
+        ["", *(CONTENDERS[name].title for name in HEADLINE_CONTENDERS)],
+        ["---", *["---:"] * len(HEADLINE_CONTENDERS)],
+    ]
+    for key in HEADLINE_LOADS:
+        numbers = (_number(figures.get(name, {}).get(key)) for name in HEADLINE_CONTENDERS)
+        rows.append([f"{LOADS[key].title} ({LOADS[key].unit})", *numbers])
+    return "".join(f"| {' | '.join(row)} |\n" for row in rows)
 
 
 def _number(value: float | None) -> str:
@@ -127,21 +95,6 @@ def _table(figures: dict[str, dict[str, float]], ours: list[str], floors: list[s
     rows.insert(1, ["-" * widths[0], "-" * widths[1], *("-" * (width - 1) + ":" for width in widths[2:])])
     lines = (" | ".join([row[0].ljust(widths[0]), *map(str.rjust, row[1:], widths[1:])]) for row in rows)
     return "".join(f"| {line} |\n" for line in lines)
-
-
-def _faster(figures: dict[str, dict[str, float]]) -> str:
-    """List the loads at which a peer is at least a tenth faster than comparable nodes of mpreg_lab."""
-    lines = []
-    for ours, _, peers in GROUPS.values():
-        for peer in peers:
-            ratios = {
-                load.title: own / figures[peer][key]
-                for key, load in LOADS.items()
-                if key in figures.get(peer, {}) and (own := _best(figures, ours, key))
-            }
-            if loads := [f"{title} ({_number(ratio)} times)" for title, ratio in ratios.items() if ratio >= 1.1]:
-                lines.append(f"- **{CONTENDERS[peer].title}**: {'; '.join(loads)}")
-    return "\n".join(lines) or "None of them is faster at any of these loads."
 
 
 _STYLE = """

@@ -1,4 +1,4 @@
-"""The examples in docs/testing.md and in the README run without changes."""
+"""The examples in docs/testing.md run without changes."""
 
 from __future__ import annotations
 
