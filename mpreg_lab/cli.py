@@ -8,6 +8,7 @@ import importlib
 import importlib.util
 import linecache
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -19,7 +20,7 @@ from types import ModuleType
 from typing import Any, NamedTuple, NoReturn
 from unicodedata import normalize
 
-from mpreg_lab import __version__, files, terminal
+from mpreg_lab import __version__, files, terminal, tutorials
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.run import Run
 from mpreg_lab.client.sync import Client
@@ -38,7 +39,7 @@ from mpreg_lab.transport.websocket import url_of
 from mpreg_lab.types import Secret
 from mpreg_lab.workflow.text import plain as plain_text
 
-_FIRST_TUTORIAL = "01_first_workflow.ipynb"
+_ROOT_OPTION = re.compile(r"--(notebook-dir|\w+\.(root|notebook)_dir)\b")
 
 
 class UsageError(Exception):
@@ -49,10 +50,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command. Return 0 on success, 1 if a workflow failed, and 2 if the command line is invalid."""
     terminal.never_fail_to_encode()
     try:
-        options, rest = _parser().parse_known_args(arguments)
-        _refuse_token_argument(sys.argv[1:] if arguments is None else arguments, options)
+        words = list(sys.argv[1:] if arguments is None else arguments)
+        options, rest = _parser().parse_known_args(words)
+        _refuse_token_argument(words, options)
         if options.act is _lab:
-            options.jupyter = rest
+            options.words = words[words.index("lab") + 1 :]
         elif rest:
             raise UsageError(
                 f"unrecognized arguments: {' '.join(rest)}. mpreg-lab {options.command} --help lists the options"
@@ -172,10 +174,34 @@ def _status(options: argparse.Namespace) -> int:
 
 def _lab(options: argparse.Namespace) -> int:
     require("lab", "jupyterlab", what="mpreg-lab lab")
-    notebook = _tutorial(files.user_path(options.directory))
-    if os.name == "posix" and os.geteuid() == 0 and "--allow-root" not in options.jupyter:
+    name, jupyter = _lab_arguments(options.directory, options.words)
+    if os.name == "posix" and os.geteuid() == 0 and "--allow-root" not in jupyter:
         raise UsageError("JupyterLab should not run as root. In a container of your own: mpreg-lab lab --allow-root")
-    return subprocess.call([sys.executable, "-m", "jupyter", "lab", str(notebook), *options.jupyter])
+    if name is None:
+        name = "." if tutorials.first_tutorial(Path()) else tutorials.DEFAULT_FOLDER
+    folder = files.user_path(name).absolute()
+    try:
+        notebook, copied = tutorials.provide(folder)
+    except OSError as exc:
+        raise UsageError(f"cannot copy the tutorials to {name}: {exc.strerror or exc}. Pass another directory") from exc
+    if copied:
+        terminal.say(f"Copied the tutorials to {folder}. Existing files were kept.", sys.stdout)
+    if not any(_ROOT_OPTION.match(word) for word in jupyter):
+        # By default, JupyterLab only sees the folder of the notebook, and its links to ../docs lead nowhere.
+        jupyter.insert(0, f"--ServerApp.root_dir={folder}")
+    return subprocess.call([sys.executable, "-m", "jupyter", "lab", str(notebook), *jupyter])
+
+
+def _lab_arguments(directory: str, words: Sequence[str]) -> tuple[str | None, list[str]]:
+    """Return the directory, if one was given, and the arguments for JupyterLab.
+
+    argparse takes the 9999 of `--port 9999` for the directory. So only the first word can name a new one.
+    """
+    jupyter = list(words)
+    if directory not in words or (words[0] != directory and not tutorials.first_tutorial(files.user_path(directory))):
+        return None, jupyter
+    jupyter.remove(directory)
+    return directory, jupyter
 
 
 # --- functions -----------------------------------------------------------------------------------------------------
@@ -326,13 +352,6 @@ def _nodes(offered: Offered | None) -> Any:
     return nodes() if callable(nodes) else 3
 
 
-def _tutorial(directory: Path) -> Path:
-    for place in (directory / "notebooks", directory):
-        if (place / _FIRST_TUTORIAL).is_file():
-            return place / _FIRST_TUTORIAL
-    raise UsageError(f"there is no notebooks/{_FIRST_TUTORIAL} in {directory}. Pass the directory of a checkout")
-
-
 def _seconds(text: str) -> float:
     try:
         seconds = float(text)
@@ -397,7 +416,12 @@ def _parser() -> argparse.ArgumentParser:
         help="open JupyterLab on the first tutorial",
         description="Open JupyterLab on the first tutorial. Further options are passed to JupyterLab.",
     )
-    lab.add_argument("directory", nargs="?", default=".", help="a checkout (default: the current directory)")
+    lab.add_argument(
+        "directory",
+        nargs="?",
+        default=".",
+        help=f"a checkout, or a folder for copies (default: the current checkout, or {tutorials.DEFAULT_FOLDER})",
+    )
     lab.set_defaults(act=_lab)
     return parser
 

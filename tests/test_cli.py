@@ -173,8 +173,8 @@ def test_a_failed_workflow_shows_the_failure_and_exits_with_1(tmp_path: Path):
          "step 'x': no node has a function 'frobnicate'. Functions: echo, echos. "
          "Define it first (in a notebook, run its cell), or register it: @cluster.function"),
         (["run", "."], "cannot run .: it is a directory"),
-        (["lab", "nowhere"],
-         "there is no notebooks/01_first_workflow.ipynb in nowhere. Pass the directory of a checkout"),
+        (["lab", "flow.mpreg", "--allow-root"],
+         "cannot copy the tutorials to flow.mpreg: File exists. Pass another directory"),
     ],
 )  # fmt: skip
 def test_bad_usage_is_one_line_and_a_non_zero_exit(

@@ -33,6 +33,7 @@ LEVELS = {
     "cluster": 5,
     "notebook": 6,
     "testing": 6,
+    "tutorials": 6,
     "examples": 7,
     "cli": 7,
     "__main__": 7,
