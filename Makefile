@@ -4,7 +4,8 @@
 #   make fmt         fixes what a tool can fix         make demo    an example workflow, in this terminal
 #   make lock        takes up new library versions     make lab     the tutorials in JupyterLab
 #   make lite        the tutorials as a website, in which clusters run in the browser
-#   make bench       measures the speed beside other projects, for docs/speed.md
+#   make bench       measures the speed beside other projects, for docs/measurements.md
+#   make coverage    which lines the fast tests execute
 # PYTHON is the interpreter that creates the environment, VENV is its folder.
 
 PYTHON ?= python3
@@ -24,7 +25,7 @@ LOCK := $(RUN) uv pip compile --quiet --universal --python-version 3.11 --all-ex
 unexport PYTHONDONTWRITEBYTECODE
 
 .DELETE_ON_ERROR:
-.PHONY: check check-all check-slow format lint types javascript notebooks test hunt kernels binder newest lock fmt execute images \
+.PHONY: check check-all check-slow format lint types javascript notebooks test coverage hunt kernels binder newest lock fmt execute images \
 	docs lite bench demo lab package clean
 
 # The tests come last, so that the last line of a good run is theirs.
@@ -64,6 +65,13 @@ notebooks: $(READY)
 
 test: $(READY) $(NODE_READY)
 	$(ORDERED) -m "not slow"
+
+# `make coverage TESTS=tests/view` selects tests. Measuring makes them slower, so the report is written even if some fail.
+coverage: $(READY) $(NODE_READY)
+	rm -rf build/coverage
+	$(RUN) coverage run -m pytest -n 3 --dist loadfile -m "not slow" $(TESTS); status=$$?; \
+		$(RUN) coverage combine --quiet && $(RUN) coverage html --quiet --directory build/coverage && \
+		$(RUN) coverage report --skip-covered && exit $$status
 
 # Simulated histories with random faults, see CONTRIBUTING.md: `make hunt SEEDS=20000`, `make hunt SEED=123`.
 hunt: $(READY)
@@ -106,7 +114,7 @@ fmt: $(READY) $(NODE_READY)
 execute: $(READY)
 	$(VENV)/bin/python scripts/notebooks.py --execute
 
-# Creates the images of the README again.
+# Creates the screenshots of the README and the manual again.
 images: $(READY)
 	$(RUN) pytest -q tests/browser/test_first_workflow.py
 	for name in workflow results timeline latency step; do cp build/screenshots/first_$$name.png docs/images/; done
@@ -120,8 +128,8 @@ docs: $(READY) $(NODE_READY)
 lite: $(READY) $(NODE_READY)
 	$(RUN) scripts.lite build/lite
 
-# Measures mpreg_lab and other projects for 25 minutes and writes docs/speed.md. `make bench LONG=1` adds workflows of
-# 100,000 steps. Nothing else should run on the machine.
+# Measures mpreg_lab and other projects for 25 minutes and writes the figures into docs/measurements.md and the README.
+# `make bench LONG=1` adds workflows of 100,000 steps. Nothing else should run on the machine.
 bench: $(READY)
 	$(RUN) benchmarks.speed $(if $(LONG),--long)
 

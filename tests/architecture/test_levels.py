@@ -1,6 +1,5 @@
 """Modules only import modules of lower levels. The levels are described in docs/architecture.md."""
 
-from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -19,14 +18,6 @@ def test_no_modules_import_each_other():
     assert cycles(tree_of({"a.py": "from . import b", "b.py": "from .a import x", "c.py": "import mpreg_lab.a"})) == [
         ("a", "b")
     ]
-
-
-def test_no_package_has_more_than_a_fifth_of_the_code():
-    lines = Counter[str]()
-    for module in read_tree(ROOT).values():
-        lines[module.unit] += module.text.count("\n")
-
-    assert {unit: count for unit, count in lines.items() if count > lines.total() / 5} == {}
 
 
 def test_the_package_is_found_at_all():

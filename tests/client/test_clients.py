@@ -171,7 +171,7 @@ def test_clients_that_were_not_closed_are_garbage_collected(cluster):
 
     def ended() -> bool:
         gc.collect()
-        return len(left()) <= threads and process.num_fds() <= files + 20  # Each client had 5 open files.
+        return len(left()) <= threads and process.num_fds() <= files + 20  # A leaked client holds 5 files.
 
     until(ended)
 

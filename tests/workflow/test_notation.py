@@ -89,7 +89,7 @@ def test_a_draft_has_step_names_with_lines_and_the_required_variables():
 def test_a_text_with_thousands_of_lines_takes_seconds():
     text = "".join(f"x{i} = f(g(c), x{i + 1})\n" for i in range(4000)) + "x4000 = f()"
 
-    assert len(parse(text).names) == 4001  # It took two minutes when each line searched the whole text.
+    assert len(parse(text).names) == 4001  # Searching the whole text for each line would take minutes.
 
 
 def test_free_names_are_those_that_no_loop_and_no_lambda_binds():
