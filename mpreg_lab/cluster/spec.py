@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable, Mapping
 
 import msgspec
@@ -11,6 +10,8 @@ from mpreg_lab.errors import ClusterSpecError
 from mpreg_lab.types import NodeName, Resource
 from mpreg_lab.workflow.limits import limited
 from mpreg_lab.workflow.text import has_surrogates
+
+from .processors import usable_processors
 
 MAX_NODES = 200
 
@@ -35,13 +36,12 @@ class NodeSpec(msgspec.Struct, frozen=True):
 
 def default_slots() -> int:
     """Return 4, or the number of processors if that is larger, so that waiting steps do not block others."""
-    return max(4, os.cpu_count() or 1)
+    return max(4, usable_processors())
 
 
 def processor_share(nodes: int) -> int:
     """Return the number of processors per process, at least 1."""
-    count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return max(1, count // nodes)
+    return max(1, usable_processors() // nodes)
 
 
 def node_specs(
