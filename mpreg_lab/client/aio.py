@@ -50,6 +50,7 @@ from mpreg_lab.transport.peer import Peer
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import FunctionName, RunId, Secret, StepName
+from mpreg_lab.workflow.containers import is_container
 from mpreg_lab.workflow.model import Ref, Step, Workflow, references
 from mpreg_lab.workflow.plan import SENT_FUNCTION, Plan, function_name, validate, with_sent_functions
 
@@ -701,9 +702,7 @@ def is_small(value: Any) -> bool:
 
 def _refers(value: Any) -> bool:
     """Whether a value contains references to steps."""
-    return isinstance(value, (list, tuple, dict, set, frozenset)) and bool(
-        references(Step("shared", "shared", (value,)))
-    )
+    return is_container(value) and bool(references(Step("shared", "shared", (value,))))
 
 
 async def result_of_call(run: Run) -> Any:

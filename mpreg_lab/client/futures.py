@@ -15,9 +15,10 @@ from typing import Any, NoReturn
 from mpreg_lab import runtime
 from mpreg_lab.errors import StepNotFinishedError, UnserialisableRunError
 from mpreg_lab.loop_thread import uninterrupted
-from mpreg_lab.protocol.copying import are_immutable
+from mpreg_lab.protocol.copying import are_immutable, copied_arguments
 from mpreg_lab.step_context import cancel_with_step
-from mpreg_lab.workflow.model import Ref, substitute
+from mpreg_lab.workflow.containers import TooDeepError, find, is_container
+from mpreg_lab.workflow.model import MAX_DEPTH, Ref, substitute
 
 from .blocking import hide_internal_frames, wait
 from .run import MAP_TIMEOUT, Run
@@ -193,18 +194,31 @@ class CallFuture(Future[Any]):
 
 
 def futures_in(values: Collection[Any]) -> list[CallFuture]:
-    """Return the futures in some values, including those nested in lists, tuples, sets and dict values."""
+    """Return the futures in some values, including those in containers."""
     if are_immutable(values):
         return []
-    found: list[CallFuture] = []
+    return find((values,), CallFuture)
 
-    def note(future: CallFuture) -> CallFuture:
-        found.append(future)
-        return future
 
-    # Each object once, because the calls of `map` often share a large argument.
-    substitute([*{id(value): value for value in values}.values()], note, CallFuture)
-    return found
+class _Place(int):
+    """Represents a future while arguments are copied: its position in a list."""
+
+
+def copied_except_futures(
+    args: tuple[Any, ...], kwargs: dict[str, Any], futures: list[CallFuture]
+) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Copy arguments, but not the futures in them, which would keep their containers from being copied."""
+    values = (*args, *kwargs.values())
+    if are_immutable([value for value in values if type(value) is not CallFuture]):
+        return args, kwargs
+    try:
+        find(filter(is_container, values), CallFuture, MAX_DEPTH)
+    except TooDeepError:
+        return args, kwargs  # The call fails when it starts.
+    places = {future: _Place(position) for position, future in enumerate(futures)}
+    copies = copied_arguments(*substitute((args, kwargs), places.__getitem__, CallFuture))
+    args, kwargs = substitute(copies, futures.__getitem__, _Place)
+    return args, kwargs
 
 
 def results_of(calls: list[CallFuture], timeout: float | None) -> Iterator[Any]:

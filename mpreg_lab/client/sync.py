@@ -16,20 +16,20 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.errors import ConnectionLostError
 from mpreg_lab.loop_thread import LoopThread
-from mpreg_lab.protocol.copying import copied_arguments
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import StepName
 from mpreg_lab.view.cluster_status import ClusterStatus
+from mpreg_lab.workflow.attributes import name_of
 from mpreg_lab.workflow.model import Group, GrowingWorkflow, Step, Workflow, substitute
 from mpreg_lab.workflow.plan import MAX_STEPS, SENT_FUNCTION, Plan
 
 from .aio import AsyncClient, is_small, result_of_call, with_saved_results
 from .blocking import async_variant, hide_internal_frames, in_a_thread, wait, wait_async
 from .frontend import frontend
-from .futures import CallFuture, close_after, futures_in, results_of
+from .futures import CallFuture, close_after, copied_except_futures, futures_in, results_of
 from .history import Runs
 from .open_run import GrowingRun, OpenRun, open_run_of, start_growing
 from .run import Run, in_coroutine, results_in_order, started_run
@@ -109,10 +109,11 @@ class Client(Executor):
         if isinstance(work, str):
             name = function = work
         else:
-            name = getattr(work, "__name__", type(work).__name__)
+            name = name_of(work)
             function, args = SENT_FUNCTION, (work, *args)
         if waits:
-            args, kwargs = copied_arguments(args, kwargs)  # The caller may modify them before the call starts.
+            # The caller may modify them before the call starts.
+            args, kwargs = copied_except_futures(args, kwargs, needs)
         future, context = CallFuture(), CallerContext()
         open_run, part = open_run_of(self), None
 
@@ -197,7 +198,7 @@ class Client(Executor):
         if futures_in([value for args in calls for value in args]):
             return results_of([self.submit(fn, *args) for args in calls], timeout)
         fn = self._offered(fn)
-        name = fn if isinstance(fn, str) else getattr(fn, "__name__", type(fn).__name__)
+        name = fn if isinstance(fn, str) else name_of(fn)
         called, first = (fn, ()) if isinstance(fn, str) else (SENT_FUNCTION, (fn,))
         with _CancelledByInterrupt(self._loop) as runs:
             for start in range(0, len(calls), MAX_STEPS):

@@ -31,6 +31,7 @@ from mpreg_lab.protocol.payload import Payload, add_note
 from mpreg_lab.step_context import current_step, release_slot
 from mpreg_lab.types import StepName
 from mpreg_lab.view.values import short_text
+from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.parameters import arguments_of
 
 from .local import LocalCluster, find_cluster
@@ -302,7 +303,7 @@ class _Batch(_Shared):
 
     def __init__(self, tasks: list[Task]) -> None:
         super().__init__(tasks)
-        self.__name__ = getattr(tasks[0][0], "__name__", "task").strip("_")
+        self.__name__ = attribute_of(tasks[0][0], "__name__", "task").strip("_")
 
     def __repr__(self) -> str:
         calls = (

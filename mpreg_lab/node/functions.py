@@ -10,6 +10,7 @@ from typing import Any
 from mpreg_lab.errors import FunctionError
 from mpreg_lab.protocol.messages import FunctionInfo, Parameter, ParameterKind
 from mpreg_lab.types import FunctionName, Resource
+from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.text import has_surrogates, whole
 
@@ -80,7 +81,7 @@ def function_name(function: Function, name: str | None = None) -> FunctionName:
     """
     if not callable(function):
         raise FunctionError(f"only callables can be registered, not {function!r:.60}")
-    found = name if name is not None else getattr(function, "__name__", "")
+    found = name if name is not None else attribute_of(function, "__name__", "")
     if not isinstance(found, str) or not found or found == "<lambda>":
         kind = "lambda" if found == "<lambda>" else type(function).__name__
         raise FunctionError(f"a {kind} has no name. Give it one: register(..., name='my_function')")
@@ -125,8 +126,8 @@ class _Bare(str):
 
 def is_async(function: Function) -> bool:
     """Whether a function is an `async def`, including in functools.partial and as a `__call__` method."""
-    while hasattr(function, "func"):
-        function = function.func
+    while callable(inner := attribute_of(function, "func")):
+        function = inner
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 
 

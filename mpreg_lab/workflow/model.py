@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import compress, repeat
+from itertools import compress
 from operator import attrgetter, index, is_not
 from typing import TYPE_CHECKING, Any, NoReturn, SupportsIndex
 
@@ -14,6 +14,7 @@ from msgspec.structs import force_setattr
 from mpreg_lab.errors import InvalidStepError, ReferenceValueError, UnknownStepError
 from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 
+from .containers import SCALARS, TooDeepError, find, is_container, replaced
 from .limits import limited
 from .names import known_name, normal_name
 from .step_options import STEP_OPTIONS
@@ -315,129 +316,44 @@ def _wrong(step: str, field: str, expected: str, got: object) -> InvalidStepErro
 
 
 MAX_DEPTH = 200
-"""The maximum nesting of lists, tuples, sets and dicts in an argument. Pickle and JSON have limits of their own."""
-
-_CONTAINERS = (list, tuple, dict, set, frozenset)
-_FEW_ITEMS = 4
+"""The maximum nesting of containers in an argument. Pickle and JSON have limits of their own."""
 
 PlainArguments = dict[int, Any]
 """Arguments without references, by their ids. With it, a large argument of many steps is searched only once."""
 
 
 def references(step: Step, plain: PlainArguments | None = None) -> list[Ref]:
-    """Return all references in the arguments of a step, including those nested in lists, tuples, sets and dict values.
+    """Return all references in the arguments of a step, including those in containers.
 
     Args:
         plain: These arguments are not searched. Further arguments without references are added.
 
     Raises:
-        InvalidStepError: If a reference is the key of a dict, if arguments are nested too deeply, or if a step with
-            references has an argument that contains itself.
+        InvalidStepError: If arguments are nested too deeply.
     """
     found: list[Ref] = []
     deeper: list[Any] = []
     for value in (*step.args, *step.kwargs.values()) if step.kwargs else step.args:
         if type(value) is Ref:
             found.append(value)
-        elif isinstance(value, _CONTAINERS) and (plain is None or id(value) not in plain):
+        elif type(value) not in SCALARS and is_container(value) and (plain is None or id(value) not in plain):
             deeper.append(value)
-    has_loop = False
     for value in deeper:
-        before = len(found)
-        if _search(step, [value], found) and _may_contain_itself(step, value):
-            has_loop = True
-        elif plain is not None and len(found) == before:
+        try:
+            inside = find((value,), Ref, MAX_DEPTH)
+        except TooDeepError:
+            raise InvalidStepError(
+                f"step {step.name!r}: an argument has more than {MAX_DEPTH} levels of nesting. Flatten it",
+                step=step.name,
+            ) from None
+        found += inside
+        if plain is not None and not inside:
             plain[id(value)] = value
-    if has_loop and found:
-        _refuse_loops(step)
     return found
 
 
-def _search(step: Step, level: list[Any], found: list[Ref]) -> bool:
-    """Add the references in these containers to `found`. Return whether a container occurs more than once."""
-    seen: set[int] = set()
-    again = False
-    depth = 1
-    while level:
-        if depth > MAX_DEPTH:
-            raise _too_deep(step)
-        below: list[Any] = []
-        for container in level:
-            if id(container) in seen:
-                again = True
-                continue
-            seen.add(id(container))
-            if isinstance(container, dict):
-                _refuse_keys(step, container)
-                container = container.values()
-            if not _may_contain(container, Ref):
-                continue
-            for value in container:
-                if type(value) is Ref:
-                    found.append(value)
-                elif isinstance(value, _CONTAINERS):
-                    below.append(value)
-        level, depth = below, depth + 1
-    return again
-
-
-def _may_contain(items: Iterable[Any], kind: type) -> bool:
-    """Whether any item is of this type, or is a container. This is fast, also for millions of numbers."""
-    kinds = set(map(type, items))
-    return kind in kinds or any(map(issubclass, kinds, repeat(_CONTAINERS)))
-
-
-def _refuse_loops(step: Step) -> None:
-    named = [(f"argument {i}", value) for i, value in enumerate(step.args, 1)]
-    for argument, value in [*named, *((f"argument {name!r}", value) for name, value in step.kwargs.items())]:
-        if _contains_itself(step, value, set(), set()):
-            raise InvalidStepError(
-                f"step {step.name!r}: {argument} of {step.function} contains itself, so references in it cannot be "
-                "replaced. Pass a value without circular references",
-                step=step.name,
-            )
-
-
-def _may_contain_itself(step: Step, value: Any) -> bool:
-    try:
-        return _contains_itself(step, value, set(), set())
-    except InvalidStepError:  # It is too deep to tell, which is only an error if the step has references.
-        return True
-
-
-def _contains_itself(step: Step, value: Any, above: set[int], clean: set[int]) -> bool:
-    if not isinstance(value, _CONTAINERS) or id(value) in clean:
-        return False
-    if id(value) in above:
-        return True
-    if len(above) > MAX_DEPTH:
-        raise _too_deep(step)
-    above.add(id(value))
-    inside = value.values() if isinstance(value, dict) else value
-    if _may_contain(inside, Ref) and any(_contains_itself(step, item, above, clean) for item in inside):
-        return True
-    above.discard(id(value))
-    clean.add(id(value))
-    return False
-
-
-def _too_deep(step: Step) -> InvalidStepError:
-    return InvalidStepError(
-        f"step {step.name!r}: an argument has more than {MAX_DEPTH} levels of nesting. Flatten it", step=step.name
-    )
-
-
-def _refuse_keys(step: Step, mapping: Mapping[Any, Any]) -> None:
-    if Ref in map(type, mapping):
-        key = next(key for key in mapping if type(key) is Ref)
-        raise InvalidStepError(
-            f"step {step.name!r}: the reference {key} is the key of a dict, but only values can be references",
-            step=step.name,
-        )
-
-
 def substitute(value: Any, resolve: Callable[[Any], object], kind: type = Ref) -> Any:
-    """Replace all references in a value. Containers without references are returned as they are, not copied.
+    """Replace all references in a value. Containers keep their types. Those without references are not copied.
 
     Args:
         value: The value, in which references may be nested.
@@ -445,28 +361,11 @@ def substitute(value: Any, resolve: Callable[[Any], object], kind: type = Ref) -
         kind: The type of the objects to replace.
 
     Raises:
-        ReferenceValueError: If a result has no such field or item.
+        ReferenceValueError: If a result has no such field or item, or its container cannot hold it.
     """
     if type(value) is kind:
         return resolve(value)
-    if isinstance(value, _CONTAINERS):
-        return _substitute_inside(value, resolve, kind)
-    return value
-
-
-def _substitute_inside(value: Any, resolve: Callable[[Any], object], kind: type) -> Any:
-    if len(value) > _FEW_ITEMS and not _may_contain(value.values() if isinstance(value, dict) else value, kind):
-        return value
-    if isinstance(value, dict):
-        pairs = {key: substitute(item, resolve, kind) for key, item in value.items()}
-        return pairs if any(pairs[key] is not value[key] for key in pairs) else value
-    items = [substitute(item, resolve, kind) for item in value]
-    if all(new is old for new, old in zip(items, value, strict=True)):
-        return value
-    if isinstance(value, tuple) and hasattr(value, "_make"):
-        return value._make(items)
-    container = next(each for each in _CONTAINERS if isinstance(value, each))
-    return items if container is list else container(items)
+    return replaced(value, resolve, kind) if is_container(value) else value
 
 
 def with_references(
@@ -475,12 +374,16 @@ def with_references(
     """Return a step whose references are replaced. See `substitute`, and `references` for `plain`."""
     if plain is not None and not references(step, plain):
         return step
-
-    def replaced(value: Any) -> Any:
-        return value if plain and id(value) in plain else substitute(value, resolve, kind)
-
-    args, kwargs = tuple(map(replaced, step.args)), {key: replaced(value) for key, value in step.kwargs.items()}
-    return msgspec.structs.replace(step, args=args, kwargs=kwargs)
+    values = [*step.args, *step.kwargs.values()]
+    # Together, because several arguments can have the same container.
+    searched = [None if id(value) in plain else value for value in values] if plain else values
+    values = [
+        value if old is None else new
+        for value, old, new in zip(values, searched, replaced(searched, resolve, kind), strict=True)
+    ]
+    count = len(step.args)
+    kwargs = dict(zip(step.kwargs, values[count:], strict=True))
+    return msgspec.structs.replace(step, args=tuple(values[:count]), kwargs=kwargs)
 
 
 def follow(result: Any, ref: Ref) -> Any:

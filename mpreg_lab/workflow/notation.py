@@ -22,6 +22,7 @@ import msgspec
 from mpreg_lab.errors import InvalidStepError, NotationError
 from mpreg_lab.types import FunctionName, StepName
 
+from .containers import TemporaryList, find
 from .export import to_notation as to_notation
 from .limits import MAX_STEPS
 from .model import EACH, FanOut, Group, GrowingWorkflow, Ref, ReferenceKeyError, Step, Workflow, substitute
@@ -383,9 +384,7 @@ def _known_value(text: str, function: Callable[..., object], /, *args: Any) -> o
 
 
 def _uses_results(values: tuple[Any, ...]) -> bool:
-    found: list[Ref] = []
-    substitute(values, found.append)
-    return bool(found)
+    return bool(find((values,), Ref))
 
 
 class _Evaluation:
@@ -620,7 +619,7 @@ def _names_in(option: ast.expr | None) -> Sequence[ast.AST]:
     return option.elts if isinstance(option, (ast.Tuple, ast.List, ast.Set)) else [option] if option else []
 
 
-class _Members(list[Ref]):
+class _Members(TemporaryList):
     """The value of the name of a fan-out while expressions are evaluated."""
 
     def __init__(self, group: Group) -> None:

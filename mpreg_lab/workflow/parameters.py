@@ -15,6 +15,7 @@ from typing import Any
 from mpreg_lab.errors import UnknownStepError
 from mpreg_lab.types import StepName
 
+from .attributes import attribute_of
 from .model import Group, ParameterValue, Ref
 
 _LONGEST = 40
@@ -249,7 +250,9 @@ def _is_large(value: Any) -> bool:
         items = value.values() if isinstance(value, dict) else value
         return len(value) > _MOST_ITEMS or not all(map(_is_simple, items))
     # The length of a scikit-learn pipeline is the number of its stages.
-    return hasattr(value, "shape") or (isinstance(value, Sized) and not hasattr(value, "get_params"))
+    return attribute_of(value, "shape") is not None or (
+        isinstance(value, Sized) and not hasattr(type(value), "get_params")
+    )
 
 
 def _listed(column: Sequence[ParameterValue]) -> str:

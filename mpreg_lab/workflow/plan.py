@@ -25,6 +25,7 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.types import FunctionName, NodeName, StepName
 
+from .attributes import attribute_of
 from .limits import MAX_STEPS as MAX_STEPS
 from .model import (
     Group,
@@ -92,7 +93,7 @@ def function_name(step: Step) -> FunctionName:
     """Return the name of the function that a step calls, also if the function is sent with the step."""
     if step.function != SENT_FUNCTION or not step.args:  # Without arguments if only the plan of the step was received.
         return step.function
-    return FunctionName(getattr(step.args[0], "__name__", step.function))
+    return FunctionName(attribute_of(step.args[0], "__name__", step.function))
 
 
 def expression_of(step: Step) -> FunctionType | None:

@@ -11,16 +11,24 @@ import sys
 import threading
 import time
 import weakref
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator
 from concurrent.futures import CancelledError, Executor, as_completed, wait
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, ClassVar
 
 import numpy as np
 import pytest
 
 from mpreg_lab import Client, LocalCluster, Ref, Run, RunCancelledError, Step, Workflow, WorkflowError, runtime
-from mpreg_lab.errors import ClusterStoppedError, NodeLostError, StepNotFinishedError
+from mpreg_lab.errors import (
+    ClusterStoppedError,
+    InvalidStepError,
+    NodeLostError,
+    StepNotFinishedError,
+    UnserialisableArgumentError,
+)
 from tests.cluster.launching import WAYS, launched
 from tests.cluster.ledger import until
 
@@ -556,3 +564,39 @@ def test_printing_while_a_cluster_stops():
 def test_a_future_cannot_be_pickled(cluster: LocalCluster):
     with pytest.raises(TypeError, match=r"In a workflow, use future.ref\(\)"):
         pickle.dumps(cluster.submit(double, 1))
+
+
+def test_containers_with_futures_arrive_as_they_would_with_the_results(cluster: LocalCluster, tmp_path: Path):
+    def containers(x):
+        ring = [x]
+        ring.append(ring)
+        return [Counter(tea=x), defaultdict(list, a=x), deque([x], 3), {x: 1, (x,): 2}, {x}, ring]
+
+    def slow(path):
+        until(path.exists)
+        return 10
+
+    ten = cluster.submit(slow, tmp_path / "go")
+    waited = cluster.submit(repr, containers(ten))
+    (tmp_path / "go").touch()
+
+    assert waited.result() == repr(containers(10))
+    assert cluster.submit(repr, containers(ten)).result() == repr(containers(10))
+
+
+def test_a_future_that_cannot_be_replaced_and_deep_nesting_are_errors(cluster: LocalCluster, tmp_path: Path):
+    deep: list[Any] = []
+    for _ in range(5000):
+        deep = [deep]
+    first = cluster.submit(until, (tmp_path / "go").exists)
+    try:
+        calls = [cluster.submit(add, deep), cluster.submit(add, deep, first)]
+        hidden = cluster.submit(add, SimpleNamespace(total=first))
+    finally:
+        (tmp_path / "go").touch()
+
+    for call in calls:
+        with pytest.raises(InvalidStepError, match="levels of nesting"):
+            call.result()
+    with pytest.raises(UnserialisableArgumentError, match=r"total.*\.result\(\)"):
+        hidden.result()

@@ -355,3 +355,19 @@ def test_a_step_can_choose_this_backend(cluster: LocalCluster):
         return Parallel(2, backend="mpreg")(delayed(abs)(-i) for i in range(3))
 
     assert cluster.submit(inner).result() == [0, 1, 2]
+
+
+def test_arguments_with_getattr_are_not_asked_for_attributes(cluster: LocalCluster):
+    class Options(dict):
+        __getattr__ = dict.__getitem__
+
+    class Tree(dict):
+        def __getattr__(self, name):
+            if name.startswith("__"):
+                raise AttributeError(name)
+            return self.setdefault(name, Tree())
+
+    with cluster.open_run():
+        found = Parallel(2)(delayed(dict)(kind(depth=1)) for kind in (Options, Tree))
+
+    assert found == [{"depth": 1}] * 2

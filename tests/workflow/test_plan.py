@@ -77,11 +77,6 @@ WRONG: dict[str, tuple[Any, type[WorkflowError], str]] = {
         "steps depend on each other: 's0' needs 's1' needs 's2' needs 's3' needs 's4' needs 's5' needs 's6' needs "
         "(13 more) needs 's0'. Remove one of these references",
     ),
-    "a reference as key": (
-        workflow(step("a"), Step("b", "f", ({Ref("a"): 1},))),
-        InvalidStepError,
-        "step 'b': the reference a is the key of a dict, but only values can be references",
-    ),
     "an unknown return": (
         workflow(step("report"), returns=["repotr"]),
         UnknownStepError,

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
-from collections import OrderedDict, namedtuple
+import time
+from collections import ChainMap, Counter, OrderedDict, UserDict, UserList, defaultdict, deque, namedtuple
 from types import SimpleNamespace
 from typing import Any
 
@@ -41,12 +42,8 @@ def test_a_list_that_contains_itself_is_searched_once():
     assert references(Step("s", "f", (ring,))) == []
 
 
-def test_a_reference_as_key_of_a_dict_is_refused():
-    with pytest.raises(InvalidStepError) as caught:
-        references(Step("s", "f", ([{Ref("a")["x"]: 1}],)))
-    assert str(caught.value) == (
-        "step 's': the reference a['x'] is the key of a dict, but only values can be references"
-    )
+def test_references_in_keys_are_found():
+    assert references(Step("s", "f", ([{Ref("a"): 1, (Ref("b"), 2): 3}],))) == [Ref("a"), Ref("b")]
 
 
 def test_arguments_that_are_nested_too_deep_are_refused():
@@ -93,6 +90,92 @@ def test_a_named_tuple_keeps_its_type():
 
     assert filled == Pair(1, 2)
     assert type(filled) is Pair
+
+
+class Options(dict):
+    __getattr__ = dict.__getitem__
+
+
+class Frozen(dict):
+    def __setitem__(self, key, value):
+        raise TypeError("frozen")
+
+
+class Tagged(list):
+    __slots__ = ("__dict__", "unit", "unset")
+
+    def __init__(self, first, *, unit):
+        super().__init__([first])
+        self.unit, self.first = unit, first
+
+
+class Point(tuple):
+    __slots__ = ()
+
+    def __new__(cls, x, y):
+        return super().__new__(cls, (x, y))
+
+
+def reordered(x):
+    ordered = OrderedDict(first=x, second=2)
+    ordered.move_to_end("first")
+    return ordered
+
+
+CONTAINERS = [
+    lambda x: Counter(tea=x),
+    reordered,
+    lambda x: defaultdict(list, rows=[x]),
+    lambda x: deque([0, x], maxlen=2),
+    lambda x: Options(depth=x),
+    lambda x: Frozen(depth=x),
+    lambda x: Tagged(x, unit="kg"),
+    lambda x: Point(x, 2),
+    lambda x: {x: "key", (x, 2): "in a key", frozenset([x]): "in a set"},
+    lambda x: UserDict(a=x),
+    lambda x: UserList([x]),
+    lambda x: ChainMap({"a": x}, {"b": 2}),
+]
+
+
+def test_containers_keep_their_type_and_state():
+    for make in CONTAINERS:
+        original, expected = make(Ref("a")), make(1)
+
+        filled = put([original])[0]
+
+        assert references(Step("s", "f", (original,))), expected
+        assert (type(filled), filled, repr(filled)) == (type(expected), expected, repr(expected))
+        assert original == make(Ref("a"))
+    tagged = put(Tagged(Ref("a"), unit="kg"))
+    assert (tagged.unit, tagged.first) == ("kg", 1)
+
+
+def test_a_dict_whose_items_are_its_attributes_stays_one():
+    class Bunch(dict):
+        def __init__(self, **items):
+            super().__init__(items)
+            self.__dict__ = self
+
+    filled = put(Bunch(a=Ref("a")))
+    filled.b = 2
+
+    assert (filled.a, filled) == (1, {"a": 1, "b": 2})
+
+
+def test_a_result_that_its_container_cannot_hold_is_an_error():
+    cases = {
+        "a key of a dict.*unhashable": {Ref("b"): 1},
+        "an item of a set.*unhashable": {(Ref("b"),)},
+        "in a struct_time cannot be replaced": time.struct_time((Ref("a"), *range(8))),
+    }
+    for message, value in cases.items():
+        with pytest.raises(ReferenceValueError, match=message):
+            put(value)
+
+
+def test_strings_are_not_replaced_in_keys():
+    assert substitute({"a": ["a"]}, str.upper, str) == {"a": ["A"]}
 
 
 def test_the_order_of_a_mapping_is_kept():
@@ -176,14 +259,18 @@ def looped() -> list[Any]:
     return loop
 
 
-def test_an_argument_that_contains_itself_and_a_reference_is_rejected():
-    named = Step("s", "f", (1, Ref("a")), {"data": looped()})
+def test_a_value_that_contains_itself_does_so_after_its_references_are_replaced():
+    plain = looped()
+    inner: list[Any] = [Ref("a")]
+    outer = (inner, plain)
+    inner.append((outer,))
 
-    with pytest.raises(InvalidStepError, match="step 's': argument 2 of f contains itself"):
-        references(Step("s", "f", (Ref("a"), looped())))
-    with pytest.raises(InvalidStepError, match="step 's': argument 'data' of f contains itself"):
-        references(named)
-    assert references(Step("s", "f", (looped(),))) == []
+    filled = put(outer)
+
+    assert references(Step("s", "f", (outer,))) == [Ref("a")]
+    assert (filled[0][0], inner[0]) == (1, Ref("a"))
+    assert filled[0][1][0] is filled
+    assert filled[1] is plain
 
 
 def test_an_argument_may_hold_one_list_in_several_places():
@@ -198,8 +285,10 @@ def test_an_argument_may_hold_one_list_in_several_places():
     ladder: list[list[Any]] = [[]]
     for _ in range(2 * MAX_DEPTH):
         ladder.append([*ladder[-1:], 1])
-    with pytest.raises(InvalidStepError, match="more than 200 levels of nesting"):
-        references(Step("s", "f", (ladder[::-1], Ref("a"))))
+    ladder[0].append(Ref("a"))
+    filled = put(ladder[::-1])
+    assert filled[-1] == [1]
+    assert filled[0][0] is filled[1]
 
 
 def test_a_list_of_linked_items_is_not_too_deep():

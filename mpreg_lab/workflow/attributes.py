@@ -1,0 +1,23 @@
+"""Reads attributes of the values and callables of users."""
+
+from __future__ import annotations
+
+from typing import Any
+
+
+def attribute_of(value: Any, name: str, default: Any = None) -> Any:
+    """Like `getattr`, but without calling `__getattr__`.
+
+    That method can raise any exception, return something for every name, modify its object, or call a server.
+    """
+    kind: Any = type(value)
+    try:
+        return kind.__getattribute__(value, name)
+    except Exception:  # noqa: BLE001  # a user's property
+        return default
+
+
+def name_of(function: Any) -> str:
+    """Return the name of a callable, or of its class."""
+    name = attribute_of(function, "__name__")
+    return name if isinstance(name, str) and name else type(function).__name__
