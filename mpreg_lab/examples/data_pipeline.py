@@ -87,7 +87,7 @@ def parse_csv(text: str) -> list[dict[str, str]]:
     for number, values in lines:
         if len(values) < len(columns) or any(value.strip() for value in values[len(columns) :]):
             title = f". If line {first} is a title, remove all lines above the header"
-            hint = title if not rows and len(values) > len(columns) else ""
+            hint = title if len(values) > len(columns) and (not rows or len(columns) <= 2) else ""
             raise ValueError(f"line {number}: {len(values)} values for {len(columns)} columns{hint}")
         rows.append(dict(zip(columns, values, strict=False)))
     if twice := [name for name in columns if columns.count(name) > 1]:
@@ -289,7 +289,11 @@ def _clean_row(number: int, raw: Mapping[str, str]) -> Row:
         try:
             row[name] = None if value in ("", "NA") else read(value)
         except (KeyError, ValueError) as exc:
-            raise ValueError(f"row {number}: {column} cannot be {value!r}") from exc
+            hint = ". Write a decimal point, and no commas" if read is _number and "," in value else ""
+            hint = ". Write year-month-day, such as 2007-11-30" if name == "egg_date" else hint
+            raise ValueError(f"row {number}: {column} cannot be {value!r}{hint}") from exc
+    if row["species"] is None:
+        raise ValueError(f"row {number}: there is no species. If the row is a total or a note, remove it")
     return row
 
 

@@ -71,6 +71,7 @@ def test_a_title_an_open_quote_and_a_repeated_column_are_named():
     for text, message in {
         "Penguins\n\na;b\n1;2\n": "line 3: .* If line 1 is a title",
         "Penguins,,\na,b,c\n1,2,3\n": "line 2: .* If line 1 is a title",
+        "Penguins\nof 2007\na,b\n": "line 3: .* If line 1 is a title",
         'a,b\n1,"2\n3,4\n': "line 3: .* quotes",
         "a,a\n1,2\n": "line 1: two columns are named 'a'",
     }.items():
@@ -116,6 +117,13 @@ def test_cleaning_names_what_it_cannot_read(rows):
         clean_rows([rows[0] | {"Body Mass (g)": "inf"}])
     with pytest.raises(ValueError, match=r"^row 1: there is no column 'studyName'$"):
         clean_rows([{"a": "1"}])
+    for change, message in (
+        ({"studyName": "Total", "Species": ""}, "is a total"),
+        ({"Date Egg": "11/12/2007"}, "year-month-day"),
+        ({"Body Mass (g)": "3,750"}, "decimal point"),
+    ):
+        with pytest.raises(ValueError, match=message):
+            clean_rows([rows[0] | change])
     with pytest.raises(ValueError, match=r"^no column 'note'; there are study, sample, "):
         clean_rows(rows, drop=["note"])
 
