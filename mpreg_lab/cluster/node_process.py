@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import json
 import multiprocessing
 import os
 import select
@@ -51,7 +52,8 @@ def _take_pipes() -> tuple[int, int]:
     os.close(nothing)
     os.dup2(_STDERR, _STDOUT)
     for stream in (sys.stdout, sys.stderr):
-        stream.reconfigure(line_buffering=True)  # type: ignore[union-attr]  # a pipe, hence a TextIOWrapper
+        # The log is read as UTF-8, whatever the locale is. The stream is a pipe, hence a TextIOWrapper.
+        stream.reconfigure(encoding="utf-8", errors="backslashreplace", line_buffering=True)  # type: ignore[union-attr]
     return orders, answers
 
 
@@ -274,10 +276,20 @@ class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
     libraries: tuple[str, ...] = ()
 
 
-decode_order: Callable[[bytes], Order] = msgspec.json.Decoder(Order, dec_hook=lambda kind, value: kind(value)).decode
-decode_answer: Callable[[bytes], Answer] = msgspec.json.Decoder(Answer).decode
+# These functions use `json`, because paths and environment variables can contain surrogates, which msgspec rejects.
 
 
 def encode(line: Order | Answer | tuple[str, ...]) -> bytes:
     """Encode an order or answer as a line."""
-    return msgspec.json.encode(line, enc_hook=str) + b"\n"
+    return json.dumps(msgspec.to_builtins(line, enc_hook=str)).encode() + b"\n"
+
+
+def decode_order(line: bytes) -> Order:
+    """Decode a line of stdin."""
+    order: Order = msgspec.convert(json.loads(line), Order, dec_hook=lambda kind, value: kind(value))
+    return order
+
+
+def decode_answer(line: bytes) -> Answer:
+    """Decode a line of stdout."""
+    return msgspec.convert(json.loads(line), Answer)

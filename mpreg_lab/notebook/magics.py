@@ -26,6 +26,7 @@ from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.notation import Draft, Nested, parse
 from mpreg_lab.workflow.step_options import STEP_OPTIONS, signature
 from mpreg_lab.workflow.syntax import WITH_ITEMS
+from mpreg_lab.workflow.text import plain as plain_text
 
 from . import notebook_shell, settings
 from .clusters import AnyCluster, Notebook, members
@@ -217,7 +218,9 @@ class FunctionsCell(NamedTuple):
             exec(code, shell.user_global_ns, shell.user_ns)  # noqa: S102
         except BaseException as error:  # noqa: BLE001  # a user's cell, which may raise anything, SystemExit too
             error = error.with_traceback(error.__traceback__.tb_next if error.__traceback__ else None)
-            raise displayed_as(error, [failure(error).traceback.rstrip("\n"), "", "Nothing was registered."]) from None
+            raise displayed_as(
+                error, [plain_text(failure(error).traceback).rstrip("\n"), "", "Nothing was registered."]
+            ) from None
         added = [node for node in dict.fromkeys(nodes) if node not in there]
         for node in added:
             target.add(node, resources)
@@ -241,7 +244,7 @@ class FunctionsCell(NamedTuple):
             code = compile(tree, filename, "exec")
         except SyntaxError as error:
             place = f"line {error.lineno}:" if error.lineno else ""
-            lines = "".join(traceback.format_exception_only(error)).rstrip("\n").split("\n")[1:]
+            lines = plain_text("".join(traceback.format_exception_only(error))).rstrip("\n").split("\n")[1:]
             raise displayed_as(error, [place, *lines, "", "Nothing was registered."]) from None
         defined = (node.name for node in tree.body if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)))
         names = list(dict.fromkeys(name for name in defined if not name.startswith("_")))

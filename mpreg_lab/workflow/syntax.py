@@ -24,6 +24,7 @@ from mpreg_lab.types import FunctionName, StepName
 from .limits import MAX_STEPS
 from .plan import SENT_FUNCTION, is_expression
 from .step_options import STEP_OPTIONS, signature, signatures
+from .text import plain
 from .typed import dedented, look_alike
 
 FILENAME = "<workflow>"
@@ -150,14 +151,15 @@ class Source:
 def format_error(error: NotationError) -> str:
     """Return the error with its source line and carets that mark the position. The source is cut to 80 columns."""
     text = "".join(char if char.isprintable() else " " for char in error.text)
+    message = plain(str(error))  # It can contain the message of an exception.
     if not text.strip():
-        return f"line {error.line}:\n{error}"
+        return f"line {error.line}:\n{message}"
     column = min(error.column, len(text))
     end = min(max(error.end_column or 0, column + 1), max(len(text), column + 1))
     start, stop = _window(text, column, _WIDTH - len(_INDENT))
     before, after = "…" if start else "", "…" if stop < len(text) else ""
     carets = " " * _cells(before + text[start:column]) + "^" * max(1, _cells(text[column : min(end, stop)]))
-    return f"line {error.line}:\n{_INDENT}{before}{text[start:stop]}{after}\n{_INDENT}{carets}\n{error}"
+    return f"line {error.line}:\n{_INDENT}{before}{text[start:stop]}{after}\n{_INDENT}{carets}\n{message}"
 
 
 def _window(text: str, column: int, width: int) -> tuple[int, int]:
@@ -594,13 +596,13 @@ class Line:
 
     def _is_reference(self, node: ast.expr) -> bool:
         """Whether the expression is a step or a part of its result, such as `a.b[0]`."""
-        plain = isinstance(node, ast.Name)
+        is_name = isinstance(node, ast.Name)
         while isinstance(node, (ast.Attribute, ast.Subscript)):
             if isinstance(node, ast.Subscript) and (isinstance(node.slice, ast.Slice) or self._has_result(node.slice)):
                 return False
             node = node.value
         kind = self._kinds.get(node.id, "value") if isinstance(node, ast.Name) else "value"
-        return kind != "value" and (plain or kind != "mixed")
+        return kind != "value" and (is_name or kind != "mixed")
 
     def _reference(self, node: ast.expr) -> ast.expr:
         """Return the expression for a reference: a new list for a whole fan-out, and `.attr(name)` for a field."""
