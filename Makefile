@@ -25,7 +25,7 @@ LOCK := $(RUN) uv pip compile --quiet --universal --python-version 3.11 --all-ex
 unexport PYTHONDONTWRITEBYTECODE
 
 .DELETE_ON_ERROR:
-.PHONY: check check-all check-slow format lint types javascript notebooks test coverage hunt kernels binder newest lock fmt execute images \
+.PHONY: check check-all check-slow format lint types javascript notebooks test coverage hunt oracle kernels binder newest lock fmt execute images \
 	docs lite bench demo lab package clean
 
 # The tests come last, so that the last line of a good run is theirs.
@@ -76,6 +76,11 @@ coverage: $(READY) $(NODE_READY)
 # Simulated histories with random faults, see CONTRIBUTING.md: `make hunt SEEDS=20000`, `make hunt SEED=123`.
 hunt: $(READY)
 	$(RUN) tests.simulation.hunt $(if $(SEED),--seed $(SEED) $(if $(SHRINK),--shrink) $(if $(FRAMES),--frames),\
+		--seeds $(or $(SEEDS),1000) $(if $(FIRST),--first $(FIRST)) $(if $(PROCESSES),--processes $(PROCESSES)))
+
+# Generated programs, compared with plain Python: `make oracle SEEDS=5000`, `make oracle SEED=123`.
+oracle: $(READY)
+	$(RUN) tests.oracle.search $(if $(SEED),--seed $(SEED),\
 		--seeds $(or $(SEEDS),1000) $(if $(FIRST),--first $(FIRST)) $(if $(PROCESSES),--processes $(PROCESSES)))
 
 # With the oldest ipykernel 7; `make kernels RELEASES="7.0 7.2"` tests others.

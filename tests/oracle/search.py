@@ -1,0 +1,158 @@
+"""Searches for programs whose results on a cluster differ from those of plain Python: `make oracle`.
+
+make oracle SEEDS=5000            tests new seeds on all processors, and prints those that failed
+make oracle SEEDS=5000 FIRST=100  tests the seeds from 100 on
+make oracle SEED=123              prints the program of one seed, and the difference
+
+To test another version of mpreg_lab, put its folder on PYTHONPATH.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import random
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+from tests.oracle.programs import Program, generate
+
+HERE = Path(__file__).parent
+_BATCH = 700
+"""The most programs that share a kernel."""
+
+
+@dataclass
+class Findings:
+    """The outcome of some programs."""
+
+    differences: dict[int, str] = field(default_factory=dict)
+    """By seed. Empty for a program that gave the right results."""
+    took_s: dict[int, float] = field(default_factory=dict)
+    package: str = ""
+    """The folder from which mpreg_lab was imported."""
+
+    @property
+    def failed(self) -> dict[int, str]:
+        return {seed: text for seed, text in sorted(self.differences.items()) if text}
+
+
+def batches(seeds: Iterable[int], processes: int = 1) -> list[list[Program]]:
+    """Group programs so that few kernels and clusters must start."""
+    programs = sorted(map(generate, seeds), key=lambda program: ("store" in program.launch, program.launch))
+    found = []
+    for has_pyarrow in (True, False):
+        group = [program for program in programs if program.has_pyarrow == has_pyarrow]
+        size = min(_BATCH, len(programs) // processes + 1)
+        found += [group[start : start + size] for start in range(0, len(group), size)]
+    return found
+
+
+def run_batch(programs: list[Program]) -> Findings:
+    """Run programs in one kernel, and those with a restart in a second one."""
+    findings = Findings()
+    with tempfile.TemporaryDirectory(prefix="oracle-") as temporary:
+        folder = Path(temporary).resolve()
+        for session in range(max(len(program.sessions) for program in programs)):
+            todo = [p for p in programs if session < len(p.sessions) and not findings.differences.get(p.seed)]
+            while todo:  # A kernel ends early if a program hangs or crashes it.
+                done = dict(_run_kernel(folder, todo, session, findings))
+                prefix = "after the restart, " * session
+                findings.differences |= {seed: text and prefix + text for seed, text in done.items()}
+                todo = [program for program in todo if program.seed not in done]
+    return findings
+
+
+def _prepare(folder: Path, programs: list[Program]) -> None:
+    """Write the files that a kernel needs. This undoes the edits of an earlier kernel that ended early."""
+    files = {
+        f"{side}/{name}": text for side in ("plain", "cluster") for p in programs for name, text in p.files.items()
+    }
+    files |= dict.fromkeys(("plain/empty", "cluster/empty", "site-packages/oracle/__init__.py", "results"), "")
+    if not programs[0].has_pyarrow:
+        files["site-packages/pyarrow.py"] = "raise ModuleNotFoundError(\"No module named 'pyarrow'\", name='pyarrow')"
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text, encoding="utf-8")
+    for name in ("kernel.py", "describe.py"):
+        shutil.copy(HERE / name, folder / "site-packages" / "oracle")
+
+
+def _run_kernel(folder: Path, programs: list[Program], session: int, findings: Findings) -> Iterator[tuple[int, str]]:
+    """Yield the seeds that a kernel has run, each with its difference."""
+    _prepare(folder, programs)
+    sent = [{"seed": p.seed, "launch": p.launch, "cells": [*map(asdict, p.sessions[session])]} for p in programs]
+    (folder / "programs.json").write_text(json.dumps(sent))
+    inherited = [Path(path).resolve() for path in os.environ.get("PYTHONPATH", "").split(os.pathsep) if path]
+    environment = {
+        **os.environ,
+        "PYTHONPATH": os.pathsep.join(map(str, [folder / "site-packages", *inherited, HERE.parents[1]])),
+        "PYTHONHASHSEED": str(1 + session),
+        "IPYTHONDIR": str(folder / "ipython"),
+        "MPREG_STORE": "",
+        **dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "POLARS_MAX_THREADS"), "1"),
+    }
+    code = "import pathlib, oracle.kernel; oracle.kernel.main(pathlib.Path.cwd())"
+    with (folder / "output").open("wb") as output:
+        ended = subprocess.run(
+            [sys.executable, "-c", code],
+            cwd=folder,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+        )
+    lines = [json.loads(line) for line in (folder / "results").read_text().splitlines()]
+    end = f"the kernel ended with {ended.returncode}:\n{(folder / 'output').read_text(errors='replace')[-12000:]}"
+    if len(lines) < 2:
+        raise RuntimeError(end)
+    findings.package = lines[0]["package"]
+    findings.took_s |= {line["seed"]: line["took_s"] for line in lines if "took_s" in line}
+    yield from {line["seed"]: line.get("difference", end) for line in lines[1:]}.items()
+
+
+def main() -> int:
+    """Return 1 if a seed failed, otherwise 0."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seed", type=int, help="show the program of one seed")
+    parser.add_argument("--seeds", type=int, default=1000)
+    parser.add_argument("--first", type=int, help="the first of the seeds; by default a random one")
+    parser.add_argument("--processes", type=int, default=os.cpu_count() or 1)
+    options = parser.parse_args()
+    if options.seed is not None:
+        program = generate(options.seed)
+        print(program, flush=True)
+        findings = run_batch([program])
+        print(f"\nwith {findings.package}:")
+        print(_printable(findings.differences[program.seed]) or "the same as plain Python")
+        return bool(findings.failed)
+    first = random.randrange(10**9) if options.first is None else options.first
+    print(f"seeds {first} to {first + options.seeds - 1}", flush=True)
+    total = Findings()
+    with ThreadPoolExecutor(options.processes) as pool:
+        for findings in pool.map(run_batch, batches(range(first, first + options.seeds), options.processes)):
+            total.differences |= findings.differences
+            for seed, text in findings.failed.items():
+                shown = [f"    {line:.200}" for line in _printable(text).splitlines()[:4]]
+                print(f"seed {seed}: {generate(seed).summary}", *shown, sep="\n")
+            print(f"... {len(total.differences)} seeds with {findings.package}, {len(total.failed)} failed", flush=True)
+    if failed := total.failed:
+        print(f"\n{len(failed)} of {options.seeds} seeds failed. The program of one: make oracle SEED={min(failed)}")
+    else:
+        print(f"{options.seeds} seeds, the same results as plain Python")
+    return bool(failed)
+
+
+def _printable(text: str) -> str:
+    return text.encode("ascii", "backslashreplace").decode()
+
+
+if __name__ == "__main__":
+    sys.exit(main())
