@@ -46,7 +46,7 @@ _numbers = count(1)
 
 
 class DaskCluster(BaseCluster):
-    """A cluster that runs workflows on Dask distributed, with the same methods and runs as LocalCluster.
+    """A cluster that runs workflows on Dask distributed. Unlike LocalCluster, it has no futures, store or faults.
 
     A step runs on a worker that has its resources, matched by the names in `dask worker --resources "gpu=1"`. Steps do
     not consume resources. Results stay on the workers until they are requested. Workers need this package and the
