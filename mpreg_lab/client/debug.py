@@ -154,6 +154,15 @@ class StepCall:
 _Buffers = tuple[memoryview, tuple[memoryview, ...]]
 
 
+_FORMAT = 1
+
+
+class _Title(msgspec.Struct, frozen=True, tag="mpreg_lab failure"):
+    """What files of all formats have in common. The first files of format 1 do not name it."""
+
+    format: int = 1
+
+
 class _File(msgspec.Struct, frozen=True, tag="mpreg_lab failure"):
     """The content of a file. Only `call` and `exception` contain pickled data."""
 
@@ -162,12 +171,19 @@ class _File(msgspec.Struct, frozen=True, tag="mpreg_lab failure"):
     sources: dict[str, str]
     call: _Buffers
     exception: _Buffers | None
+    format: int = _FORMAT
 
 
 def load_failure(path: str | PathLike[str]) -> StepCall:
     """See Run.load_failure."""
     try:
-        file = msgspec.msgpack.decode(files.read_bytes(path, signature="mpreg_lab failure"), type=_File)
+        content = files.read_bytes(path, signature="mpreg_lab failure")
+        if (number := msgspec.msgpack.decode(content, type=_Title).format) > _FORMAT:
+            raise DebugError(
+                f"{path} has format {number}, and this version of mpreg_lab knows formats up to {_FORMAT}. Upgrade "
+                "mpreg_lab"
+            )
+        file = msgspec.msgpack.decode(content, type=_File)
     except msgspec.MsgspecError as exc:
         raise DebugError(f"{path} was not written by run.save_failure: {exc}") from None
     python = file.versions.get("python", "?")

@@ -15,12 +15,24 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
-from mpreg_lab.errors import MpregError, StoreError
+from mpreg_lab.errors import MpregError, StoreError, UnserialisableResultError
 from mpreg_lab.protocol.copying import Memo, copied, copied_arguments
 from mpreg_lab.protocol.messages import RunDone, StepError
 from mpreg_lab.protocol.payload import CannotTravelError, Packed, Payload, Separate, is_plain
-from mpreg_lab.store import ADDED, ARGUMENTS, CAUSE, WORKFLOW, KnownSteps, LoadedRun, SavedChanges, Store, StoreWriter
+from mpreg_lab.store import (
+    ADDED,
+    ARGUMENTS,
+    CAUSE,
+    WORKFLOW,
+    BusyStoreError,
+    KnownSteps,
+    LoadedRun,
+    SavedChanges,
+    Store,
+    StoreWriter,
+)
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.view.style import counted
 from mpreg_lab.workflow.growth import Growth
 from mpreg_lab.workflow.model import GrowingWorkflow, Ref, Step, Workflow, references, with_references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, map_steps, plan_of, validate
@@ -39,6 +51,10 @@ SAVE_S = 0.1
 """The interval at which changes are saved."""
 _RETRY_S = 5.0
 """The delay before the next attempt if the store could not be used."""
+_BUSY_S = 1.0
+"""The same if it was locked."""
+_PATIENCE_S = 600.0
+"""If the store remains locked for so long, runs that have ended are discarded. They would fill the memory."""
 _FETCH_S = 30.0
 """How long to wait for a result from its node."""
 _MOST_STEPS = 20_000
@@ -67,7 +83,13 @@ class StoredRuns:
         self._thread: runtime.Thread | None = None
         self._hurry = runtime.Event()
         self._flushes: list[runtime.Event] = []
-        self._reported = False
+        self._usable = True
+        """Whether the last attempt to save has succeeded."""
+        self._busy_since_s: float | None = None
+        self._discarded: set[RunId] = set()
+        """The runs whose end could not be saved."""
+        self._reported: str | None = None
+        """The consequence of the last problem that was logged, until the store works again."""
 
     def attach(self, client: Client) -> None:
         """Set the client that runs stored workflows again."""
@@ -77,7 +99,7 @@ class StoredRuns:
 
     def add(self, run: Run) -> None:
         """Save a run that has just begun, until it has ended. Must be called before its arguments can be modified."""
-        run.flush = self.flush
+        run.flush = partial(self.flush, run=run.id)
         unsaved = _UnsavedRun(run)
         with self._lock:
             self._unsaved[run.id] = unsaved
@@ -85,31 +107,61 @@ class StoredRuns:
                 self._thread = runtime.Thread(target=self._save_all, name="mpreg-store", daemon=True)
                 self._thread.start()
 
-    def flush(self, timeout_s: float) -> bool:
+    def flush(self, timeout_s: float, run: RunId | None = None) -> bool:
         """Wait until everything that has happened so far is saved. Return False if that was not possible.
 
         Args:
             timeout_s: The maximum time to wait.
+            run: A run that must be among what is saved.
         """
-        saved = runtime.Event()
+        return self._attempted().wait(timeout_s) and self._usable and run not in self._discarded
+
+    def finish(self, timeout_s: float) -> bool:
+        """Same as `flush`, but wait for as long as saving makes progress, and log a warning if it does not."""
+        attempted, written = self._attempted(), self._writer.values_written
+        while not attempted.wait(timeout_s):
+            if written == self._writer.values_written or self._busy_since_s is not None:
+                _logger.warning(
+                    "the last changes of %s are not in the store %r after %g s, and may be lost",
+                    *(counted(len(self._unsaved), "run"), str(self.store.folder), timeout_s),
+                )
+                return False
+            written = self._writer.values_written
+        return self._usable
+
+    def _attempted(self) -> runtime.Event:
+        """Return an event that is set when everything that has happened so far is saved, or cannot be saved."""
+        event = runtime.Event()
         with self._lock:
             if self._thread is None:
-                return not self._reported
-            self._flushes.append(saved)
-        self._hurry.set()
-        return saved.wait(timeout_s) and not self._reported
+                event.set()
+            else:
+                self._flushes.append(event)
+                self._hurry.set()
+        return event
 
     def _save_all(self) -> None:
         pause_s = SAVE_S
+        flushes: list[runtime.Event] = []
         while True:
             self._hurry.wait(pause_s)
             self._hurry.clear()
             with self._lock:
-                flushes, self._flushes = self._flushes, []
+                flushes, self._flushes = flushes + self._flushes, []
                 unsaved = tuple(self._unsaved.values())
-            pause_s = SAVE_S if self._save(unsaved) else _RETRY_S
-            for saved in flushes:
-                saved.set()
+            try:
+                self._usable = self._save(unsaved)
+            except BusyStoreError as exc:
+                self._busy_since_s = self._busy_since_s or runtime.monotonic()
+                self._report(exc, "Runs continue, and are saved when the store is available again")
+                pause_s = _BUSY_S
+                continue
+            self._busy_since_s = None
+            if self._usable:
+                self._reported = None
+            pause_s = SAVE_S if self._usable else _RETRY_S
+            while flushes:
+                flushes.pop().set()
             if not self._unsaved:
                 # Without the lock, because `add` must not wait for the database.
                 self._writer.close()
@@ -122,31 +174,44 @@ class StoredRuns:
                         return
 
     def _save(self, runs: tuple[_UnsavedRun, ...]) -> bool:
-        """Save the changes of runs. Return False if the store cannot be used."""
-        changed = [(run, changes) for run in runs if (changes := run.changes()) is not None]
+        """Save the changes of runs. Return False if that was not possible for all of them.
+
+        Raises:
+            BusyStoreError: If a later attempt may succeed.
+        """
+        ended = [run for run in runs if run.ended]
         try:
+            changed = [(run, changes) for run in runs if (changes := run.changes()) is not None]
             if changed:
                 self._writer.save([changes for _, changes in changed])
-        except Exception as exc:  # noqa: BLE001  # pickling runs code of the user
+        except Exception as exc:  # pickling runs code of the user
+            if isinstance(exc, BusyStoreError):
+                if self._busy_since_s is None or runtime.monotonic() < self._busy_since_s + _PATIENCE_S:
+                    raise
+            elif len(runs) > 1:  # One of them may be the cause.
+                return all([self._save((run,)) for run in runs])  # noqa: C419  # tries all of them
             self._report(exc)
-        else:
-            self._reported = False
+            for run in ended:
+                self._discarded.add(run.id)
+                self._release(run)
+            return False
         for run, changes in changed:
-            if not self._reported:
-                run.saved(changes)
+            run.saved(changes)
             if changes.ended:
-                # Runs that cannot be saved are dropped too. They would fill the memory.
-                run.release()
-                with self._lock:
-                    del self._unsaved[changes.id]
-        return not self._reported
+                self._release(run)
+        return True
 
-    def _report(self, problem: Exception) -> None:
+    def _release(self, run: _UnsavedRun) -> None:
+        run.release()
+        with self._lock:
+            del self._unsaved[run.id]
+
+    def _report(self, problem: Exception, consequence: str = "Runs continue, but are not saved") -> None:
         """Log a problem once."""
-        if not self._reported:
-            self._reported = True
+        if self._reported != consequence:
+            self._reported = consequence
             text = problem if isinstance(problem, StoreError) else f"runs cannot be saved: {problem!r}"
-            _logger.warning("%s. Runs continue, but are not saved", text)
+            _logger.warning("%s. %s", text, consequence)
 
     # --- loading ---
 
@@ -168,10 +233,9 @@ class StoredRuns:
         client = None if self._client is None else self._client()
         try:
             loaded = self.store.load(run_id)
-            workflow = self.store.value(run_id, WORKFLOW)
-            if client is None or loaded is None or workflow is None:
+            if client is None or loaded is None:
                 return SavedRun(record)
-            return _run(loaded, workflow.value(), client, self.store)
+            return _run(loaded, client, self.store)
         except MpregError as exc:
             _logger.warning("only the record of the run is available: %s", exc)
             return SavedRun(record)
@@ -199,7 +263,7 @@ class _UnsavedRun:
     """A run whose changes have not all been saved."""
 
     def __init__(self, run: Run) -> None:
-        self._run = run
+        self._run, self.id = run, run.id
         self._lock: AbstractContextManager[object] = run._growing if isinstance(run, OpenRun) else nullcontext()
         self._calls: dict[int, Any] = {}
         """Unsaved copies of the workflow, or of steps and large arguments that were added later, by their keys."""
@@ -220,6 +284,10 @@ class _UnsavedRun:
                     self._add(run.steps_of(part))
         else:
             self._calls[WORKFLOW] = _snapshot(run.workflow)
+
+    @property
+    def ended(self) -> bool:
+        return self._run.done
 
     def _add(self, steps: dict[int, Step]) -> None:
         """Save steps that were added. Must be called before their arguments can be modified."""
@@ -312,6 +380,7 @@ class _UnsavedRun:
             return run._owner.fetch(run.id, step).result(_FETCH_S)
         except TimeoutError:
             self._reachable = False
+            _logger.warning("the node of step %r does not answer, so not all results of its run are saved", name)
         except (MpregError, concurrent.futures.CancelledError):
             pass  # It was lost with its node, or the cluster was stopped. Its step runs again if it is needed.
         return None
@@ -363,11 +432,15 @@ def _refuse(error: StoreError, *_: Any) -> NoReturn:
     raise error
 
 
-def _run(loaded: LoadedRun, workflow: Workflow, client: Client, store: Store) -> Run:
+def _run(loaded: LoadedRun, client: Client, store: Store) -> Run:
     """Return a run that has ended, with the results and exceptions in the store."""
-    workflow = map_steps(workflow, _runnable)
-    template = workflow if isinstance(workflow, GrowingWorkflow) else None
-    plan = _grown(loaded, template, store) if template or not workflow.steps else validate(workflow)
+    try:
+        workflow: Workflow = map_steps(_value(store, loaded.id, WORKFLOW), _runnable)
+        template = workflow if isinstance(workflow, GrowingWorkflow) else None
+        plan = _grown(loaded, template, store) if template or not workflow.steps else validate(workflow)
+    except (StoreError, UnserialisableResultError) as error:
+        _logger.warning("the results of the run are available by name, but its workflow is not: %s", error)
+        template, plan = None, _without_calls(loaded.record, error)
     record, names = loaded.record, tuple(plan.keys)
     record.table.names = names  # Restore surrogates, which the stored names cannot contain.
     owner = StoredRunOwner(client, store, plan)
@@ -386,6 +459,23 @@ def _run(loaded: LoadedRun, workflow: Workflow, client: Client, store: Store) ->
     return run
 
 
+def _value(store: Store, run: RunId, key: int) -> Any:
+    if (payload := store.value(run, key)) is None:
+        raise StoreError("it was not saved")
+    return payload.value()
+
+
+def _without_calls(record: RunRecord, error: MpregError) -> Plan:
+    """Return a plan whose steps raise an error, for a run whose workflow cannot be loaded."""
+    table, refuse = record.table, partial(_refuse, StoreError(f"the workflow cannot run again: {error}"))
+    steps = [
+        Step(name, SENT_FUNCTION, (refuse, *(Ref(table.names[need]) for need in needs)))
+        for name, needs in zip(table.names, table.needs, strict=True)
+    ]
+    keys = {name: key for key, name in enumerate(table.names)}
+    return plan_of(Workflow(steps, None, record.groups, record.name), keys, table.needs)
+
+
 def _grown(loaded: LoadedRun, template: GrowingWorkflow | None, store: Store) -> Plan:
     """Return the plan of a run that has grown. It contains the steps that were added before the run ended."""
     table, groups = loaded.record.table, loaded.record.groups
@@ -393,11 +483,8 @@ def _grown(loaded: LoadedRun, template: GrowingWorkflow | None, store: Store) ->
 
     def argument(saved: SavedArgument) -> Any:
         if saved not in arguments:
-            value = store.value(loaded.id, saved.key)
             try:
-                if value is None:
-                    raise StoreError("it was not saved")
-                arguments[saved] = value.value()
+                arguments[saved] = _value(store, loaded.id, saved.key)
             except MpregError as error:
                 arguments[saved] = _unavailable([], error)
         return arguments[saved]
@@ -443,6 +530,6 @@ class StoredRunOwner(RunOwner):
         return super().rerun(plan, timeout)
 
     def results(self, run: RunId, steps: Iterable[StepName]) -> dict[StepName, Payload]:
-        """Load the results of several steps, omitting those that are not in the store."""
-        names = tuple(self._keys)
-        return {names[key]: result for key, result in self._store.values(run, [self._keys[s] for s in steps]).items()}
+        """Load the results of several steps, omitting those that are not in the store or have foreign code."""
+        names, found = tuple(self._keys), self._store.values(run, [self._keys[s] for s in steps], omit_foreign=True)
+        return {names[key]: result for key, result in found.items()}

@@ -1,23 +1,16 @@
-"""Store: a folder that keeps runs after the program has ended."""
+"""Store: a folder that keeps runs after the program has ended. Several programs can use it at the same time.
 
-from .runs import (
-    ADDED,
-    ARGUMENTS,
-    CAUSE,
-    MAX_BYTES,
-    WORKFLOW,
-    BrokenStoreError,
-    CacheFolder,
-    HasId,
-    KnownSteps,
-    LoadedRun,
-    SavedChanges,
-    Store,
-    StoreEntry,
-    StoreWriter,
-    make_private,
-    transaction,
-)
+- `runs.sqlite3` contains the records and small values. Its `user_version` is the format of the store.
+- `values/RUN/KEY` is a larger value.
+- `cache/KEY` is a cached result.
+- `lock` and `WRITER.lock` are empty files for locks.
+"""
+
+from .cache import CacheFolder
+from .database import BrokenStoreError, BusyStoreError, transaction
+from .files import make_private
+from .runs import ADDED, ARGUMENTS, CAUSE, MAX_BYTES, WORKFLOW, HasId, KnownSteps, LoadedRun, Store, StoreEntry
+from .writer import SavedChanges, StoreWriter
 
 __all__ = [
     "ADDED",
@@ -26,6 +19,7 @@ __all__ = [
     "MAX_BYTES",
     "WORKFLOW",
     "BrokenStoreError",
+    "BusyStoreError",
     "CacheFolder",
     "HasId",
     "KnownSteps",

@@ -45,8 +45,14 @@ class _Step(StepState, kw_only=True):
     plan: StepPlan
 
 
-class _File(msgspec.Struct):
+class _Title(msgspec.Struct):
+    """What files of all formats have in common."""
+
     format: Literal["mpreg_lab run"]
+    version: int
+
+
+class _File(_Title):
     version: Literal[1]
     name: str
     status: RunStatus
@@ -85,6 +91,10 @@ def from_json(text: str | bytes) -> tuple[RunRecord, dict[str, object]]:
         ValueError: If the text does not contain a run.
     """
     try:
+        if (version := msgspec.json.decode(text, type=_Title).version) > 1:
+            raise ValueError(
+                f"the saved run has format {version}, and this version of mpreg_lab knows only 1. Upgrade mpreg_lab"
+            )
         file = msgspec.json.decode(text, type=_File)
     except (msgspec.MsgspecError, UnicodeError, RecursionError) as exc:
         raise ValueError(f"this text is not a run that run.to_json() has written: {exc}") from exc

@@ -605,8 +605,8 @@ def test_runs_work_if_the_store_is_full(tmp_path: Path, here: Functions, caplog:
 def test_a_locked_store_is_used_again_when_it_is_free(
     tmp_path: Path, here: Functions, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr("mpreg_lab.store.runs._WRITE_S", 0.1)
-    monkeypatch.setattr(stored_runs, "_RETRY_S", 0.1)
+    monkeypatch.setattr("mpreg_lab.store.writer._WAIT_S", 0.1)
+    monkeypatch.setattr(stored_runs, "_BUSY_S", 0.1)
     store = Store(tmp_path / "store")
     with cluster_with(store, here) as cluster, closing(store.connect(1)) as other:
         other.execute("BEGIN IMMEDIATE")

@@ -3,11 +3,22 @@
 from __future__ import annotations
 
 import shutil
+import sys
 from pathlib import Path
 
 from mpreg_lab import LocalCluster, Run
 
 FIXTURES = Path(__file__).parent / "fixtures"
+PYTHON = "{}.{}".format(*sys.version_info)
+WITH_CODE = {
+    "ede5bb9": "3.11",
+    "ede5bb9-python3.12": "3.12",
+    "ede5bb9-python3.13": "3.13",
+    "ede5bb9-python3.14": "3.14",
+    "format-2": "3.11",
+    "format-2-python3.12": "3.12",
+}
+"""The fixtures that have the parts `errors` and `code` of program.py, and the Python that wrote each of them."""
 
 
 def copy_of_store(fixture: str, folder: Path) -> Path:

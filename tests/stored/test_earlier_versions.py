@@ -1,4 +1,4 @@
-"""Files that earlier versions have written still open, with every value. Their code is that of Python 3.11."""
+"""Files that earlier versions have written still open, with every value."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ import pandas as pd
 import pytest
 
 from mpreg_lab import LocalCluster, Run, Store
-from tests.stored.copies import FIXTURES, copy_of_store, runs_of
+from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, copy_of_store, runs_of
 
-RELEASES = ["ede5bb9"]
+OF_THIS_PYTHON = [name for name, python in WITH_CODE.items() if python == PYTHON]
+with_values = pytest.mark.parametrize("store", ["ede5bb9", "format-2"], indirect=True)
+with_code = pytest.mark.parametrize("store", OF_THIS_PYTHON, indirect=True)
 
 
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(scope="module")
 def store(request, tmp_path_factory):
     return Store(copy_of_store(request.param, tmp_path_factory.mktemp("fixture")))
 
@@ -36,6 +38,7 @@ def statuses(run):
     return {name: step.status for name, step in run.record.steps.items()}
 
 
+@with_values
 def test_a_store_lists_its_runs(store):
     assert [(run.name, run.steps, run.status) for run in store.runs[:5]] == [
         ("values", 7, "done"),
@@ -46,6 +49,7 @@ def test_a_store_lists_its_runs(store):
     ]
 
 
+@with_values
 def test_plain_values_load(runs):
     run = runs["values"]
     assert (run.timeout, run.record.summary) == (60, "7 steps: 7 done")
@@ -59,12 +63,14 @@ def test_plain_values_load(runs):
     assert (run["sum"], run["more"], run["text"]) == (3, 7, "ab" * 33_000)
 
 
+@with_values
 def test_arrays_load_and_can_be_modified(runs):
     for name, size in (("small", 5), ("large", 17_000)):
         np.testing.assert_array_equal(runs["values"][name], np.arange(size, dtype="int32") % 7, strict=True)
         assert runs["values"][name].flags.writeable
 
 
+@with_values
 def test_a_table_loads(runs):
     table = runs["values"]["table"]
     assert list(map(str, table.dtypes)) == ["int64", "float64", "str", "object", "Int64", "category", "datetime64[s]"]
@@ -79,6 +85,7 @@ def test_a_table_loads(runs):
     }
 
 
+@with_code
 def test_exceptions_load_with_their_causes_notes_and_tracebacks(runs):
     run = runs["errors"]
     assert statuses(run) == {"sum": "done", "price": "failed", "total": "skipped", "checked": "failed"}
@@ -91,12 +98,14 @@ def test_exceptions_load_with_their_causes_notes_and_tracebacks(runs):
     assert (type(checked).__name__, str(checked), checked.size) == ("TooSmallError", "6 is too small", 6)
 
 
+@with_code
 def test_a_failed_run_continues(runs):
     again = runs["errors"].rerun(from_failed=True)
     assert again.results == {"total": 10, "checked": 2}
     assert statuses(again)["sum"] == "reused"
 
 
+@with_code
 def test_classes_and_functions_of_the_notebook_load(runs):
     run = runs["code"]
     assert (dataclasses.asdict(run["model"]), run["model"].predict(10)) == ({"weight": 2}, 23)
@@ -105,23 +114,31 @@ def test_classes_and_functions_of_the_notebook_load(runs):
     assert run.rerun(from_step="given")["given"] == 53
 
 
+@with_code
 def test_a_cell_with_an_expression_and_a_fan_out_runs_again(runs):
     for run in (runs[""], runs[""].rerun()):
         assert (run["sizes"], run["sums"], run["total"]) == ([1, 2], [11, 12], 23)
 
 
+@with_code
 def test_the_calls_of_an_open_run_run_again(runs):
     for run in (runs["calls"], runs["calls"].rerun()):
         assert [run[name] for name in run.record.steps] == [7, 21]
 
 
+@with_code
+def test_cached_results_with_code_load(store):
+    (model,) = (file.name for file in store.cache.folder.iterdir() if b"Model" in file.read_bytes())
+    assert store.cache.get(model, None).value().predict(10) == 23
+
+
+@with_values
 def test_cached_results_load(store):
-    files = sorted(store.cache.folder.iterdir(), key=lambda file: file.stat().st_size)
-    number, model = (store.cache.get(file.name, None).value() for file in files)
-    assert (number, model.predict(10)) == (7, 23)
+    smallest = min(store.cache.folder.iterdir(), key=lambda file: file.stat().st_size)
+    assert store.cache.get(smallest.name, None).value() == 7
 
 
-@pytest.mark.parametrize("release", ["3e3ff67", *RELEASES])
+@pytest.mark.parametrize("release", ["3e3ff67", "ede5bb9"])
 def test_a_json_file_loads(release):
     run = Run.from_json((FIXTURES / release / "run.json").read_bytes())
     assert (run.record.name, run.status, run.record.nodes) == ("exported", "failed", ("node-1",))
@@ -136,12 +153,12 @@ def test_a_json_file_loads(release):
     assert "no price for tea" in run.to_html()
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", [name for name in OF_THIS_PYTHON if name.startswith("ede5bb9")])
 def test_a_failure_file_loads(release):
     call = Run.load_failure(FIXTURES / release / "checked.failure")
     assert (call.step.step, call.step.attempt, call.step.node) == ("checked", 1, "node-1")
     assert (call.args, call.kwargs["model"].predict(10)) == ((3,), 23)
     assert (type(call.exception).__name__, str(call.exception)) == ("TooSmallError", "9 is too small")
-    assert call.versions["python"].startswith("3.11.")
+    assert call.versions["python"].startswith(f"{PYTHON}.")
     with pytest.raises(type(call.exception), match="15 is too small"):  # type: ignore[arg-type]
         call.function(5)

@@ -1,0 +1,128 @@
+"""The files of large values and cached results. Readers see a complete file or none, and keep no file open."""
+
+from __future__ import annotations
+
+import ctypes
+import functools
+import mmap
+import os
+import stat
+import weakref
+from collections.abc import Sequence
+from itertools import accumulate
+from pathlib import Path
+from typing import Any
+
+from mpreg_lab import runtime
+from mpreg_lab.errors import StoreError
+from mpreg_lab.protocol.payload import Packed
+
+LARGE_BYTES = 64 << 10
+"""Values of at least this size have their own file, which is read when they are used."""
+_MOST_MAPPINGS = 30_000
+"""Further files are read at once. Linux allows a process 65,530 mappings, and needs them to allocate memory too."""
+
+_paths: dict[int, Path] = {}
+"""The files that are mapped, by the id of their memory."""
+
+
+def make_private(folder: Path) -> None:
+    """Create a folder, or check that other users cannot write to it, because loading values executes code.
+
+    Raises:
+        StoreError: If they can.
+    """
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    state = folder.stat()
+    if state.st_uid != os.getuid() or stat.S_IMODE(state.st_mode) & 0o022:
+        raise StoreError(
+            f"the store {str(folder)!r} is not used, because other users can write to it, and loading a run executes "
+            "code. Use a folder that only you can write to: chmod 700"
+        )
+
+
+def files_in(folder: Path) -> list[Path]:
+    """Return the content of a folder, which may be missing. Unlike `glob`, it does not hide other errors."""
+    try:
+        return list(folder.iterdir())
+    except FileNotFoundError:
+        return []
+
+
+def write(path: Path, parts: Sequence[bytes | memoryview]) -> None:
+    """Write a file under another name, and then rename it. Another program may be reading the previous one."""
+    new = path.with_suffix(f".{runtime.token_hex(4)}")
+    try:
+        with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+            for part in parts:
+                file.write(part)
+        new.replace(path)
+    except OSError:
+        new.unlink(missing_ok=True)
+        raise
+
+
+def linked(path: Path, head: bytes | memoryview, size_bytes: int) -> bool:
+    """Save a value by a link to its file, if it was loaded from one. Return whether that was possible."""
+    memory = head.obj if isinstance(head, memoryview) else head
+    if id(memory) not in _paths or memoryview(memory).nbytes != size_bytes:
+        return False
+    try:
+        path.hardlink_to(_paths[id(memory)])
+    except OSError:
+        return False
+    return True
+
+
+def content_of(path: Path) -> memoryview:
+    """Return the content of a file, or nothing if it is missing. It remains readable if the file is removed."""
+    try:
+        with path.open("rb") as file:
+            size_bytes = os.fstat(file.fileno()).st_size
+            if size_bytes >= LARGE_BYTES and len(_paths) < _MOST_MAPPINGS:
+                return _mapped(path, file.fileno(), size_bytes) or memoryview(file.read())
+            return memoryview(file.read())
+    except FileNotFoundError:
+        return memoryview(b"")
+
+
+def split(content: memoryview, lengths: Sequence[int]) -> Packed | None:
+    """Return the value that consists of parts of these lengths. None if the content is not complete."""
+    if not lengths or len(content) != sum(lengths):
+        return None  # The computer crashed while the file was being written.
+    head, *buffers = (content[end - size : end] for end, size in zip(accumulate(lengths), lengths, strict=True))
+    return head, tuple(buffers)
+
+
+def _mapped(path: Path, descriptor: int, size_bytes: int) -> memoryview | None:
+    """Map a file into memory. None if the system refuses.
+
+    Before Python 3.13, each `mmap.mmap` keeps its file open, and macOS allows 256 open files.
+    """
+    if (libc := _libc()) is None:
+        return None
+    address = libc.mmap(None, size_bytes, mmap.PROT_READ, mmap.MAP_SHARED, descriptor, 0)
+    if address == ctypes.c_void_p(-1).value:
+        return None
+    memory = (ctypes.c_ubyte * size_bytes).from_address(address)
+    _paths[id(memory)] = path
+    # Not at exit, when the last runs are still being saved.
+    weakref.finalize(memory, _unmap, id(memory), address, size_bytes).atexit = False  # type: ignore[misc]
+    return memoryview(memory).cast("B").toreadonly()
+
+
+def _unmap(memory_id: int, address: int, size_bytes: int) -> None:
+    del _paths[memory_id]
+    _libc().munmap(address, size_bytes)
+
+
+@functools.cache
+def _libc() -> Any:
+    """Return the C library. None on 32-bit systems such as a browser tab, where the type of an offset varies."""
+    if ctypes.sizeof(ctypes.c_long) != 8:
+        return None
+    libc = ctypes.CDLL(None)
+    libc.mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long)
+    libc.mmap.restype = ctypes.c_void_p
+    libc.munmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t)
+    return libc

@@ -1,0 +1,186 @@
+"""Save runs in a store. The files of a run are written first, and then one transaction makes them a part of it."""
+
+from __future__ import annotations
+
+import logging
+import sqlite3
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import msgspec
+
+from mpreg_lab import runtime
+from mpreg_lab.protocol.payload import Packed
+from mpreg_lab.types import RunId
+from mpreg_lab.view.values import encodable
+from mpreg_lab.workflow.record import RecordChanges
+from mpreg_lab.workflow.text import whole
+
+from .database import store_errors, transaction
+from .files import LARGE_BYTES, linked, write
+from .foreign_code import PYTHON
+from .locks import WriterLock
+from .runs import KnownSteps, Store
+
+_WAIT_S = 5.0
+"""How long one attempt waits for a store that another program has locked."""
+
+_logger = logging.getLogger(__name__)
+
+
+class SavedChanges(NamedTuple):
+    """What has changed in a run since it was last saved.
+
+    Attributes:
+        steps: What is known about the steps. None: unchanged.
+        values: Results, exceptions and other values by key. The values are produced while they are saved.
+        ended: Whether there will be no further changes.
+    """
+
+    id: RunId
+    steps: KnownSteps | None
+    changes: RecordChanges
+    values: Iterable[tuple[int, Packed]]
+    timeout_s: float | None
+    ended: bool
+
+
+class StoreWriter:
+    """Saves runs. All methods must be called on the same thread, and raise a StoreError if the store cannot be used."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self.id = runtime.token_hex(8)
+        self._lock: WriterLock | None = None
+        self._db: sqlite3.Connection | None = None
+        self._sizes: dict[RunId, int] = {}
+        """The runs that are in the database and in progress, and their sizes."""
+        self._limit_reported = False
+        self.values_written = 0
+        """Increases while a long `save` makes progress. Any thread may read it."""
+
+    def save(self, runs: Sequence[SavedChanges]) -> None:
+        """Save the changes of all these runs, or of none."""
+        try:
+            with store_errors(self._store.folder):
+                db = self._opened()
+                # Before the transaction, so that other programs can use the database in the meantime.
+                values = [list(self._written(run)) for run in runs]
+                with transaction(db):
+                    sizes = {run.id: self._save(db, run, value) for run, value in zip(runs, values, strict=True)}
+                    removed = self._remove_oldest(db)
+        except Exception:
+            self._disconnect()
+            self._store.remove_values(run.id for run in runs if run.id not in self._sizes)
+            raise
+        self._store.remove_values(removed)
+        for run in runs:
+            self._sizes[run.id] = self._sizes.get(run.id, 0) + sizes[run.id]
+            if run.ended:
+                del self._sizes[run.id]
+
+    def close(self) -> None:
+        """Close the database. Runs that are still in progress count as interrupted."""
+        self._disconnect()
+        lock, self._lock = self._lock, None
+        if lock is not None:
+            lock.release()
+
+    def _written(self, run: SavedChanges) -> Iterator[tuple[int, bytes, bytes | None, int]]:
+        """Write large values to files. Yield the columns of each value, and its size."""
+        total_bytes = self._sizes.get(run.id, 0)
+        for key, (head, buffers) in run.values:
+            self.values_written += 1
+            parts = (head, *buffers)
+            size_bytes = sum(map(len, parts))
+            if total_bytes + size_bytes > self._store.max_bytes:
+                self._report_limit()
+                continue
+            total_bytes += size_bytes
+            lengths = msgspec.json.encode(list(map(len, parts)))
+            if size_bytes < LARGE_BYTES:
+                yield key, lengths, b"".join(parts), size_bytes
+            else:
+                path = self._store._file(run.id, key)
+                for folder in (path.parents[1], path.parent):
+                    folder.mkdir(mode=0o700, exist_ok=True)
+                if not linked(path, head, size_bytes):
+                    write(path, parts)
+                yield key, lengths, None, size_bytes
+
+    def _report_limit(self) -> None:
+        if not self._limit_reported:
+            self._limit_reported = True
+            _logger.warning(
+                "the results of a run exceed the size limit of the store %r, so not all of them are saved. Use "
+                "Store(%r, max_bytes=...)",
+                *(str(self._store.folder),) * 2,
+            )
+
+    def _save(
+        self, db: sqlite3.Connection, run: SavedChanges, values: Sequence[tuple[int, bytes, bytes | None, int]]
+    ) -> int:
+        """Save the changes of a run. Return their size."""
+        state = _encoded(msgspec.structs.replace(run.changes, since=0, version=1, rows={}))
+        size_bytes = sum(value[3] for value in values)
+        if run.id not in self._sizes:
+            db.execute(
+                "INSERT INTO run (id, writer, python, began_s, timeout_s, name, status, steps, size_bytes, plan, "
+                "state) VALUES (?, ?, ?, ?, ?, '', '', 0, 0, '', '')",
+                (run.id, self.id, PYTHON, runtime.time() - run.changes.now_s, run.timeout_s),
+            )
+        found = db.execute("SELECT number, length(plan) FROM run WHERE id = ?", (run.id,)).fetchone()
+        if found is None:
+            return 0  # The store was deleted in the meantime.
+        number, plan_bytes = found
+        if run.steps is not None:
+            plan = _encoded(run.steps)
+            size_bytes += len(plan) - plan_bytes
+            db.execute(
+                "UPDATE run SET name = ?, steps = ?, plan = ? WHERE number = ?",
+                (whole(run.steps.name), len(run.steps.names), plan, number),
+            )
+        rows = [(number, key, _encoded(row)) for key, row in run.changes.rows.items()]
+        size_bytes += sum(len(row[2]) for row in rows)
+        db.executemany("INSERT OR REPLACE INTO step VALUES (?, ?, ?)", rows)
+        db.executemany("INSERT OR REPLACE INTO value VALUES (?, ?, ?, ?)", [(number, *value[:3]) for value in values])
+        db.execute(
+            "UPDATE run SET state = ?, status = ?, size_bytes = size_bytes + ? WHERE number = ?",
+            (state, run.changes.status.value, size_bytes, number),
+        )
+        return size_bytes
+
+    def _remove_oldest(self, db: sqlite3.Connection) -> list[RunId]:
+        """Remove runs from the database until it is within its limit. Return them."""
+        removed: list[RunId] = []
+        (total_bytes,) = db.execute("SELECT total(size_bytes) FROM run").fetchone()
+        if total_bytes > self._store.max_bytes:
+            in_progress = self._store._in_progress(db)
+            for id, size_bytes in db.execute("SELECT id, size_bytes FROM run ORDER BY number").fetchall():
+                if total_bytes > self._store.max_bytes and id not in in_progress:
+                    db.execute("DELETE FROM run WHERE id = ?", (id,))
+                    removed.append(id)
+                    total_bytes -= size_bytes
+        return removed
+
+    def _opened(self) -> sqlite3.Connection:
+        if self._db is None:
+            self._db = self._store.connect(_WAIT_S)
+        if self._lock is None:
+            self._lock = WriterLock(self._store.folder, self.id, _WAIT_S)
+            self._store._remove_remains(self._db, self.id)
+        return self._db
+
+    def _disconnect(self) -> None:
+        db, self._db = self._db, None
+        if db is not None:
+            with suppress(sqlite3.Error):
+                db.close()
+
+
+def _encoded(value: Any) -> bytes:
+    try:
+        return msgspec.json.encode(value)
+    except UnicodeEncodeError:
+        return msgspec.json.encode(encodable(msgspec.to_builtins(value)))
