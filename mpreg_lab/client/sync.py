@@ -23,6 +23,7 @@ from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import StepName
 from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.workflow.attributes import name_of
+from mpreg_lab.workflow.limits import mapped_arguments
 from mpreg_lab.workflow.model import Group, GrowingWorkflow, Step, Workflow, substitute
 from mpreg_lab.workflow.plan import MAX_STEPS, SENT_FUNCTION, Plan
 
@@ -191,10 +192,11 @@ class Client(Executor):
             chunksize: Not used, because all calls are sent together.
 
         Raises:
+            WorkflowError: If the iterables are ranges or iterators with more than 5,000,000 items.
             TimeoutError: If the next result is not available within the timeout.
             Exception: The exception of the next call, if it failed. The other calls are cancelled.
         """
-        calls = list(zip(*iterables, strict=False))
+        calls = mapped_arguments(iterables)
         if futures_in([value for args in calls for value in args]):
             return results_of([self.submit(fn, *args) for args in calls], timeout)
         fn = self._offered(fn)

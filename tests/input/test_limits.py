@@ -64,3 +64,14 @@ def test_too_many_lines_are_refused_before_they_are_parsed(monkeypatch):
     assert len(parse_workflow("# two\n\na = f(\n1,\n2)\nb = f()\na, b\n", {}).workflow.steps) == 2
     with pytest.raises(NotationError, match="more than 2 steps"):
         parse_workflow("not Python at all\n" * 5, {})
+
+
+def test_map_refuses_endless_iterables_but_takes_lists_of_any_length(cluster, monkeypatch):
+    with pytest.raises(WorkflowError, match="more than 5,000,000 calls"):
+        cluster.map(abs, range(limits.MAX_MAPPED + 1))
+    monkeypatch.setattr(limits, "MAX_MAPPED", 3)
+    with pytest.raises(WorkflowError, match="more than 3 calls"):
+        cluster.map(pow, endless(1), range(4))
+
+    assert list(cluster.map(pow, range(3), endless(2))) == [0, 1, 4]
+    assert list(cluster.map(pow, [1, 2, 3, 4], endless(2))) == [1, 4, 9, 16]
