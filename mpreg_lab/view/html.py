@@ -258,8 +258,8 @@ display a `<style>` element as text.
 """
 
 
-_MATH = re.compile(r"\$|\\[(\[a-z]")
-"""Matches where MathJax starts to typeset: a dollar sign, a bracket after a backslash, or a command of LaTeX."""
+_MATH = re.compile(r"\$|\\(\(|\[|begin|(eq)?ref)")
+"""Matches where MathJax starts to typeset: a dollar sign, an escaped bracket, an environment or a reference."""
 
 
 def without_math(html: str) -> str:
