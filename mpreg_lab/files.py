@@ -94,6 +94,8 @@ def decode(data: str | bytes) -> str:
     Raises:
         NotTextError: If the bytes are not valid in this encoding, or the text contains null characters.
     """
+    if isinstance(data, os.PathLike):
+        raise TypeError("expected the content of a file, not its path. Pass path.read_bytes()")
     if not isinstance(data, str):
         encoding = marked_encoding(bytes(data[:4])) or "UTF-8"
         try:

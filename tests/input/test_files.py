@@ -101,6 +101,11 @@ def test_other_encodings_are_refused_with_the_line_and_the_remedy(home, capsys):
         Run.from_json("{}".encode("utf-16-le"))
 
 
+def test_a_path_in_place_of_a_saved_run_is_named():
+    with pytest.raises(TypeError, match="read_bytes"):
+        Run.from_json(Path("run.json"))
+
+
 def test_a_python_file_can_declare_its_encoding(tmp_path):
     (tmp_path / "old.py").write_bytes("# coding: cp1252\r\nx = '€'\r\n".encode("cp1252"))
 
