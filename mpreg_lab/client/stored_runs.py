@@ -33,6 +33,7 @@ from mpreg_lab.store import (
 )
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.view.style import counted
+from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.growth import Growth
 from mpreg_lab.workflow.model import GrowingWorkflow, Ref, Step, Workflow, references, with_references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, map_steps, plan_of, validate
@@ -303,7 +304,7 @@ class _UnsavedRun:
 
     def _saved_once(self, value: Any) -> Any:
         """Return a reference if the value is a large array or table, which many calls of a loop may have."""
-        size_bytes = getattr(value, "nbytes", 0) or getattr(value, "size", 0)  # A DataFrame knows its number of items.
+        size_bytes = attribute_of(value, "nbytes") or attribute_of(value, "size")  # A DataFrame counts its items.
         if not isinstance(size_bytes, int) or size_bytes < _LARGE:
             return value
         try:

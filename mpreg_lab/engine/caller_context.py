@@ -13,7 +13,7 @@ import sys
 import types
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextvars import Context, copy_context
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Any
 
 from mpreg_lab.types import RunId
@@ -62,7 +62,8 @@ class CallerContext:
 
     def enter(self) -> Context:
         """Prepare the current thread for a step. Return context variables that only this step has."""
-        self.enter_thread()
+        if "sklearn._config" in sys.modules:
+            self.enter_thread()
         variables = self._variables.copy()
         if self._has_decimal:
             variables.run(_copy_decimal_context)
@@ -133,6 +134,8 @@ def _sklearn() -> Any:
 
 def _changed(options: Options, defaults: Options) -> dict[str, Any]:
     """Return the options that differ from their defaults, except those that JSON cannot represent."""
+    if options == defaults:
+        return {}
     return {name: value for name, value in options.items() if isinstance(value, _PLAIN) and value != defaults.get(name)}
 
 
@@ -156,11 +159,22 @@ _DECIMAL_DEFAULTS = _decimal_options(
 
 def _read_variables() -> dict[str, Options]:
     """Return the settings that the current context variables hold."""
-    found: dict[str, Options] = {"decimal": _changed(_decimal_options(decimal.getcontext()), _DECIMAL_DEFAULTS)}
+    found = {"decimal": _changed_decimal_options(repr(decimal.getcontext()))}
     if (numpy := sys.modules.get("numpy")) is not None and "get_printoptions" in vars(numpy):
         for name, read in (("numpy errors", numpy.geterr), ("numpy printing", numpy.get_printoptions)):
-            found[name] = _changed(read(), Context().run(read))
+            found[name] = _changed(read(), _defaults(read))
     return found
+
+
+@lru_cache(maxsize=16)
+def _changed_decimal_options(_: str) -> Options:
+    """Return the changed options of the current decimal context. The argument is its repr, which is faster to read."""
+    return _changed(_decimal_options(decimal.getcontext()), _DECIMAL_DEFAULTS)
+
+
+@cache
+def _defaults(read: Callable[[], Options]) -> Options:
+    return Context().run(read)
 
 
 @lru_cache(maxsize=64)

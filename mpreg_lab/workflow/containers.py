@@ -10,6 +10,7 @@ import math
 from collections import ChainMap, OrderedDict, UserDict, UserList, deque
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from operator import is_
 from types import MemberDescriptorType
 from typing import Any
 
@@ -58,6 +59,7 @@ def find(containers: Iterable[Any], kind: type, max_depth: float = math.inf) -> 
                 kinds = set(map(type, items))
                 if kind in kinds:
                     found += [item for item in items if type(item) is kind]
+                    kinds.discard(kind)
                 if _has_containers(kinds):
                     below += filter(is_container, items)
         level, depth = below, depth + 1
@@ -72,12 +74,25 @@ def replaced(container: Any, resolve: Callable[[Any], object], kind: type) -> An
     Raises:
         ReferenceValueError: If a container cannot hold a replacement, or cannot be copied.
     """
-    if type(container) in (list, tuple) and not _has_containers(set(map(type, container))):  # The usual case.
-        items = [resolve(item) if type(item) is kind else item for item in container]
-        if all(new is old for new, old in zip(items, container, strict=True)):
-            return container
-        return items if type(container) is list else tuple(items)
-    return _Replacement(resolve, kind).of(container)
+    own = type(container)
+    if own is list or own is tuple:
+        old = container
+    elif own is dict and SCALARS.issuperset(map(type, container)):
+        old = container.values()
+    else:
+        return _Replacement(resolve, kind).of(container)
+    kinds = set(map(type, old))
+    is_here = kind in kinds
+    kinds.discard(kind)
+    if _has_containers(kinds):
+        return _Replacement(resolve, kind).of(container)
+    if not is_here:
+        return container
+    # The usual case, which takes a fifth of the time.
+    items = [resolve(item) if type(item) is kind else item for item in old]
+    if all(map(is_, items, old)):
+        return container
+    return items if own is list else own(zip(container, items, strict=True) if own is dict else items)
 
 
 def _has_containers(kinds: set[type]) -> bool:

@@ -23,6 +23,10 @@ from joblib import Parallel, delayed
 
 from mpreg_lab import AsyncClient, Client, LocalCluster, Ref, Step, Workflow
 from mpreg_lab.engine import seeds
+from mpreg_lab.protocol.messages import Submit
+from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.transport import websocket
+from mpreg_lab.transport.peer import Peer
 from mpreg_lab.workflow.model import EACH, FanOut, GrowingWorkflow
 from tests.cluster.launching import WAYS, launched
 from tests.cluster.ledger import until
@@ -205,3 +209,15 @@ def test_steps_that_seed_one_after_the_other_get_their_numbers_without_a_warning
 def test_the_observed_seed_functions_can_be_pickled():
     for function in (random.seed, np.random.seed, np.random.seed.__wrapped__):
         assert pickle.loads(pickle.dumps(function)) is function
+
+
+async def test_a_guest_cannot_send_settings():
+    replies: asyncio.Queue = asyncio.Queue()
+    submit = Submit("run", Workflow([Step("x", "echo")]), ((),), (Payload(((1,), {})),), settings='{"pandas": {}}')
+    with LocalCluster(1, token=None) as cluster:
+        peer = Peer(await websocket.connect(cluster.url), lambda _, message: replies.put_nowait(message))
+        peer.post(submit)
+        done = await replies.get()
+        await peer.close()
+
+    assert "`settings` needs the token" in str(done.refused.value())

@@ -166,3 +166,18 @@ def test_nodes_have_the_authkey_of_multiprocessing(cluster: LocalCluster, monkey
             with listener.accept() as connection:
                 assert connection.recv_bytes() == b"hello"
         assert key.hex() not in future.result()
+
+
+@pytest.mark.slow
+def test_options_of_pandas_reach_a_step_that_imports_it_and_its_changes_end_with_it(cluster: LocalCluster):
+    pd = importlib.import_module("pandas")
+
+    def precision_then_change():
+        pd = importlib.import_module("pandas")
+        before = pd.get_option("display.precision")
+        pd.set_option("display.precision", 1)
+        return before
+
+    with pd.option_context("display.precision", 3):
+        assert [cluster.submit(precision_then_change).result() for _ in range(2)] == [3, 3]
+    assert cluster.submit(precision_then_change).result() == 6
