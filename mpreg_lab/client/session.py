@@ -25,6 +25,7 @@ from mpreg_lab.errors import (
     RunTimeoutError,
 )
 from mpreg_lab.protocol.messages import Attach, Attached, Cancel, Forget, Message, RunDone, RunUpdate, Submit
+from mpreg_lab.protocol.version import PROTOCOL, mismatch
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.transport.single_call import SingleCall
@@ -617,7 +618,7 @@ def _unknown_outcomes(record: RunRecord) -> tuple[list[StepName], str]:
 
 
 async def _check_greeting(contact: _Contact) -> None:
-    """Wait until the other end has identified itself as a node of mpreg_lab.
+    """Wait until the other end has identified itself as a node of mpreg_lab with the same protocol.
 
     Raises:
         ConnectError: If it does not. The cause is an OSError if another attempt may succeed.
@@ -629,6 +630,8 @@ async def _check_greeting(contact: _Contact) -> None:
     except TimeoutError as exc:
         raise ConnectError(f"{peer.name} accepted the connection but did not answer within {GREETING_S:g} s") from exc
     if contact.life is not None:
+        if (protocol := peer.connection.protocol) != PROTOCOL:
+            raise ConnectError(mismatch(f"the node at {peer.name}", protocol, "this program"))
         return
     join = f"To use an MPREG server: LocalCluster().join({peer.name!r})"
     if peer.unreadable is not None:

@@ -28,6 +28,7 @@ from mpreg_lab.protocol.messages import (
     Welcome,
 )
 from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.protocol.version import PROTOCOL, mismatch
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName
@@ -384,6 +385,9 @@ class ClusterPeers:
 
     async def _say_hello(self, peer: Peer) -> Welcome:
         """Introduce this node. The reply contains the name of the other node and the members that it knows."""
+        if (protocol := peer.connection.protocol) != PROTOCOL:
+            peer.abort()
+            raise ConnectError(mismatch(f"the node at {peer.name}", protocol, f"node {self.itself.name!r}"))
         reply = await peer.request(Hello(_unique(), self._node.cluster_id, self.itself))
         assert isinstance(reply, Welcome), reply
         return reply

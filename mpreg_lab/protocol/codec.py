@@ -98,6 +98,19 @@ def readable_u(frame: Frame | memoryview) -> str:
         return found[1] if found else ""
 
 
+def is_binary(frame: bytes | memoryview) -> bool:
+    """Whether a frame is in the binary format of any version. Clients of MPREG also send JSON as bytes."""
+    return frame[:1] == _MAGIC[:1]
+
+
+def read_head(frame: bytes | memoryview, fields: type[_T]) -> _T | None:
+    """Return some fields of a binary frame, whose other fields may be invalid. None if they cannot be read."""
+    try:
+        return msgspec.msgpack.decode(_head(frame), type=fields)
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return None
+
+
 class _OnlyU(msgspec.Struct):
     u: str = ""
 

@@ -11,6 +11,7 @@ from contextvars import copy_context
 from mpreg_lab import runtime
 from mpreg_lab.errors import ConnectionLostError
 from mpreg_lab.protocol.messages import Message
+from mpreg_lab.protocol.version import PROTOCOL
 from mpreg_lab.types import Frame
 
 from .single_call import SingleCall
@@ -32,6 +33,9 @@ class Connection(ABC):
 
     trusted: bool = True
     """Whether the peer has sent the token or received it from us. Data from other peers is never unpickled."""
+
+    protocol: int | None = PROTOCOL
+    """The number of the protocol that the peer has named in the handshake. None: it has named none."""
 
     peer_name: str
     """The name of the peer, for messages."""

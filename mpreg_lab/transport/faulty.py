@@ -176,6 +176,7 @@ class FaultyConnection(Connection):
     def __init__(self, inner: Connection, network: Network, ours: str, theirs: str) -> None:
         self.carries_objects = inner.carries_objects
         self.trusted = inner.trusted
+        self.protocol = inner.protocol
         self.peer_name = inner.peer_name
         self.ours, self.theirs = ours, theirs
         self.ended = asyncio.Event()

@@ -13,7 +13,7 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import ConnectionLostError, MpregError, ProtocolError, UnserialisableResultError
-from mpreg_lab.protocol import codec, shared_memory
+from mpreg_lab.protocol import codec, shared_memory, version
 from mpreg_lab.protocol.codec import CHUNK_BYTES, MAX_STREAMS, Assembly, chunks, is_chunk
 from mpreg_lab.protocol.messages import (
     Announce,
@@ -84,6 +84,7 @@ class Peer:
         self.dialled = dialled
         self.text = not connection.trusted
         """Whether to use JSON. Peers without the token always use it, and others if their last frame was JSON."""
+        self._refuses_binary = not dialled and connection.protocol != version.PROTOCOL
         self._on_foreign = on_foreign
         self._mpreg = _mpreg_connection() if dialled and on_foreign is not None else None
         self.closed = False
@@ -341,6 +342,10 @@ class Peer:
             else:
                 whole = self._whole(frame)
                 if whole is None:
+                    return
+                if self._refuses_binary and not isinstance(whole, str) and codec.is_binary(whole):
+                    if (refusal := version.refusal(whole, self.connection.protocol)) is not None:
+                        self.post(refusal)
                     return
                 message = codec.decode(whole)
         except ProtocolError as exc:

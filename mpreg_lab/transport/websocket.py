@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import ClusterSpecError, ConnectError, ConnectionLostError, UnserialisableResultError
+from mpreg_lab.protocol import version
 from mpreg_lab.protocol.messages import Message
 from mpreg_lab.types import Frame
 
@@ -63,8 +64,11 @@ _OPTIONS: dict[str, Any] = {
 class WebSocketConnection(Connection):
     """One end of a websocket."""
 
-    def __init__(self, websocket: ClientConnection | ServerConnection, peer_name: str, *, trusted: bool) -> None:
+    def __init__(
+        self, websocket: ClientConnection | ServerConnection, peer_name: str, *, trusted: bool, protocol: int | None
+    ) -> None:
         self.peer_name = peer_name
+        self.protocol = protocol
         self.trusted = trusted
         if websocket.request is not None:
             # Clear the token after use, so that debuggers do not display it.
@@ -220,6 +224,7 @@ class Listener:
             ssl=self._context,
             create_connection=_bounded(),
             process_request=self._check_handshake,
+            process_response=_name_protocol,
             open_timeout=OPEN_TIMEOUT_S,
             max_size=WebSocketConnection.max_frame_bytes,
             server_header=None,
@@ -246,12 +251,17 @@ class Listener:
         self._socket.finish_handshake(websocket.transport.get_extra_info("socket").fileno())
         host, port = (websocket.remote_address or ("?", 0))[:2]
         trusted = self._policy.trusts(websocket.request.headers.get_all)
-        self._accept(WebSocketConnection(websocket, url_of(host, port), trusted=trusted))
+        protocol = version.announced(websocket.request.headers.get_all(version.HEADER))
+        self._accept(WebSocketConnection(websocket, url_of(host, port), trusted=trusted, protocol=protocol))
         await websocket.wait_closed()
 
     def _check_handshake(self, websocket: ServerConnection, request: Request) -> Response | None:
         refusal = self._policy.check(request.headers.get_all)
         return None if refusal is None else websocket.respond(refusal.status, f"{refusal.reason}\n")
+
+
+def _name_protocol(_: ServerConnection, __: Request, response: Response) -> None:
+    response.headers.update(version.HANDSHAKE)
 
 
 async def connect(
@@ -299,7 +309,7 @@ async def _connect(url: str, token: str | None, tls: TlsLike | None, timeout_s: 
         websocket = await client.connect(
             url,
             ssl=client_context(tls) if encrypted else None,
-            additional_headers={} if token is None else {"Authorization": f"Bearer {token}"},
+            additional_headers=version.HANDSHAKE | ({} if token is None else {"Authorization": f"Bearer {token}"}),
             user_agent_header=None,
             # Otherwise, a proxy from the environment would be used even for local ports.
             proxy=None,
@@ -319,7 +329,13 @@ async def _connect(url: str, token: str | None, tls: TlsLike | None, timeout_s: 
         closed = "the connection was closed" + (". If the node does not use TLS, use ws://" if encrypted else "")
         reason = "nothing listens there" if isinstance(exc, ConnectionRefusedError) else str(exc) or closed
         raise ConnectError(f"cannot connect to {url}: {reason}") from exc
-    return WebSocketConnection(websocket, url, trusted=token is not None)
+    assert websocket.response is not None
+    protocol = version.announced(websocket.response.headers.get_all(version.HEADER))
+    # Without a number, it can be a server of another project. The caller finds that out.
+    if protocol not in (None, version.PROTOCOL):
+        await websocket.close()
+        raise ConnectError(version.mismatch(f"the node at {url}", protocol, "this program"))
+    return WebSocketConnection(websocket, url, trusted=token is not None, protocol=protocol)
 
 
 def listen(

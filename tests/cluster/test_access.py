@@ -22,6 +22,7 @@ from mpreg_lab.errors import ClusterSpecError, ConnectError
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import Fetched, Hello, Member, Message, Refused, Register, Submit, Unregister
 from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.protocol.version import HANDSHAKE
 from mpreg_lab.transport.auth import runtime_folder, token_for
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, RunId, Secret
@@ -149,7 +150,7 @@ def test_a_pickle_is_loaded_only_if_the_client_has_the_token(way, tmp_path):
 
 
 def signed_in(cluster: LocalCluster) -> Any:
-    return connect(cluster.url, proxy=None, additional_headers={"Authorization": f"Bearer {cluster.token}"})
+    return connect(cluster.url, proxy=None, additional_headers=HANDSHAKE | {"Authorization": f"Bearer {cluster.token}"})
 
 
 # --- access from other machines -------------------------------------------------------------------------------------

@@ -27,6 +27,7 @@ from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import MpregError, ProtocolError, UnserialisableResultError
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import Describe, Described, Message, Refused
+from mpreg_lab.protocol.version import HANDSHAKE
 from mpreg_lab.types import ClusterId, Frame, NodeName, Secret
 
 FRAMES = Path(__file__).parents[1] / "protocol" / "frames"
@@ -53,7 +54,8 @@ class HandshakePolicy:
         self._numbers = iter(range(10**9))
 
     def connect(self) -> connect:
-        return connect(self.url, proxy=None, compression=None, additional_headers={"Authorization": f"Bearer {TOKEN}"})
+        headers = HANDSHAKE | {"Authorization": f"Bearer {TOKEN}"}
+        return connect(self.url, proxy=None, compression=None, additional_headers=headers)
 
     async def answers(self, websocket: ClientConnection, frames: list[Frame]) -> list[list[Message]]:
         """Send each frame and then a valid request. Return the messages that precede the reply to each request."""

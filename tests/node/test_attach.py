@@ -27,6 +27,7 @@ from mpreg_lab.protocol.messages import (
     Submit,
 )
 from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.protocol.version import HANDSHAKE
 from mpreg_lab.types import ClusterId, NodeName, RunId, Secret, StepName
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import validate
@@ -44,7 +45,8 @@ class Served:
         self.stopped = asyncio.Event()
 
     def connect(self, *, guest: bool = False) -> connect:
-        return connect(self.url, proxy=None, additional_headers={} if guest else {"Authorization": "Bearer t"})
+        headers = HANDSHAKE | ({} if guest else {"Authorization": "Bearer t"})
+        return connect(self.url, proxy=None, additional_headers=headers)
 
 
 @pytest.fixture

@@ -50,6 +50,7 @@ from mpreg_lab.protocol.messages import (
     Welcome,
 )
 from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.protocol.version import HANDSHAKE
 from mpreg_lab.transport.base import MemoryConnection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, RunId, Secret, StepName
@@ -156,7 +157,7 @@ class Served:
         self.node, self.url, self.complaints = node, url, complaints
 
     def connect(self) -> connect:
-        return connect(self.url, proxy=None, additional_headers={"Authorization": "Bearer t"})
+        return connect(self.url, proxy=None, additional_headers=HANDSHAKE | {"Authorization": "Bearer t"})
 
 
 @pytest.fixture

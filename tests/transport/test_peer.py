@@ -22,6 +22,7 @@ from mpreg_lab.protocol.codec import chunks
 from mpreg_lab.protocol.messages import Describe, Described, Done, Fetch, Fetched, Goodbye, Message, Refused, Welcome
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.protocol.shared_memory import OutgoingMemory
+from mpreg_lab.protocol.version import HANDSHAKE
 from mpreg_lab.transport import peer as peer_module
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection, MemoryConnection
@@ -279,7 +280,9 @@ async def over_websocket() -> AsyncIterator[tuple[Node, Any]]:
     node = Node()
     taken: asyncio.Queue[Connection] = asyncio.Queue()
     listener = websocket.listen("ws://127.0.0.1:0", taken.put_nowait, token="t")
-    async with connect(listener.url, proxy=None, additional_headers={"Authorization": "Bearer t"}) as client:
+    async with connect(
+        listener.url, proxy=None, additional_headers=HANDSHAKE | {"Authorization": "Bearer t"}
+    ) as client:
         node.peer = Peer(await taken.get(), node.take, on_close=node.on_close)
         yield node, client
     await node.peer.close()
