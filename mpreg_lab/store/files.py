@@ -107,7 +107,7 @@ def _mapped(path: Path, descriptor: int, size_bytes: int) -> memoryview | None:
     memory = (ctypes.c_ubyte * size_bytes).from_address(address)
     _paths[id(memory)] = path
     # Not at exit, when the last runs are still being saved.
-    weakref.finalize(memory, _unmap, id(memory), address, size_bytes).atexit = False  # type: ignore[misc]
+    weakref.finalize(memory, _unmap, id(memory), address, size_bytes).atexit = False
     return memoryview(memory).cast("B").toreadonly()
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -22,6 +23,8 @@ except ImportError:
     raise MissingLibraryError("a store needs Linux or macOS, because it uses file locks") from None
 
 _POLL_S = 0.002
+_WRITER_LOCK = re.compile(r"[0-9a-f]{16}\.lock")
+"""The folder may contain files of the user too, such as uv.lock."""
 
 
 @contextmanager
@@ -61,7 +64,7 @@ class WriterLock:
 
 def writers(folder: Path) -> list[str]:
     """Return the writers that have a lock file. Those that were killed have left theirs behind."""
-    return [path.stem for path in files_in(folder) if path.suffix == ".lock"]
+    return [path.stem for path in files_in(folder) if _WRITER_LOCK.fullmatch(path.name)]
 
 
 def is_alive(folder: Path, writer: str) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import shutil
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator
@@ -43,6 +44,7 @@ ARGUMENTS = -(1 << 40)
 
 _WAIT_S = 10.0
 """How long to wait for a store that another program has locked."""
+_RUN_ID = re.compile("[0-9a-f]{32}")
 
 _logger = logging.getLogger(__name__)
 
@@ -326,7 +328,7 @@ class Store:
         """Remove the files of programs that were killed."""
         # A writer saves the files of a run before its row. The order of these three steps matters: if a folder exists,
         # and then its writer is gone, and then there is no row, there will never be one.
-        folders = files_in(self.folder / "values")
+        folders = [folder for folder in files_in(self.folder / "values") if _RUN_ID.fullmatch(folder.name)]
         alive = [is_alive(self.folder, writer) for writer in writers(self.folder) if writer != own_writer]
         if not any(alive):
             known = {id for (id,) in db.execute("SELECT id FROM run")}

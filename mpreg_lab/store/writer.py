@@ -69,7 +69,7 @@ class StoreWriter:
                 values = [list(self._written(run)) for run in runs]
                 with transaction(db):
                     sizes = {run.id: self._save(db, run, value) for run, value in zip(runs, values, strict=True)}
-                    removed = self._remove_oldest(db)
+                    removed = self._remove_oldest(db, [run.id for run in runs[-1:]])
         except Exception:
             self._disconnect()
             self._store.remove_values(run.id for run in runs if run.id not in self._sizes)
@@ -143,6 +143,9 @@ class StoreWriter:
             )
         rows = [(number, key, _encoded(row)) for key, row in run.changes.rows.items()]
         size_bytes += sum(len(row[2]) for row in rows)
+        if run.id in self._sizes:  # The row of a step that prints is replaced ten times per second.
+            replaced = "SELECT total(length(state)) FROM step WHERE run = ? AND step = ?"
+            size_bytes -= sum(int(db.execute(replaced, row[:2]).fetchone()[0]) for row in rows)
         db.executemany("INSERT OR REPLACE INTO step VALUES (?, ?, ?)", rows)
         db.executemany("INSERT OR REPLACE INTO value VALUES (?, ?, ?, ?)", [(number, *value[:3]) for value in values])
         db.execute(
@@ -151,14 +154,14 @@ class StoreWriter:
         )
         return size_bytes
 
-    def _remove_oldest(self, db: sqlite3.Connection) -> list[RunId]:
-        """Remove runs from the database until it is within its limit. Return them."""
+    def _remove_oldest(self, db: sqlite3.Connection, newest: Iterable[RunId]) -> list[RunId]:
+        """Remove older runs from the database until it is within its limit. Return them."""
         removed: list[RunId] = []
         (total_bytes,) = db.execute("SELECT total(size_bytes) FROM run").fetchone()
         if total_bytes > self._store.max_bytes:
-            in_progress = self._store._in_progress(db)
+            kept = {*newest, *self._store._in_progress(db)}
             for id, size_bytes in db.execute("SELECT id, size_bytes FROM run ORDER BY number").fetchall():
-                if total_bytes > self._store.max_bytes and id not in in_progress:
+                if total_bytes > self._store.max_bytes and id not in kept:
                     db.execute("DELETE FROM run WHERE id = ?", (id,))
                     removed.append(id)
                     total_bytes -= size_bytes
@@ -169,7 +172,8 @@ class StoreWriter:
             self._db = self._store.connect(_WAIT_S)
         if self._lock is None:
             self._lock = WriterLock(self._store.folder, self.id, _WAIT_S)
-            self._store._remove_remains(self._db, self.id)
+            with suppress(OSError):  # The next writer tries again.
+                self._store._remove_remains(self._db, self.id)
         return self._db
 
     def _disconnect(self) -> None:

@@ -15,6 +15,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 
 import psutil
 import pytest
+from msgspec.structs import replace
 
 from mpreg_lab import LocalCluster, Run, Step, Store, Workflow
 from mpreg_lab.client import stored_runs
@@ -24,10 +25,11 @@ from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.store import KnownSteps, SavedChanges, StoreWriter, runs, writer
 from mpreg_lab.types import RunId
 from mpreg_lab.workflow.plan import validate
-from mpreg_lab.workflow.record import RunStatus
+from mpreg_lab.workflow.record import RunStatus, StepState, StepStatus
 from tests.stored.programs import expected, saved_results
 
 LARGE = bytes(range(256)) * 300
+NEW = RunId("0123456789abcdef" * 2)
 ECHO = Workflow([Step("data", "echo", (LARGE,))])
 
 
@@ -142,19 +144,19 @@ def test_files_are_not_removed_before_their_run_is_in_the_database(store):
         store.clear()
 
     with closing(StoreWriter(store)) as saving:
-        saving.save([changes("mine", values())])
-    assert store.value("mine", 0).value() == LARGE
+        saving.save([changes(NEW, values())])
+    assert store.value(NEW, 0).value() == LARGE
 
 
 @pytest.mark.parametrize("function", ["files_in", "writers", "remove_dead_writers"])
 def test_a_writer_that_begins_during_a_clean_up_is_not_affected(function, store, monkeypatch):
     save(store, "first").close()
-    (store.folder / "killed.lock").touch()
+    (store.folder / f"{NEW[:16]}.lock").touch()
     with ExitStack() as stack:
-        before_call(monkeypatch, function, lambda: stack.enter_context(closing(save(store, "new", ended=False))))
+        before_call(monkeypatch, function, lambda: stack.enter_context(closing(save(store, NEW, ended=False))))
         save(store, "cleaning").close()
-        assert {run.id: run.status for run in store.runs} == {"first": "done", "new": "running", "cleaning": "done"}
-        assert store.value("new", 0).value() == LARGE
+        assert {run.id: run.status for run in store.runs} == {"first": "done", NEW: "running", "cleaning": "done"}
+        assert store.value(NEW, 0).value() == LARGE
 
 
 def test_a_run_that_ends_during_a_look_at_the_store_is_not_interrupted(store, monkeypatch):
@@ -179,6 +181,33 @@ def test_a_store_of_a_newer_format_is_not_deleted_while_it_is_in_use(store):
         with pytest.raises(StoreError, match="while a program saves runs"):
             store.clear()
         assert db.execute("SELECT id FROM run").fetchall() == [("mine",)]
+
+
+def test_a_clean_up_removes_only_files_of_the_store(store):
+    store.folder.mkdir(0o700)
+    names = ["uv.lock", "values/2024/sales.csv", f"{NEW[:16]}.lock", f"values/{NEW}/0"]
+    for name in names:
+        (store.folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (store.folder / name).touch()
+    save(store, "mine").close()
+    assert [(store.folder / name).exists() for name in names] == [True, True, False, False]
+
+
+def test_a_run_that_fills_the_store_is_kept(store):
+    store.max_bytes = Payload(LARGE).size_bytes
+    save(store, "mine").close()
+    assert store.value("mine", 0).value() == LARGE
+
+
+def test_rows_that_are_saved_again_do_not_displace_other_runs(store):
+    store.max_bytes = 2 * len(LARGE)
+    running = changes("mine", [], ended=False)
+    row = StepState(status=StepStatus.RUNNING, printed="." * 10_000)
+    with closing(save(store, "other")) as saving:
+        for _ in range(20):
+            saving.save([running._replace(changes=replace(running.changes, rows={0: row}))])
+    assert [run.id for run in store.runs] == ["other", "mine"]
+    assert 10_000 < store.runs[1].size_bytes < 11_000
 
 
 def test_a_loaded_value_outlives_its_run(store):
