@@ -276,7 +276,7 @@ def items_to_json(value: Mapping[Any, Any], other: Callable[[Any], Any]) -> dict
 
 def no_json_type(value: Any) -> UnserialisableResultError:
     """Return the error for a value that has no JSON form."""
-    hint = ": call .tolist()" if hasattr(value, "tolist") else ""
+    hint = ": call .tolist()" if hasattr(type(value), "tolist") else ""
     return _not_json(f"a value of type {type(value).__qualname__}", hint)
 
 

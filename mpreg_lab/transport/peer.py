@@ -267,7 +267,8 @@ class Peer:
 
     def _note_sent(self, size_bytes: int) -> None:
         self._sent_bytes += size_bytes
-        if self._stall_check is None and self.pending_bytes > _STALLED_BYTES:
+        # A node that was dialled may be busy with a step. Heartbeats decide whether it is lost.
+        if not self.dialled and self._stall_check is None and self.pending_bytes > _STALLED_BYTES:
             self._watch_for_stall()
         if self.pending_bytes > _MAX_PENDING_BYTES:
             self.abort()

@@ -173,13 +173,25 @@ _CHECKS = {"TCP_KEEPIDLE": 10, "TCP_KEEPALIVE": 10, "TCP_KEEPINTVL": 5, "TCP_KEE
 """The operating system checks a quiet connection after 10 s, and ends it after 30 s without an answer."""
 
 
+def _is_local(connection: socket.socket) -> bool:
+    """Whether both ends of a connection are on this machine."""
+    try:
+        ours, theirs = connection.getsockname()[0], connection.getpeername()[0]
+    except OSError:  # It has ended.
+        return False
+    return bool(ours == theirs or theirs.startswith(("127.", "::ffff:127.")))
+
+
 def _check_regularly(connection: socket.socket) -> None:
     """Detect a machine that has disappeared, for example because a laptop has changed its network.
 
-    The operating system of the other machine answers, so a node that is busy for minutes is not affected.
+    TCP_USER_TIMEOUT also ends a connection whose peer does not read, as a busy node. This machine cannot disappear, so
+    its own connections have no such limit.
     """
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in _CHECKS.items():
+        if name == "TCP_USER_TIMEOUT" and _is_local(connection):
+            continue
         if (option := getattr(socket, name, None)) is not None:  # Each system has only some of them.
             connection.setsockopt(socket.IPPROTO_TCP, option, value)
 

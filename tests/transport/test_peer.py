@@ -371,6 +371,19 @@ async def test_a_peer_that_does_not_read_is_disconnected(stuck, monkeypatch):
     await stuck.until(lambda: bool(stuck.closed))
 
 
+async def test_a_node_that_was_dialled_may_be_too_busy_to_read(stuck, monkeypatch):
+    monkeypatch.setattr(peer_module, "_STALLED_BYTES", 1000)
+    monkeypatch.setattr(peer_module, "_STALLED_S", 0)
+    stuck.peer.dialled = True
+
+    stuck.peer.post(Done("1"))
+    for _ in range(10):
+        await asyncio.sleep(0)
+
+    assert not stuck.peer.connection._websocket.transport.is_closing()
+    stuck.peer.abort()
+
+
 async def test_a_peer_that_reads_slowly_is_not_disconnected(stuck, monkeypatch):
     monkeypatch.setattr(peer_module, "_STALLED_BYTES", 1000)
     monkeypatch.setattr(peer_module, "_SLOWEST_BYTES", 1000)

@@ -297,6 +297,8 @@ async def test_the_operating_system_checks_quiet_connections():
     for end in ends:
         checked = end._websocket.transport.get_extra_info("socket")  # type: ignore[attr-defined]
         assert checked.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
+        # It would end the connection to a busy node on this machine, which does not read.
+        assert checked.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 0
     for end in ends:
         await end.close()
     await listener.close()
