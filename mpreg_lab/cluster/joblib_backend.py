@@ -26,8 +26,10 @@ from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.open_run import open_run_of
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.errors import MpregError, NoStepError, RunCancelledError
-from mpreg_lab.protocol.copying import copied
+from mpreg_lab.protocol.copying import StepMemo, copied
+from mpreg_lab.protocol.differences import warn_of_uncopied
 from mpreg_lab.protocol.payload import Payload, add_note
+from mpreg_lab.protocol.resources import is_mapped
 from mpreg_lab.step_context import current_step, release_slot
 from mpreg_lab.types import StepName
 from mpreg_lab.view.values import short_text
@@ -164,7 +166,11 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             (function, tuple(map(replace, args)), {name: replace(value) for name, value in kwargs.items()})
             for function, args, kwargs in tasks
         ]
-        return _Batch(tasks if self._remote else copied(tasks))
+        if not self._remote:
+            memo = StepMemo()
+            tasks = copied(tasks, memo)
+            warn_of_uncopied(memo)
+        return _Batch(tasks)
 
     def _find_large(self, value: Any) -> _Large | None:
         """Return the entry for a large argument, sending it first if necessary. Return None for small ones."""
@@ -172,6 +178,8 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             return known
         numpy = sys.modules.get("numpy")
         is_array = numpy is not None and issubclass(type(value), numpy.ndarray) and not value.dtype.hasobject
+        if is_array and is_mapped(value):
+            return None  # Tasks can write their results to its file.
         size_bytes = value.nbytes if is_array else Payload(value).size_bytes if self._remote else 0
         if size_bytes < self._max_nbytes:
             return None
@@ -289,13 +297,10 @@ class _Place(int):
 
 
 class _Shared:
-    """An object that nodes pass to steps by reference. Other objects are copied for each step."""
+    """An object that nodes pass to steps by reference, like all objects of the classes in this package."""
 
     def __init__(self, value: Any) -> None:
         self.value = value
-
-    def __deepcopy__(self, memo: object) -> _Shared:
-        return self
 
 
 class _Batch(_Shared):

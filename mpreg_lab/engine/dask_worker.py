@@ -17,11 +17,12 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import RemoteError, UnserialisableResultError
-from mpreg_lab.protocol.copying import copied, copied_arguments, copied_result
+from mpreg_lab.protocol.copying import Memo, copied, copied_arguments, copied_result
+from mpreg_lab.protocol.differences import check_arguments, received
 from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
 from mpreg_lab.step_context import enter_step, leave_step
 from mpreg_lab.types import NodeName, RunId, StepName
-from mpreg_lab.workflow.model import Ref, follow, substitute
+from mpreg_lab.workflow.model import follow, substitute
 from mpreg_lab.workflow.record import Failure, Usage
 
 from .output import Printed, capture, failure, install, uninstall
@@ -212,12 +213,13 @@ class _RunningChain:
         """Make a call, and return its result or its exception."""
         try:
             function = _loaded(call.code) if call.code.head else local_functions[call.code.number]
-            args, kwargs = copied_arguments(call.args, call.kwargs)
-            if call.refers:
-                args, kwargs = substitute((args, kwargs), self._result)
-            value = function(*args, **kwargs)
-            if inspect.isawaitable(value):
-                value = asyncio.run(self._awaited_for(call.key, value))
+            args, kwargs = received(self._arguments, call)
+            try:
+                value = function(*args, **kwargs)
+                if inspect.isawaitable(value):
+                    value = asyncio.run(self._awaited_for(call.key, value))
+            finally:
+                check_arguments(function, self._chain.run, call.step)
             del args, kwargs  # Otherwise, `copied_result` would see further references to the result and copy it.
             value = copied_result(value)
             if self._chain.travels:
@@ -244,8 +246,11 @@ class _RunningChain:
             with self._lock:
                 self._awaited = None
 
-    def _result(self, ref: Ref) -> Any:
-        return copied(follow(self._values[ref.step], ref))
+    def _arguments(self, memo: Memo, call: ChainCall) -> Any:
+        arguments = copied_arguments(call.args, call.kwargs, memo)
+        if not call.refers:
+            return arguments
+        return substitute(arguments, lambda ref: copied(follow(self._values[ref.step], ref), memo))
 
 
 def _ending(

@@ -13,10 +13,11 @@ from typing import Any, Self
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import UnknownFunctionError
-from mpreg_lab.protocol.copying import copied, copied_arguments, copied_result
+from mpreg_lab.protocol.copying import Memo, copied, copied_arguments, copied_result
+from mpreg_lab.protocol.differences import check_arguments, received
 from mpreg_lab.step_context import enter_step, leave_step
 from mpreg_lab.types import NodeName, RunId, StepName
-from mpreg_lab.workflow.model import Ref, Step, Workflow, follow, substitute
+from mpreg_lab.workflow.model import Step, Workflow, follow, substitute
 from mpreg_lab.workflow.plan import did_you_mean, validate
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.scheduler import (
@@ -112,12 +113,13 @@ class InlineRun:
         enter_step(self._id, step.name, piece.attempt, HERE)
         try:
             function = self._functions[step.function]
-            args, kwargs = copied_arguments(step.args, step.kwargs)
-            if self._scheduler.plan.needs[piece.key]:
-                args, kwargs = substitute((args, kwargs), self._result)
-            value = function(*args, **kwargs)
-            if inspect.isawaitable(value):
-                value = await (value if step.timeout_s is None else self._until_aborted(piece, value))
+            args, kwargs = received(self._arguments, piece)
+            try:
+                value = function(*args, **kwargs)
+                if inspect.isawaitable(value):
+                    value = await (value if step.timeout_s is None else self._until_aborted(piece, value))
+            finally:
+                check_arguments(function, self._id, step.name)
             del args, kwargs  # Otherwise, `copied_result` would see further references to the result and copy it.
             value = copied_result(value)
         except asyncio.CancelledError:
@@ -144,8 +146,12 @@ class InlineRun:
         finally:
             del self._awaited[attempt]
 
-    def _result(self, ref: Ref) -> object:
-        return copied(follow(self._scheduler.values[self._scheduler.plan.keys[ref.step]], ref))
+    def _arguments(self, memo: Memo, piece: Execute) -> Any:
+        plan, values = self._scheduler.plan, self._scheduler.values
+        arguments = copied_arguments(piece.step.args, piece.step.kwargs, memo)
+        if not plan.needs[piece.key]:
+            return arguments
+        return substitute(arguments, lambda ref: copied(follow(values[plan.keys[ref.step]], ref), memo))
 
     def _take(self, todo: list[Execute | Abort]) -> None:
         for item in todo:

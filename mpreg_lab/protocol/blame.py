@@ -11,6 +11,7 @@ from mpreg_lab.errors import MpregError
 
 from .code_pickling import code_pickler
 from .identity import variables_of
+from .reducers import CarefulPickler
 
 
 class CannotTravelError(TypeError):
@@ -108,7 +109,7 @@ def why_not(value: Any) -> Exception | None:
         return None
     sink = _Sink()
     try:
-        pickle.Pickler(sink, 5, buffer_callback=_drop).dump(value)
+        CarefulPickler(sink, 5, buffer_callback=_drop).dump(value)
     except Exception:  # noqa: BLE001 - as in pack_value
         sink.names_main = True
     if not sink.names_main:

@@ -16,6 +16,9 @@ from typing import Any, ClassVar
 from weakref import WeakKeyDictionary
 
 from .identity import is_library, names_in_texts
+from .main_module import note_received
+from .reducers import reducer_of
+from .skeletons import empty_class, empty_enum, enum_state, members_of, ordered_attributes, set_enum_state
 
 
 @functools.cache
@@ -33,10 +36,12 @@ def code_pickler() -> Any:
         in_no_file = len(entry) == 4 and entry[1] is None
         return (_made_code, (make, args, name, entry[2])) if in_no_file else (make, args)
 
+    def is_as_code(module: str) -> bool:
+        return module == "__main__" or module in cloudpickle.list_registry_pickle_by_value()
+
     def with_empty_cache(function: Any) -> str | tuple[Any, ...]:
         name, module = function.__qualname__, function.__module__
-        as_code = {"__main__", *cloudpickle.list_registry_pickle_by_value()}
-        if module not in as_code and getattr(sys.modules.get(module), name, None) is function:
+        if not is_as_code(module) and getattr(sys.modules.get(module), name, None) is function:
             return str(name)
         return _cached, (function.__wrapped__, function.cache_parameters())
 
@@ -69,16 +74,17 @@ def code_pickler() -> Any:
         def reducer_override(self, obj: Any) -> Any:
             kind = type(obj)
             if kind is not FunctionType and not issubclass(kind, type):
-                return NotImplemented
+                if kind.__module__ == "typing" and kind.__name__ in _NAMED_TYPES and is_as_code(obj.__module__):
+                    return _reduce_named_type(obj)
+                reducer = reducer_of(kind)
+                return NotImplemented if reducer is None else reducer(obj)
             reduced = super().reducer_override(obj)
-            if kind is FunctionType or type(reduced) is not tuple or len(reduced) < 6:
+            if type(reduced) is not tuple or len(reduced) < 6:
                 return reduced
+            if kind is not FunctionType:
+                return _reduce_class(obj, reduced)
             make, args, state, _, _, set_state = reduced
-            if "__slots__" in vars(obj) and not issubclass(obj, (Enum, tuple)):
-                args[3]["__slots__"] = obj.__slots__
-            version = _class_versions.setdefault(obj, _OWN)
-            version = next(_sent_classes) if version == _OWN else version
-            return make, args, (version, set_state, state), None, None, _set_class_state
+            return make, args, (set_state, state), None, None, _set_function_state
 
         def _dynamic_function_reduce(self, func: FunctionType) -> Any:
             reduced = super()._dynamic_function_reduce(func)
@@ -120,6 +126,58 @@ _class_versions: WeakKeyDictionary[type, float] = WeakKeyDictionary()
 _sent_classes = count(1)
 
 
+def _reduce_class(kind: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Correct what cloudpickle returns for a class."""
+    _, args, state, _, _, set_state = reduced
+    namespace = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
+    build: Callable[..., type]
+    parts: tuple[Any, ...]
+    if issubclass(kind, Enum):
+        build, parts = empty_enum, (kind.__bases__, namespace, *members_of(kind))
+        set_state, state = set_enum_state, enum_state(kind, set_state, state)
+    else:
+        if "__slots__" in vars(kind) and not issubclass(kind, tuple):
+            namespace["__slots__"] = vars(kind)["__slots__"]
+        build, parts = empty_class, (args[2], namespace | args[3])
+        state = ordered_attributes(kind, state[0]), state[1]
+    version = _class_versions.setdefault(kind, _OWN)
+    version = next(_sent_classes) if version == _OWN else version
+    args = args[-2], build, (type(kind), kind.__name__, *parts)
+    return _made_class, args, (version, set_state, state), None, None, _set_class_state
+
+
+def _made_class(identifier: str, build: Callable[..., type], args: tuple[Any, ...]) -> Any:
+    """Return the class for which cloudpickle has chosen this identifier. Create it if this process does not have it."""
+    from cloudpickle import cloudpickle
+
+    with cloudpickle._DYNAMIC_CLASS_TRACKER_LOCK:
+        known = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.get(identifier)
+        if known is None:
+            known = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID[identifier] = build(_class_versions, *args)
+            cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS[known] = identifier
+            _class_versions[known] = 0
+    return known
+
+
+def _set_function_state(function: FunctionType, state: tuple[Callable[[FunctionType, Any], object], Any]) -> None:
+    set_state, attributes = state
+    set_state(function, attributes)
+    note_received(function)
+
+
+_NAMED_TYPES = ("NewType", "ParamSpec", "TypeVarTuple", "TypeAliasType")
+"""Classes of `typing` whose objects are pickled by name."""
+
+
+def _reduce_named_type(value: Any) -> tuple[Any, ...]:
+    kind: Any = type(value)
+    if kind.__name__ == "NewType":
+        return kind, (value.__name__, value.__supertype__), {"__module__": value.__module__}
+    if kind.__name__ == "TypeAliasType":
+        return functools.partial(kind, type_params=value.__type_params__), (value.__name__, value.__value__)
+    return kind, (value.__name__,)
+
+
 def _set_class_state(kind: type, state: tuple[int, Callable[[type, Any], object], Any]) -> None:
     """Set the attributes of a received class, unless this process has a later version of it.
 
@@ -129,6 +187,7 @@ def _set_class_state(kind: type, state: tuple[int, Callable[[type, Any], object]
     if version > _class_versions.get(kind, 0):
         set_state(kind, attributes)
         _class_versions[kind] = version
+    note_received(kind)
 
 
 def _made_code(make: Callable[..., CodeType], args: tuple[Any, ...], name: str, lines: list[str]) -> CodeType:

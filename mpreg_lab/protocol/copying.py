@@ -1,9 +1,14 @@
-"""Copy values as cheaply as their types allow, so that steps can modify their arguments without side effects."""
+"""Copy values within a process, so that steps can modify their arguments without side effects.
+
+A copy is what pickle would deliver: objects are taken apart by `__reduce_ex__` or by the rules in `reducers`, and built
+again from copies of their parts. Immutable values, code, clusters and the objects of `resources` are not duplicated.
+"""
 
 from __future__ import annotations
 
-import copy
-import io
+import copyreg
+import gc
+import hashlib
 import re
 import sys
 from collections.abc import Callable, Iterable
@@ -13,12 +18,42 @@ from enum import Enum
 from fractions import Fraction
 from functools import partial
 from pathlib import PurePath
-from types import BuiltinFunctionType, EllipsisType, FunctionType, ModuleType, NotImplementedType
+from pickle import PickleBuffer
+from types import (
+    BuiltinFunctionType,
+    CodeType,
+    EllipsisType,
+    FunctionType,
+    GenericAlias,
+    MappingProxyType,
+    MethodType,
+    ModuleType,
+    NotImplementedType,
+    TracebackType,
+    UnionType,
+)
 from typing import Any
 from uuid import UUID
-from weakref import WeakValueDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary, getweakrefcount
 
 from mpreg_lab.workflow.model import Ref
+
+from .frames import copy_frame
+from .reducers import library_generators, reducer_of, restore_figure, set_chain
+from .resources import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
+
+__all__ = [
+    "IMMUTABLE",
+    "Memo",
+    "StepMemo",
+    "SubmittedMemo",
+    "are_immutable",
+    "copied",
+    "copied_arguments",
+    "copied_result",
+    "library_generators",
+    "restore_figure",  # Stored figures name it as a function of this module.
+]
 
 _Args = tuple[Any, ...]
 Memo = dict[int, Any]
@@ -27,6 +62,16 @@ Memo = dict[int, Any]
 
 class SubmittedMemo(Memo):
     """A memo for arguments of submitted calls. Calls that wait share one copy of a large array that has not changed."""
+
+
+class StepMemo(Memo):
+    """A memo for the copies that a step receives.
+
+    Attributes:
+        uncopied: The objects that are shared because they cannot be copied, each with the reason.
+    """
+
+    uncopied: tuple[tuple[Any, str], ...] = ()
 
 
 IMMUTABLE: frozenset[type] = frozenset(
@@ -53,7 +98,13 @@ def copied(value: Any, memo: Memo | None = None) -> Any:
     """
     if type(value) in IMMUTABLE:
         return value
-    return _copy(value, {} if memo is None else memo)
+    memo = {} if memo is None else memo
+    memo.setdefault(_ORIGINALS, []).append(value)
+    size = len(memo)
+    try:
+        return _copy(value, memo)
+    except RecursionError:
+        return _uncopied(value, memo, size, "it is nested too deeply")
 
 
 def copied_arguments(args: _Args, kwargs: dict[str, Any], memo: Memo | None = None) -> tuple[_Args, dict[str, Any]]:
@@ -62,8 +113,8 @@ def copied_arguments(args: _Args, kwargs: dict[str, Any], memo: Memo | None = No
         return args, kwargs
     memo = {} if memo is None else memo
     return (
-        tuple([item if type(item) in IMMUTABLE else _copy(item, memo) for item in args]),
-        {name: item if type(item) in IMMUTABLE else _copy(item, memo) for name, item in kwargs.items()},
+        tuple([item if type(item) in IMMUTABLE else copied(item, memo) for item in args]),
+        {name: item if type(item) in IMMUTABLE else copied(item, memo) for name, item in kwargs.items()},
     )
 
 
@@ -74,17 +125,7 @@ def copied_result(value: Any) -> Any:
     """
     if type(value) in IMMUTABLE or (sys.getrefcount(value) <= _ONE_VARIABLE and _owns_parts(value)):
         return value
-    return _copy(value, {})
-
-
-def library_generators() -> dict[tuple[str, str], Any]:
-    """Return the random generators behind functions such as `random.randint` and `numpy.random.normal`, by place.
-
-    They are neither copied nor sent, because all calls would return the same numbers.
-    """
-    places = ("random", "_inst"), ("numpy.random.mtrand", "_rand")
-    found = {place: getattr(sys.modules.get(place[0]), place[1], None) for place in places}
-    return {place: generator for place, generator in found.items() if generator is not None}
+    return copied(value)
 
 
 # --- copies by type -----------------------------------------------------------------------------------------------
@@ -95,8 +136,21 @@ def _copy(value: Any, memo: Memo) -> Any:
     known = memo.get(id(value), memo)
     if known is not memo:
         return known
-    made = memo[id(value)] = _COPIERS.get(type(value), _copy_other)(value, memo)
+    made = memo[id(value)] = (_COPIERS.get(type(value)) or _copier_of(type(value)))(value, memo)
     return made
+
+
+def _copy_item(memo: Memo, item: Any) -> Any:
+    return item if type(item) in IMMUTABLE else _copy(item, memo)
+
+
+def _are_constant(values: Iterable[Any]) -> bool:
+    """Whether none of the values needs a copy."""
+    return all(_copier_of(kind) is _share for kind in set(map(type, values)) - IMMUTABLE)
+
+
+def _share(value: Any, _: Memo) -> Any:
+    return value
 
 
 def _copy_list(value: list[Any], memo: Memo) -> list[Any]:
@@ -131,156 +185,304 @@ def _copy_tuple(value: tuple[Any, ...], memo: Memo) -> tuple[Any, ...]:
 
 
 def _copy_set(value: set[Any], memo: Memo) -> set[Any]:
-    return {item if type(item) in IMMUTABLE else _copy(item, memo) for item in value}
+    if IMMUTABLE.issuperset(map(type, value)):
+        return value.copy()
+    made: set[Any] = set()
+    memo[id(value)] = made
+    made.update([_copy_item(memo, item) for item in value])
+    return made
+
+
+def _copy_frozenset(value: frozenset[Any], memo: Memo) -> Any:
+    if IMMUTABLE.issuperset(map(type, value)):
+        return value
+    items = [_copy_item(memo, item) for item in value]
+    return memo.get(id(value)) or frozenset(items)
+
+
+def _copy_method(value: MethodType, memo: Memo) -> MethodType:
+    return MethodType(value.__func__, _copy_item(memo, value.__self__))
+
+
+def _copy_buffer(value: PickleBuffer, _: Memo) -> bytes | bytearray:
+    return (bytes if value.raw().readonly else bytearray)(value.raw())
 
 
 _FEW = 20
 """Items of small lists and dicts are copied at once. Larger ones are first checked for mutable items."""
 
 
-def _copy_other(value: Any, memo: Memo) -> Any:
-    copier = _copier_of(type(value))
-    if copier is not None:
-        return copier(value, memo)
-    memo.update((id(generator), generator) for generator in library_generators().values())
-    size = len(memo)
-    try:
-        return copy.deepcopy(value, memo)
-    except Exception:  # noqa: BLE001 - copying runs code of the value's class; one that cannot be copied is shared
-        while len(memo) > size:
-            memo.popitem()  # The memo keeps the originals of copied parts alive.
-        return value
-
-
-def _copier_of(kind: type) -> Callable[[Any, Memo], Any] | None:
-    """Return a function that copies values of a library type, without importing the library. None if there is none."""
-    package = kind.__module__.partition(".")[0]
-    if package == "numpy":
-        numpy = sys.modules["numpy"]
-        if kind is numpy.ndarray:
-            return _copy_array
-        # A memmap is a file that is meant to be shared.
-        shared = issubclass(kind, numpy.memmap) or (issubclass(kind, numpy.generic) and kind is not numpy.void)
-        return _share if shared else None
-    if package == "pandas":
-        pandas = sys.modules["pandas"]
-        if kind in (pandas.DataFrame, pandas.Series):
-            return _copy_table
-        return _share if issubclass(kind, (pandas.Index, pandas.Timestamp, pandas.Timedelta, pandas.Period)) else None
-    if package == "matplotlib" and issubclass(kind, sys.modules["matplotlib.figure"].Figure):
-        return _copy_figure
-    if package == "pyarrow" or issubclass(kind, (type, Enum, PurePath)):
-        return _share
-    if kind.__module__.startswith(("mpreg_lab.client.", "mpreg_lab.cluster.")):
-        return _share  # A copy of a cluster would be another connection to it.
-    return _copy_named_tuple if issubclass(kind, tuple) and hasattr(kind, "_make") else None
-
-
-def _share(value: Any, _: Memo) -> Any:
-    return value
-
-
-def _copy_array(value: Any, memo: Memo) -> Any:
-    if value.dtype.hasobject:
-        return copy.deepcopy(value, memo)
-    if type(memo) is not SubmittedMemo or value.nbytes < _LARGE or not value.flags.c_contiguous:
-        return value.copy(order="K")
-    known = _submitted.get(id(value))
-    if known is None or not _same_content(known, value):
-        known = _submitted[id(value)] = value.copy()
-    return known
-
-
-_LARGE = 1 << 18
-_submitted: WeakValueDictionary[int, Any] = WeakValueDictionary()
-"""The copies of large arrays in arguments of waiting calls, by the addresses of the originals."""
-
-
-def _same_content(one: Any, other: Any) -> bool:
-    if one.dtype != other.dtype or one.shape != other.shape:
-        return False
-    left, right = (array.reshape(-1).view("u1") for array in (one, other))
-    # In parts, because a comparison allocates memory.
-    return all((left[i : i + _LARGE] == right[i : i + _LARGE]).all() for i in range(0, left.size, _LARGE))
-
-
-def _copy_table(value: Any, memo: Memo) -> Any:
-    """Copy a DataFrame or Series. Under copy-on-write, pandas only copies a column when it is modified."""
-    pandas = sys.modules["pandas"]
-    lazy = int(pandas.__version__.partition(".")[0]) >= 3 or pandas.options.mode.copy_on_write is True
-    made = value.copy(deep=not lazy)
-    # pandas never copies the objects in a column, such as lists.
-    if value.ndim == 1:
-        return made if _holds_constants(value) else value.map(partial(_copy_item, memo))
-    for place, dtype in enumerate(value.dtypes):
-        if getattr(dtype, "hasobject", False) and not _holds_constants(column := value.iloc[:, place]):
-            made.isetitem(place, column.map(partial(_copy_item, memo)))
-    return made
-
-
-def _copy_item(memo: Memo, item: Any) -> Any:
-    return item if type(item) in IMMUTABLE else _copy(item, memo)
-
-
-def _holds_constants(column: Any) -> bool:
-    return not getattr(column.dtype, "hasobject", False) or IMMUTABLE.issuperset(map(type, column.to_numpy()))
-
-
-def _copy_figure(value: Any, memo: Memo) -> Any:
-    size = len(memo)
-    try:
-        made = memo[id(value)] = object.__new__(type(value))
-        restore_figure(made, copy.deepcopy(figure_state(value), memo))
-    except Exception:  # noqa: BLE001 - as in _copy_other
-        while len(memo) > size:
-            memo.popitem()
-        return value
-    return made
-
-
-def _copy_named_tuple(value: Any, memo: Memo) -> Any:
-    items = [_copy_item(memo, item) for item in value]
-    return value if all(new is old for new, old in zip(items, value, strict=True)) else type(value)._make(items)
-
-
-_COPIERS: dict[type, Callable[[Any, Memo], Any]] = {
+_Copier = Callable[[Any, Memo], Any]
+_COPIERS: dict[type, _Copier] = {
     list: _copy_list,
     dict: _copy_dict,
     tuple: _copy_tuple,
     set: _copy_set,
+    frozenset: _copy_frozenset,
+    bytearray: lambda value, _: value.copy(),
+    PickleBuffer: _copy_buffer,
+    MethodType: _copy_method,
+    **dict.fromkeys((CodeType, GenericAlias, UnionType, TracebackType, property, classmethod, staticmethod), _share),
 }
+_found_copiers: WeakKeyDictionary[type, _Copier] = WeakKeyDictionary()
+
+
+def _copier_of(kind: type) -> _Copier:
+    found = _found_copiers.get(kind)
+    if found is None:
+        found = _found_copiers[kind] = _COPIERS.get(kind) or _find_copier(kind)
+    return found
+
+
+def _find_copier(kind: type) -> _Copier:
+    """Choose the function that copies objects of a class, without importing its library."""
+    module = str(kind.__module__)
+    package = module.partition(".")[0]
+    if issubclass(kind, (type, Enum, ModuleType)) or package in ("typing", "weakref") or is_resource_class(kind):
+        return _share
+    if any(str(base.__module__).startswith(("mpreg_lab.client.", "mpreg_lab.cluster.")) for base in kind.__mro__):
+        return _share  # A copy of a cluster would be another connection to it.
+    if package == "pyarrow" or (package, kind.__name__) == ("random", "SystemRandom"):
+        return _share
+    if package == "pathlib" and issubclass(kind, PurePath):
+        return _share
+    if (numpy := sys.modules.get("numpy")) is not None and issubclass(kind, (numpy.ndarray, numpy.generic)):
+        if issubclass(kind, numpy.ndarray):
+            _COPIERS[numpy.ndarray] = _copy_array
+            return _copy_array
+        return _share if package == "numpy" and not issubclass(kind, numpy.void) else _copy_object
+    if package == "pandas":
+        pandas = sys.modules["pandas"]
+        if kind in (pandas.DataFrame, pandas.Series):
+            return _copy_frame
+        if kind in (pandas.Timestamp, pandas.Timedelta, pandas.Period, type(pandas.NA), type(pandas.NaT)):
+            return _share
+    if package == "polars" and kind.__name__ in ("DataFrame", "Series"):
+        return _copy_polars
+    if any(base.__module__ == "_ctypes" for base in kind.__mro__):
+        return _copy_ctypes
+    return _copy_object
+
+
+# --- objects, as pickle restores them -----------------------------------------------------------------------------
+
+_INSIDE = 0
+"""A key of the memo, and no address. It exists while the parts of an object are copied."""
+_ORIGINALS = 1
+"""A key of the memo. Its list keeps temporary objects alive, so that no other object gets their address."""
+_MEANT_TO_BE_SHARED = frozenset(
+    ("_thread", "threading", "_queue", "queue", "_asyncio", "asyncio", "concurrent", "multiprocessing")
+)
+"""The packages of locks, events and queues."""
+
+
+def _copy_object(value: Any, memo: Memo) -> Any:
+    """Copy any object. If a part of it cannot be copied, such as the lock of a queue, share the whole object."""
+    if has_finalizer(value):
+        return value
+    if _INSIDE in memo:
+        return _rebuild(value, memo)
+    size = len(memo)
+    memo[_INSIDE] = None
+    try:
+        return _rebuild(value, memo)
+    except Exception as error:  # noqa: BLE001 - copying runs code of the value's class
+        return _uncopied(value, memo, size, f"{type(error).__name__}: {error!s:.200}")
+    finally:
+        memo.pop(_INSIDE, None)
+
+
+def _uncopied(value: Any, memo: Memo, size: int, reason: str) -> Any:
+    """Share a value, and forget the copies of its parts, which may be incomplete."""
+    while len(memo) > size:
+        memo.popitem()
+    memo[id(value)] = value
+    if type(memo) is StepMemo and str(type(value).__module__).partition(".")[0] not in _MEANT_TO_BE_SHARED:
+        memo.uncopied += ((value, reason),)
+    return value
+
+
+def _reduce(value: Any) -> Any:
+    kind = type(value)
+    reducer = _VIEWS.get(kind) or reducer_of(kind) or copyreg.dispatch_table.get(kind)
+    reduced = NotImplemented if reducer is None else reducer(value)
+    return value.__reduce_ex__(5) if reduced is NotImplemented else reduced
+
+
+_VIEWS: dict[type, Callable[[Any], Any]] = {
+    MappingProxyType: lambda view: (MappingProxyType, (dict(view),)),
+    type({}.keys()): lambda view: (dict.keys, (dict.fromkeys(view),)),
+    type({}.values()): lambda view: (dict.values, (dict(enumerate(view)),)),
+    type({}.items()): lambda view: (dict.items, (dict(view),)),
+}
+"""Only cloudpickle can send them."""
+
+
+def _rebuild(value: Any, memo: Memo) -> Any:
+    """Do what pickling and unpickling do. The steps are those of `pickle._Pickler.save_reduce`."""
+    reduced = _reduce(value)
+    if isinstance(reduced, str):
+        return value  # It is pickled by name.
+    make, args, state, items, pairs, set_state = reduced + (None,) * (6 - len(reduced))
+    items, pairs = items and list(items), pairs and list(pairs)
+    memo[_ORIGINALS].append((value, reduced, items, pairs))
+    make, args = _copy_item(memo, make), _copy_tuple(args, memo)
+    if id(value) in memo:
+        return memo[id(value)]  # It is one of its own arguments.
+    made = memo[id(value)] = make(*args)
+    if items and hasattr(type(made), "extend"):
+        made.extend(_copy_list(items, memo))
+    elif items:
+        for item in _copy_list(items, memo):
+            made.append(item)
+    for key, item in pairs or ():
+        made[_copy_item(memo, key)] = _copy_item(memo, item)
+    if state is not None:
+        state = _copy(state, memo) if type(state) not in IMMUTABLE else state
+        (set_state or _set_state)(made, state)
+    if isinstance(value, BaseException) and made is not value:
+        causes = _copy_item(memo, value.__cause__), _copy_item(memo, value.__context__)
+        set_chain(made, *causes, value.__suppress_context__, value.__traceback__)
+    return made
+
+
+def _set_state(made: Any, state: Any) -> None:
+    # Not `hasattr(made, ...)`: a `__getattr__` would run before the object has its attributes.
+    if hasattr(type(made), "__setstate__"):
+        made.__setstate__(state)
+        return
+    named, slots = state if isinstance(state, tuple) and len(state) == 2 else (state, None)
+    if named:
+        vars(made).update(named)
+    for name, item in (slots or {}).items():
+        setattr(made, name, item)
+
+
+# --- objects of libraries -----------------------------------------------------------------------------------------
+
+
+def _copy_ctypes(value: Any, memo: Memo) -> Any:
+    return value if is_shared_ctypes(value) else _copy_object(value, memo)
+
+
+def _copy_array(value: Any, memo: Memo) -> Any:
+    if type(value) is not sys.modules["numpy"].ndarray:
+        return value if is_mapped(value) else _copy_object(value, memo)
+    if value.base is not None and is_mapped(value):
+        return value
+    dtype = value.dtype
+    if dtype.hasobject or dtype.names:
+        # The names of the fields can be changed, and belong to the dtype.
+        made = memo[id(value)] = value.copy(order="K").view(copied(dtype)) if dtype.names else value.copy(order="K")
+        _copy_objects(made, memo)
+        return made
+    if type(memo) is not SubmittedMemo or value.nbytes < _LARGE or not value.flags.forc:
+        return value.copy(order="K")
+    known = _submitted.get(id(value))
+    if known is None or not _same_content(known, value):
+        known = _submitted[id(value)] = value.copy(order="K")
+    return known
+
+
+def _copy_objects(array: Any, memo: Memo) -> None:
+    """Replace the objects in a new array by their copies."""
+    for name in array.dtype.names or ():
+        _copy_objects(array[name], memo)
+    if array.dtype.kind == "O" and not _are_constant(array.ravel("K")):
+        # The results of a ufunc for objects are stored as they are, even lists and arrays.
+        sys.modules["numpy"].frompyfunc(partial(_copy_item, memo), 1, 1)(array, out=array)
+
+
+_LARGE = 1 << 18
+_submitted: WeakValueDictionary[object, Any] = WeakValueDictionary()
+"""The copies of large arrays and tables in arguments of waiting calls. Those of arrays are found by address."""
+
+
+def _same_content(one: Any, other: Any) -> bool:
+    if one.dtype != other.dtype or one.shape != other.shape or one.strides != other.strides:
+        return False
+    left, right = (array.ravel("K").view("u1") for array in (one, other))
+    # In parts, because a comparison allocates memory.
+    return all((left[i : i + _LARGE] == right[i : i + _LARGE]).all() for i in range(0, left.size, _LARGE))
+
+
+def _copy_frame(value: Any, memo: Memo) -> Any:
+    try:
+        made = copy_frame(value, partial(_copy_item, memo), _are_constant)
+    except (AttributeError, TypeError):  # The blocks of pandas are not public, and may change.
+        made = None
+    return _copy_object(value, memo) if made is None else made
+
+
+def _copy_polars(value: Any, memo: Memo) -> Any:
+    """Steps can share the memory, which polars never modifies. The program can, if it is that of a NumPy array."""
+    if any(dtype.is_object() for dtype in ([value.dtype] if hasattr(value, "dtype") else value.dtypes)):
+        return _copy_object(value, memo)
+    if type(memo) is StepMemo:
+        return value.clone()
+    if type(memo) is not SubmittedMemo or value.estimated_size() < _LARGE:
+        return _copy_object(value, memo)
+    # The key contains the content, and all calls get the same copy of it.
+    key = type(value), hashlib.sha256(value.__getstate__()).digest()
+    known = _submitted.get(key)
+    if known is None:
+        known = _submitted[key] = _copy_object(value, memo)
+    return known
 
 
 # --- whether a value needs no copy --------------------------------------------------------------------------------
 
 
 def _owns_parts(value: Any, depth: int = 0) -> bool:
-    """Return whether nothing else refers to the parts of the value. The reference counts are read in place."""
+    """Return whether it is certain that nothing else refers to the parts of the value."""
     kind = type(value)
-    if kind in IMMUTABLE:
+    if kind is list or kind is tuple or kind is set:
+        if IMMUTABLE.issuperset(map(type, value)):
+            return True
+    elif kind is dict:
+        if IMMUTABLE.issuperset(map(type, value.values())) and IMMUTABLE.issuperset(map(type, value)):
+            return True
+    elif (copier := _copier_of(kind)) is _share:
         return True
+    elif copier is _copy_array:
+        return _owns_memory(value)
+    elif copier is not _copy_object or not _shows_parts(kind) or getweakrefcount(value):
+        return False
     if depth > _DEEPEST:
         return False
-    if kind is list or kind is tuple:
-        return IMMUTABLE.issuperset(map(type, value)) or all(
-            sys.getrefcount(value[i]) <= _ONE_PLACE and _owns_parts(value[i], depth + 1)
-            for i in range(len(value))
-            if type(value[i]) not in IMMUTABLE
-        )
-    if kind is set:
-        return IMMUTABLE.issuperset(map(type, value))
-    if kind is not dict:
-        if kind.__module__ == "numpy":
-            base = getattr(value, "base", None)
-            return base is None or sys.getrefcount(base) <= _ONE_PLACE + 1
-        value = getattr(value, "__dict__", None)
-        if value is None or kind.__module__.partition(".")[0] == "pandas":
-            return True
-    return IMMUTABLE.issuperset(map(type, value.values())) or all(
-        sys.getrefcount(value[key]) <= _ONE_PLACE and _owns_parts(value[key], depth + 1)
-        for key in value
-        if type(value[key]) not in IMMUTABLE
+    parts = gc.get_referents(value)
+    # By index, because the reference counts are read in place.
+    for i in range(len(parts)):
+        if type(parts[i]) in IMMUTABLE:
+            continue
+        if sys.getrefcount(parts[i]) > _ONE_PLACE + 1:
+            if _copier_of(type(parts[i])) is not _share:
+                return False
+        elif not _owns_parts(parts[i], depth + 1):
+            return False
+    return True
+
+
+def _shows_parts(kind: Any) -> bool:
+    """Whether the garbage collector knows all parts of an object. Classes with hidden parts define their pickling."""
+    return bool(
+        kind.__reduce_ex__ is object.__reduce_ex__
+        and kind.__reduce__ is object.__reduce__
+        and kind.__getstate__ is object.__getstate__
+        and (issubclass(kind, tuple) or not hasattr(kind, "__getnewargs__"))
     )
+
+
+def _owns_memory(array: Any) -> bool:
+    numpy = sys.modules["numpy"]
+    if type(array) is not numpy.ndarray or array.dtype.names or not array.flags.writeable:
+        return False
+    if array.dtype.hasobject and not _are_constant(array.ravel("K")):
+        return False
+    if array.base is None:
+        return bool(array.flags.owndata)
+    is_only_view = sys.getrefcount(array.base) <= _ONE_PLACE
+    return is_only_view and type(array.base) is numpy.ndarray and bool(array.base.flags.owndata)
 
 
 _DEEPEST = 50
@@ -303,36 +505,3 @@ def _of_one_place() -> int:
 # Measure this value, because the number of references that a call adds depends on the version of Python.
 _ONE_VARIABLE = _of_one_variable()
 _ONE_PLACE = _of_one_place()
-
-
-def figure_state(figure: Any) -> dict[str, Any]:
-    """Return the state of a figure without its registration in pyplot.
-
-    Otherwise, a notebook would display the figure a second time at the end of the cell.
-    """
-    state: dict[str, Any] = figure.__getstate__()
-    for name in ("_restore_to_pylab", "_repr_png_"):
-        state.pop(name, None)
-    return state
-
-
-def restore_figure(figure: Any, state: dict[str, Any]) -> None:
-    """Restore the state of a figure."""
-    figure.__setstate__(state)
-    # IPython only displays figures automatically after pyplot has created one in the same process.
-    figure._repr_png_ = _Png(figure)
-
-
-class _Png:
-    """Draws a figure. It is pickled as None, because files with the figure may be read without this package."""
-
-    def __init__(self, figure: Any) -> None:
-        self._figure = figure
-
-    def __call__(self) -> bytes:
-        file = io.BytesIO()
-        self._figure.savefig(file, format="png", bbox_inches="tight")
-        return file.getvalue()
-
-    def __reduce__(self) -> Any:
-        return type(None), ()

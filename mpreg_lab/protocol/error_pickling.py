@@ -16,6 +16,7 @@ from typing import Any
 from mpreg_lab.errors import RemoteError
 
 from .code_pickling import code_pickler
+from .reducers import exception_parts, set_chain, set_exception_state
 from .unpickling import Packed, loads
 
 
@@ -91,7 +92,7 @@ def _blob(error: BaseException, under_way: set[int]) -> bytes:
     """Pickle the exception without the attributes that are set afterwards. Empty if it cannot be restored."""
     under_way.add(id(error))
     try:
-        blob = _dump_error(_parts(error), under_way)
+        blob = _dump_error(exception_parts(error), under_way)
         return blob if type(_from_parts(*loads((blob, ())))) is type(error) else b""
     except Exception:  # noqa: BLE001 - runs code of the exception's class
         return b""
@@ -99,58 +100,10 @@ def _blob(error: BaseException, under_way: set[int]) -> bytes:
         under_way.discard(id(error))
 
 
-def _parts(error: BaseException) -> tuple[Any, Any, Any]:
-    """Return the function, arguments and state that restore the exception."""
-    reduced = error.__reduce_ex__(5)
-    make, args = reduced[0], reduced[1]
-    state: Any = reduced[2] if len(reduced) > 2 else None
-    cls = type(error)
-    silent = cls.__reduce__ is _native(cls).__reduce__ and cls.__reduce_ex__ is object.__reduce_ex__
-    if make is cls and silent:
-        # The class does not define its pickling. Python would call its __init__ with the arguments of super().__init__,
-        # which can be too few, or result in a message such as "cannot open cannot open x".
-        return _new_error, (cls, *args), _with_slots(error, state)
-    return make, args, state
-
-
 def _from_parts(make: Any, args: Any, state: Any) -> BaseException:
     error: BaseException = make(*args)
-    if state is not None and type(error).__setstate__ is BaseException.__setstate__:
-        # Bypass __setattr__, because that of a frozen dataclass raises an error.
-        for name, value in state.items():
-            BaseException.__setattr__(error, name, value)
-    elif state is not None:
-        error.__setstate__(state)
+    set_exception_state(error, state)
     return error
-
-
-def _with_slots(error: BaseException, state: dict[str, Any] | None) -> dict[str, Any] | None:
-    """Add the values of slots to the state, which BaseException.__reduce__ omits, such as the name of a NameError."""
-    names = [name for cls in type(error).__mro__ for name in _slots(cls)]
-    if isinstance(error, (NameError, AttributeError)):
-        names.append("name")
-    more = {name: getattr(error, name) for name in names if hasattr(error, name)}
-    return {**(state or {}), **more} or state
-
-
-def _slots(cls: type) -> tuple[str, ...]:
-    slots = cls.__dict__.get("__slots__", ())
-    return (slots,) if isinstance(slots, str) else tuple(slots)
-
-
-def _new_error(cls: type[BaseException], *args: Any) -> BaseException:
-    native = _native(cls)
-    error = native.__new__(cls, *args)
-    native.__init__(error, *args)
-    return error
-
-
-def _native(cls: type[BaseException]) -> type[BaseException]:
-    """Return the built-in class that determines the memory layout."""
-    while cls.__module__ != "builtins":
-        assert cls.__base__ is not None
-        cls = cls.__base__
-    return cls
 
 
 def _load_error(blob: bytes, type_name: str, text: str) -> BaseException:
@@ -162,13 +115,25 @@ def _load_error(blob: bytes, type_name: str, text: str) -> BaseException:
 
 def _set_state(error: BaseException, state: tuple[list[str], Any, Any, Any, bool]) -> None:
     notes, frames, cause, context, suppress_context = state
-    put = BaseException.__setattr__
-    put(error, "__cause__", cause)
-    put(error, "__context__", context)
-    put(error, "__suppress_context__", suppress_context)
-    put(error, "__traceback__", _traceback(frames))
+    set_chain(error, cause, context, suppress_context, _traceback(frames))
     if notes:
-        put(error, "__notes__", notes)
+        BaseException.__setattr__(error, "__notes__", notes)
+
+
+def reduce_contained_error(error: BaseException) -> tuple[Any, ...]:
+    """Take apart an exception that is a part of a value. Its causes become RemoteErrors if they cannot be pickled."""
+    make, args, state = exception_parts(error)
+    causes = error.__cause__, error.__context__
+    blob = b"" if causes == (None, None) else _dump_error(causes, {id(error)})
+    chain = blob, error.__suppress_context__, _frames(error.__traceback__)
+    return make, args, (state, *chain), None, None, _set_contained_state
+
+
+def _set_contained_state(error: BaseException, state: tuple[Any, bytes, bool, list[_FrameText]]) -> None:
+    attributes, blob, suppress_context, frames = state
+    set_exception_state(error, attributes)
+    cause, context = loads((blob, ())) if blob else (None, None)
+    set_chain(error, cause, context, suppress_context, _traceback(frames))
 
 
 def _stand_in(error: BaseException) -> RemoteError:

@@ -13,9 +13,11 @@ from mpreg_lab.workflow.model import Ref, follow, substitute
 
 from .blame import CannotTravelError, check_serialisable, is_plain
 from .code_pickling import _cached, _made_code, _set_class_state, code_pickler, module_as_code, own_classes
-from .copying import IMMUTABLE, copied, copied_arguments
-from .error_pickling import _load_error, _new_error, _set_state, add_note, message_of, notes_of, pack_error
-from .pickling import _variable, pack_by_value, pack_value, pickler_with_imports
+from .copying import IMMUTABLE, StepMemo, copied, copied_arguments
+from .differences import received
+from .error_pickling import _load_error, _set_state, add_note, message_of, notes_of, pack_error
+from .pickling import pack_by_value, pack_value, pickler_with_imports
+from .reducers import _new_error, _variable
 from .unpickling import Packed, loads
 
 __all__ = [
@@ -107,7 +109,9 @@ class Payload:
             share: Whether the function receives the original values, instead of copies that it may modify.
         """
         is_copy = self._value is _NOT_LOADED
-        args, kwargs = _load(self._packed) if is_copy else self._value
+        if is_copy and self.size_bytes > _FEW_NUMBERS_BYTES:  # It may contain a random generator.
+            return received(self._arguments, None, results, share)
+        loaded = args, kwargs = _load(self._packed) if is_copy else self._value
         if not kwargs:  # Most short steps have only numbers, strings and references to these.
             found = []
             for value in args:
@@ -121,9 +125,16 @@ class Payload:
                 found.append(value)
             else:
                 return found, kwargs
-        if not (is_copy or share):
-            args, kwargs = copied_arguments(args, kwargs)
-        return (args, kwargs) if results is None else _with_results(args, kwargs, results, share=share)
+        return received(self._arguments, loaded if is_copy else None, results, share)
+
+    def _arguments(
+        self, memo: StepMemo, loaded: Any, results: Mapping[StepName, Payload] | None, share: bool
+    ) -> tuple[Any, dict[str, Any]]:
+        if loaded is not None or self._value is _NOT_LOADED:
+            args, kwargs = loaded or _load(self._packed)
+        else:
+            args, kwargs = self._value if share else copied_arguments(self._value[0], self._value[1], memo)
+        return (args, kwargs) if results is None else _with_results(args, kwargs, results, None if share else memo)
 
     def pack(self) -> Packed:
         """Return the value as bytes. Raises CannotTravelError if a part of it cannot be pickled."""
@@ -148,16 +159,16 @@ class Payload:
 
 
 def _with_results(
-    args: tuple[Any, ...], kwargs: dict[str, Any], results: Mapping[StepName, Payload], *, share: bool
+    args: tuple[Any, ...], kwargs: dict[str, Any], results: Mapping[StepName, Payload], memo: StepMemo | None
 ) -> tuple[Any, dict[str, Any]]:
     taken: dict[Ref, Any] = {}
 
     def resolve(ref: Ref) -> Any:
         if ref not in taken:
             payload = results[ref.step]
-            if ref.path or share:
+            if ref.path or memo is None or payload._value is not _NOT_LOADED:
                 part = follow(payload.value(), ref)
-                taken[ref] = part if share else copied(part)
+                taken[ref] = part if memo is None else copied(part, memo)
             else:
                 taken[ref] = payload.copy()
         return taken[ref]
@@ -204,6 +215,8 @@ def _load_separate(head: bytes, buffers: tuple[Any, ...], otherwise: Callable[[M
 _NOT_LOADED: Any = type("_NotLoaded", (), {"__slots__": ()})()
 _NUMBER_BYTES = 24
 """Pickled numbers are no longer than this."""
+_FEW_NUMBERS_BYTES = 300
+"""Pickled random generators are longer than this."""
 
 
 def _load(packed: Packed | None) -> Any:

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import copyreg
-import importlib
 import io
 import pickle
 import sys
-from collections.abc import Callable, Iterable, Mapping
-from functools import partial
+from collections.abc import Iterable
 from types import FunctionType, ModuleType
 from typing import Any
 
 from .blame import LEAVES, blame, why_not
 from .code_pickling import code_pickler
-from .copying import figure_state, library_generators, restore_figure
+from .error_pickling import reduce_contained_error
+from .reducers import _variable, reduce_exception, reducer_of
 from .unpickling import Packed
 
 
@@ -22,22 +20,19 @@ def pack_value(value: Any) -> Packed:
     """Pickle a value. Raises CannotTravelError if a part of it cannot be pickled."""
     if type(value) in LEAVES:
         return pickle.dumps(value, 5), ()
-    buffers: list[pickle.PickleBuffer] = []
     try:
-        head = pickle.dumps(value, 5, buffer_callback=buffers.append)
-        if head.find(b"__main__") >= 0:
-            raise pickle.PicklingError("refers to a module that other processes do not have")
-        if _needs_care(head, buffers):
-            return _pack_with_care(value, pickle.Pickler)
-    except Exception:  # noqa: BLE001 - pickling runs code of the value's class; it may be possible to send it as code
-        return pack_by_value(value, code_pickler())
-    return head, tuple([buffer.raw() for buffer in buffers]) if buffers else ()
+        packed = _dump(value, _ValuePickler)
+        if packed[0].find(b"__main__") < 0:  # Other processes do not have this module.
+            return packed
+    except Exception:  # noqa: BLE001 - runs code of the value's class; it may be possible to send it as code
+        pass
+    return pack_by_value(value, code_pickler())
 
 
 def pack_by_value(value: Any, pickler: Any) -> Packed:
     """Pickle functions and classes that other processes cannot import as code. This is slower."""
     try:
-        return _pack_with_care(value, pickler)
+        return _dump(value, type("Pickler", (_WithTracebacks, pickler), {}))
     except Exception as exc:
         raise blame(value, "value") from exc
 
@@ -67,42 +62,27 @@ def pickler_with_imports(modules: Iterable[str | None]) -> Any:
     return ImportingPickler
 
 
-def _variable(module: str, name: str) -> Any:
-    return getattr(importlib.import_module(module), name)
+class _WithTracebacks:
+    """Makes a pickler keep the tracebacks and causes of the exceptions in a value."""
+
+    def reducer_override(self, obj: Any) -> Any:
+        if issubclass(type(obj), BaseException) and reducer_of(type(obj)) is reduce_exception:
+            return reduce_contained_error(obj)
+        return super().reducer_override(obj)  # type: ignore[misc]  # the next base class is a pickler
 
 
-def _needs_care(head: bytes, buffers: list[pickle.PickleBuffer]) -> bool:
-    """Return whether the value would behave differently after unpickling."""
-    if buffers and any(buffer.raw().readonly for buffer in buffers):
-        return True
-    return max(map(head.find, (b"matplotlib.figure", b"\x8c\x06Random", b"__randomstate_ctor"))) >= 0
+class _ValuePickler(pickle.Pickler):
+    """Does what `_WithTracebacks` and `CarefulPickler` do, in one call for each object."""
+
+    def reducer_override(self, obj: Any) -> Any:
+        reducer = reducer_of(type(obj))
+        if reducer is None:
+            return NotImplemented
+        return reduce_contained_error(obj) if reducer is reduce_exception else reducer(obj)
 
 
-def _pack_with_care(value: Any, pickler: Any) -> Packed:
-    """Pickle read-only arrays, such as `Series.to_numpy()`, as writable, and figures as notebooks need them."""
-    reducers: dict[type, Callable[[Any], Any]] = {}
-    if (numpy := sys.modules.get("numpy")) is not None:
-        reducers[numpy.ndarray] = _reduce_array
-    if (figures := sys.modules.get("matplotlib.figure")) is not None:
-        reducers[figures.Figure] = _reduce_figure
-    for place, generator in library_generators().items():
-        reducers[type(generator)] = partial(_reduce_generator, place)
-    known = getattr(pickler, "dispatch_table", None)
-    # A plain dict, because a ChainMap takes longer than the rest of the work for each object.
-    table = {**(known if isinstance(known, Mapping) else copyreg.dispatch_table), **reducers}
-    file, buffers = io.BytesIO(), list[pickle.PickleBuffer]()
-    type("Pickler", (pickler,), {"dispatch_table": table})(file, 5, buffer_callback=buffers.append).dump(value)
-    return (file.getvalue(), tuple([buffer.raw() for buffer in buffers]))
-
-
-def _reduce_generator(place: tuple[str, str], generator: Any) -> Any:
-    return (_variable, place) if generator is library_generators()[place] else generator.__reduce__()
-
-
-def _reduce_array(array: Any) -> Any:
-    return (array if array.flags.writeable else array.copy(order="K")).__reduce_ex__(5)
-
-
-def _reduce_figure(figure: Any) -> Any:
-    new = copyreg.__newobj__  # type: ignore[attr-defined]  # typeshed does not have it
-    return new, (type(figure),), figure_state(figure), None, None, restore_figure
+def _dump(value: Any, pickler: Any) -> tuple[bytes, tuple[memoryview, ...]]:
+    file = io.BytesIO()
+    buffers: list[pickle.PickleBuffer] = []
+    pickler(file, 5, buffer_callback=buffers.append).dump(value)
+    return file.getvalue(), tuple([buffer.raw() for buffer in buffers]) if buffers else ()

@@ -161,6 +161,11 @@ class _Mapping(mmap.mmap):
 _mappings: weakref.WeakSet[_Mapping] = weakref.WeakSet()
 
 
+def is_frame(mapping: mmap.mmap) -> bool:
+    """Whether a memory map holds a received frame. Its arrays are ordinary values."""
+    return type(mapping) is _Mapping
+
+
 def writable(buffers: Sequence[bytes | memoryview]) -> list[bytearray | memoryview]:
     """Return copies of buffers that the caller may modify."""
     again: dict[int, memoryview] = {}

@@ -7,6 +7,7 @@ from typing import Any
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.errors import MpregError, RunCancelledError
+from mpreg_lab.protocol.differences import warn_again
 from mpreg_lab.protocol.messages import CallFailed, CallReturned
 from mpreg_lab.protocol.payload import add_note, loaded_error
 from mpreg_lab.step_context import cancel_with_step
@@ -66,7 +67,7 @@ class SingleCall:
             raise answer
         assert answer is not None
         if answer.printed:
-            terminal.write(answer.printed)
+            terminal.write(warn_again(answer.printed))
         if isinstance(answer, CallReturned):
             assert answer.value is not None
             return answer.value.value()

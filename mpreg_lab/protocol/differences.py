@@ -1,0 +1,164 @@
+"""Warn where the copies of its arguments make a step behave differently than in plain Python."""
+
+from __future__ import annotations
+
+import dis
+import pickle
+import re
+import warnings
+from collections import OrderedDict
+from collections.abc import Callable
+from contextvars import ContextVar
+from types import CodeType, FunctionType, MethodType
+from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
+
+from .copying import IMMUTABLE, StepMemo, are_immutable
+from .reducers import attributes_of, restored_generators
+
+_Arguments = tuple[Any, dict[str, Any]]
+
+
+class CopyWarning(UserWarning):
+    """A step has received a copy where plain Python passes the object itself, or the object instead of a copy."""
+
+
+def received(make: Callable[..., _Arguments], *given: Any) -> _Arguments:
+    """Return the arguments of the current step, and note what `check_arguments` needs to know about them.
+
+    Args:
+        make: Copies or loads the arguments. It is called with a memo and the other values.
+    """
+    memo = StepMemo()
+    generators: list[Any] = []
+    token = restored_generators.set(generators)
+    try:
+        args, kwargs = make(memo, *given)
+    finally:
+        restored_generators.reset(token)
+    if memo.uncopied:
+        warn_of_uncopied(memo)
+    markers = [
+        (type(value), state)
+        for value in (*args, *kwargs.values())
+        if type(value) not in _NO_MARKERS
+        and memo.get(id(value)) is not value
+        and (state := _marker_state(value)) is not None
+    ]
+    if generators or markers:
+        _watched.set(_Watched([(generator, _state(generator)) for generator in generators], markers))
+    return args, kwargs
+
+
+def warn_of_uncopied(memo: StepMemo) -> None:
+    """Warn about the values that a step shares with others because they cannot be copied, once for each."""
+    for value, reason in memo.uncopied:
+        name = type(value).__qualname__
+        if _is_new(value):
+            _warn(
+                f"a value of type {name} cannot be copied ({reason}), so steps share it with each other and with the "
+                "program. If they modify it, create it in the function instead"
+            )
+
+
+def check_arguments(function: Callable[..., Any], run: str, step: str) -> None:
+    """Warn if a step has repeated the random numbers of another, or has compared a copy with its original.
+
+    Call it when the function has ended in any way, in the context in which `received` was called.
+    """
+    watched = _watched.get()
+    if watched is None:
+        return
+    _watched.set(None)
+    for generator, before in watched.generators:
+        is_repeated = _state(generator) != before and _first(run, before, step) != step
+        if is_repeated and _is_first(run, "random"):
+            _warn(
+                "several steps have drawn the same random numbers, because each has a copy of a random generator in "
+                "its arguments or in the object that it calls. Give each step its own: rng.spawn(n), or a seed"
+            )
+    function = function.__func__ if type(function) is MethodType else function
+    if watched.markers and type(function) is FunctionType:
+        for name in _compared_names(function.__code__):
+            marker = function.__globals__.get(name)
+            if (type(marker), _marker_state(marker)) in watched.markers and _is_first(run, name):
+                _warn(
+                    f"{function.__name__}() compares a value with the object {name}, but its argument is a copy, "
+                    "which is a different object. Use a member of an Enum, a string or None as the marker"
+                )
+
+
+def warn_again(printed: str) -> str:
+    """Issue the warnings in the output of a step in this process, where its filters apply. Return the rest."""
+    if CopyWarning.__name__ not in printed:
+        return printed
+    for text in _PRINTED.findall(printed):
+        warnings.warn(text, CopyWarning, stacklevel=1)
+    return _PRINTED.sub("", printed)
+
+
+_PRINTED = re.compile(r"^.*differences\.py:\d+: CopyWarning: (.*)\n(?:  warnings\.warn.*\n)?", re.MULTILINE)
+
+
+def _warn(text: str) -> None:
+    warnings.warn(" ".join(text.split()), CopyWarning, stacklevel=1)
+
+
+class _Watched(NamedTuple):
+    generators: list[tuple[Any, bytes]]
+    """Each with its state before the step."""
+    markers: list[tuple[type, Any]]
+
+
+_watched: ContextVar[_Watched | None] = ContextVar("mpreg_watched", default=None)
+_warned: WeakValueDictionary[int, Any] = WeakValueDictionary()
+_seen: OrderedDict[tuple[str, int], object] = OrderedDict()
+_MOST_SEEN = 10_000
+_NO_MARKERS = IMMUTABLE | {list, dict, tuple}
+
+
+def _first(run: str, subject: object, answer: object) -> object:
+    """Return the first answer that was given for a subject in this run."""
+    if len(_seen) > _MOST_SEEN:
+        _seen.popitem(last=False)
+    return _seen.setdefault((run, hash(subject)), answer)
+
+
+def _is_first(run: str, subject: object) -> bool:
+    answer = object()
+    return _first(run, subject, answer) is answer
+
+
+def _is_new(value: Any) -> bool:
+    if not type(value).__weakrefoffset__:
+        return _is_first("", (type(value), id(value)))
+    is_new = id(value) not in _warned
+    _warned[id(value)] = value
+    return is_new
+
+
+def _state(generator: Any) -> bytes:
+    return pickle.dumps(generator.__reduce__()[2])
+
+
+def _marker_state(value: Any) -> Any:
+    """Return the attributes of an object that is only equal to itself, if they are constants. Otherwise None."""
+    kind: Any = type(value)
+    if kind in IMMUTABLE or kind.__eq__ is not object.__eq__ or kind.__reduce_ex__ is not object.__reduce_ex__:
+        return None
+    if kind.__reduce__ is not object.__reduce__ or issubclass(kind, type):
+        return None
+    named, slots = attributes_of(value)
+    return (named, slots) if are_immutable((named | slots).values()) else None
+
+
+def _compared_names(code: CodeType) -> set[str]:
+    """Return the global variables that are an operand of `is` or `==`."""
+    found = set()
+    steps = list(dis.get_instructions(code))
+    for i, step in enumerate(steps):
+        if step.opname == "IS_OP" or (step.opname == "COMPARE_OP" and step.argval in ("==", "!=")):
+            last, other = steps[i - 1], steps[i - 2]
+            operands = (last, other) if last.opname.startswith(("LOAD_FAST", "LOAD_DEREF")) else (last,)
+            found |= {operand.argval for operand in operands if operand.opname == "LOAD_GLOBAL"}
+    return found
