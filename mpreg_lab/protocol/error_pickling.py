@@ -199,7 +199,8 @@ def _traceback(frames: list[_FrameText]) -> TracebackType | None:
 def _build_traceback(frames: list[_FrameText]) -> Generator[TracebackType | None, Any]:
     builder = yield None
     built: list[TracebackType | None] = [None]
-    for file_name, function, first_line, line, module in reversed(frames):
+    for file_name, function, *lines, module in reversed(frames):
+        first_line, line = lines[0], lines[-1]  # Early stores lack the first line.
         names = {"__file__": file_name, "__name__": module, "__builder__": builder}
         try:
             exec(_stub(file_name, function, first_line, line), names)  # noqa: S102

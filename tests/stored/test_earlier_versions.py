@@ -98,6 +98,15 @@ def test_exceptions_load_with_their_causes_notes_and_tracebacks(runs):
     assert (type(checked).__name__, str(checked), checked.size) == ("TooSmallError", "6 is too small", 6)
 
 
+@pytest.mark.parametrize("store", ["3639fcc9"], indirect=True)
+def test_exceptions_load_whose_frames_lack_the_first_line_of_their_function(runs):
+    price, checked = runs["errors"].errors["price"], runs["errors"].errors["checked"]
+    assert (repr(price), repr(price.__cause__)) == ("ValueError('no price for tea')", "KeyError('tea')")
+    frame = traceback.extract_tb(price.__traceback__)[-1]
+    assert (frame.filename, frame.name, frame.lineno) == ("program.py", "look_up", 80)
+    assert "6 is too small" in str(checked)
+
+
 @with_code
 def test_a_failed_run_continues(runs):
     again = runs["errors"].rerun(from_failed=True)
