@@ -24,7 +24,7 @@ _PREFIX = "mpreg-"
 _PIECE_BYTES = 4 << 20
 _PARTS_AT_ONCE = 512
 _MOST_MAPPINGS = 128
-"""The maximum number of mappings of this process, each of which needs two open files. The usual limit is 1,024."""
+"""The maximum number of mappings of this process, each of which needs two open files."""
 _SMALL = 8
 """A buffer that is this many times smaller than its frame is copied, so that it does not keep the frame in memory."""
 
@@ -139,7 +139,7 @@ class IncomingFrame:
         """Return the frame. Raises ProtocolError if it is not complete."""
         if os.fstat(self._descriptor).st_size != self.size_bytes:
             raise ProtocolError("a frame in shared memory is not complete")
-        if len(_mappings) < _MOST_MAPPINGS:
+        if _may_map():
             with suppress(OSError):  # There are too many open files.
                 mapping = _Mapping(self._descriptor, self.size_bytes, access=mmap.ACCESS_COPY)
                 mapping.frame = self
@@ -166,13 +166,18 @@ def is_frame(mapping: mmap.mmap) -> bool:
     return type(mapping) is _Mapping
 
 
+def _may_map() -> bool:
+    """Return whether there is room for another mapping. Mappings use at most a quarter of the allowed open files."""
+    return len(_mappings) < min(_MOST_MAPPINGS, os.sysconf("SC_OPEN_MAX") // 8)
+
+
 def writable(buffers: Sequence[bytes | memoryview]) -> list[bytearray | memoryview]:
     """Return copies of buffers that the caller may modify."""
     again: dict[int, memoryview] = {}
     copies: list[bytearray | memoryview] = []
     for buffer in buffers:
         original = buffer.obj if type(buffer) is memoryview else None
-        if type(original) is not _Mapping or _SMALL * len(buffer) < len(original) or len(_mappings) >= _MOST_MAPPINGS:
+        if type(original) is not _Mapping or _SMALL * len(buffer) < len(original) or not _may_map():
             copies.append(bytearray(buffer))
             continue
         if id(original) not in again:

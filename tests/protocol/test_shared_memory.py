@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import resource
 import subprocess
 import sys
 from pathlib import Path
@@ -123,6 +124,18 @@ def test_many_frames_need_few_files(monkeypatch):
 
     assert list(map(bytes, frames)) == [b"%d" % i for i in range(10)]
     assert files() == before + 6
+
+
+def test_frames_leave_most_files_to_others_if_the_limit_is_low():
+    limits, before = resource.getrlimit(resource.RLIMIT_NOFILE), files()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (256, limits[1]))
+    try:
+        frames = [passed(b"%d" % i) for i in range(200)]
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+
+    assert list(map(bytes, frames)) == [b"%d" % i for i in range(200)]
+    assert files() <= before + 64
 
 
 def test_memory_is_released_if_it_is_not_enough(monkeypatch):

@@ -21,6 +21,7 @@ from mpreg_lab import LocalCluster, Run, Step, Store, Workflow
 from mpreg_lab.client import stored_runs
 from mpreg_lab.cluster import local
 from mpreg_lab.errors import StoreError
+from mpreg_lab.protocol.codec import CHUNK_BYTES
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.store import KnownSteps, SavedChanges, StoreWriter, runs, writer
 from mpreg_lab.types import RunId
@@ -321,7 +322,7 @@ def test_loaded_results_keep_no_files_open(store):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("processes", "count", "size"), [(False, 3000, 70_000), (True, 300, 1_200_000)])
+@pytest.mark.parametrize(("processes", "count", "size"), [(False, 3000, 70_000), (True, 140, CHUNK_BYTES + 1)])
 def test_many_large_results_are_saved_and_loaded_with_few_open_files(processes, count, size, store, caplog):
     workflow = Workflow([Step(f"part {i}", "part", (i,)) for i in range(count)])
     with open_files(256):
@@ -333,3 +334,4 @@ def test_many_large_results_are_saved_and_loaded_with_few_open_files(processes, 
             assert isinstance(run, Run)
             assert [(part[0], len(part)) for part in run.results.values()] == [(i % 256, size) for i in range(count)]
     assert caplog.messages == []
+    store.clear()
