@@ -108,8 +108,8 @@ def _items(items: list[Any], name: str = "") -> Parts:
 
 def _attributes(value: Any) -> Parts:
     for base in type(value).__mro__:
-        for name, slot in vars(base).items():
-            if isinstance(slot, types.MemberDescriptorType) and "__slots__" in vars(base):
+        for name, slot in vars(base).items() if "__slots__" in vars(base) else ():
+            if isinstance(slot, types.MemberDescriptorType):
                 yield f".{name}", getattr(value, name, "<unset>")
     if type(value).__dictoffset__:
         yield from ((f".{name}", item) for name, item in sorted(vars(value).items()))

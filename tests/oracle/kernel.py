@@ -16,6 +16,7 @@ import itertools
 import json
 import multiprocessing
 import os
+import re
 import sys
 import time
 import traceback
@@ -71,6 +72,7 @@ class Notebook:
     def __init__(self) -> None:
         self.shell = InteractiveShell.instance(config=Config({"HistoryManager": {"enabled": False}}))
         self.shell.showtraceback = lambda *_, **__: None  # type: ignore[method-assign]
+        self.shell.run_line_magic("xmode", "Minimal")  # IPython formats each error for its history.
         self.shell.ast_node_interactivity = "none"
         self.names = self.shell.user_ns
         self.names.update(observe=self._observe, manager=manager)
@@ -105,7 +107,7 @@ class Notebook:
     def program(self, seed: int) -> Iterator[None]:
         """End the process if a program hangs, and remove what the program leaves behind."""
         faulthandler.dump_traceback_later(_HANGS_S, exit=True)
-        folder, names = Path.cwd(), set(self.names)
+        folder, names, modules = Path.cwd(), set(self.names), set(sys.modules)
         yield
         os.chdir(folder)
         os.environ.pop(f"RATE_{seed}", None)
@@ -114,8 +116,9 @@ class Notebook:
             sys.modules["numpy"].set_printoptions(precision=8)
         for name in self.names.keys() - names:
             del self.names[name]
-        for name in ("lib", "conf", "shelf"):
-            sys.modules.pop(f"{name}_{seed}", None)
+        for name in sys.modules.keys() - modules:
+            if name.partition(".")[0].endswith(f"_{seed}") and str(folder) in repr(sys.modules[name]):
+                del sys.modules[name]
         faulthandler.cancel_dump_traceback_later()
 
 
@@ -137,7 +140,7 @@ def difference(cell: dict[str, Any], expected: Outcome, got: Outcome) -> str:
 
 
 def _has_words(words: list[str], messages: list[str]) -> bool:
-    return bool(words) and any(all(word in message for word in words) for message in messages)
+    return bool(words) and any(all(re.search(word, message) for word in words) for message in messages)
 
 
 def _first(error: BaseException) -> BaseException:

@@ -176,8 +176,10 @@ class Helper:
     """The source of the module `conf$`, which then has the version instead of `define`."""
     disturb: str = ""
     """What an earlier step does to the process of its node. Later steps must not see it."""
-    is_context: bool = False
-    """Whether it is state outside the program, which the cache does not consider."""
+    files: tuple[tuple[str, str], ...] = ()
+    """Further files, each with its name and its text."""
+    is_external: bool = False
+    """Whether it belongs to the file system, which the cache does not consider."""
 
 
 _RATE = "def $rate(x): return x * <k>"
@@ -186,10 +188,6 @@ _CONF = "RATE = <k>\nRATES = {'vat': <k>}\n_scale = <k>\ndef scaled(x): return x
 LATE_IMPORT = Helper(
     "import in a function", "$rate()", "def $rate():\n    import conf$\n    return conf$.RATE", "", _CONF
 )
-DECIMAL = Helper(
-    "decimal context", "str(decimal.Decimal(1) / 3)", "decimal.getcontext().prec = 3 + <k>", is_context=True
-)
-NUMPY_OPTIONS = Helper("NumPy options", "str(np.ones(1) / 3)", "np.set_printoptions(precision=<k>)", is_context=True)
 NESTED_JOBLIB = Helper(
     "nested joblib", "joblib.Parallel(2, os.environ['ORACLE_BACKEND'])(joblib.delayed($rate)(i) for i in (1, 2))", _RATE
 )
@@ -252,6 +250,18 @@ HELPERS = (
     Helper("module class", "conf$.Model().rate", "", "conf$.Model.rate = <k>", _CONF),
     Helper("getattr of a module", "getattr(conf$, 'rate'.upper())", "", "conf$.RATE = <k>", _CONF),
     Helper("imported function", "$rate(x)", "from conf$ import scaled as $rate", "conf$._scale = <k>", _CONF),
+    Helper(
+        "package that imports a module",
+        "package$.inner.rate()",
+        "import package$.inner",
+        "conf$.RATES['vat'] = <k>",
+        _CONF,
+        files=(
+            ("package$/__init__.py", ""),
+            ("package$/inner.py", "from .other import conf$\ndef rate(): return conf$.RATES['vat']"),
+            ("package$/other.py", "import conf$"),
+        ),
+    ),
     LATE_IMPORT,
     Helper(
         "environment variable",
@@ -259,16 +269,25 @@ HELPERS = (
         "os.environ['RATE$'] = '<k>'",
         "del os.environ['RATE$']; os.environ['RATE$'] = '<k>'",
         disturb="os.environ['RATE$'] = '99'",
-        is_context=True,
     ),
     Helper(
         "working directory",
         "pathlib.Path.cwd().name",
         "os.makedirs(folder$ := os.environ['ORACLE_FOLDER'] + '/<k>', exist_ok=True); os.chdir(folder$)",
         disturb="os.chdir('..')",
-        is_context=True,
+        is_external=True,
     ),
-    DECIMAL,
-    NUMPY_OPTIONS,
+    Helper(
+        "decimal context",
+        "str(decimal.Decimal(1) / 3)",
+        "decimal.getcontext().prec = 3 + <k>",
+        disturb="decimal.getcontext().prec = 2",
+    ),
+    Helper(
+        "NumPy options",
+        "str(np.ones(1) / 3)",
+        "np.set_printoptions(precision=<k>)",
+        disturb="np.set_printoptions(precision=5)",
+    ),
     NESTED_JOBLIB,
 )

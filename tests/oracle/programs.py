@@ -38,6 +38,20 @@ _IMPORTS = {
 }
 
 
+def named(text: str, seed: int) -> str:
+    """Replace `$name` and `name$` by names with the seed."""
+    return re.sub(r"\$(\w+)|(\w)\$", lambda found: f"{found[1] or found[2]}_{seed}", text)
+
+
+def with_imports(text: str, used_by: str = "") -> str:
+    """Import the libraries that either text names."""
+    names = set(re.findall(r"(?<![\w.])(?=([a-z]\w*)\.(\w+))", f"{text}\n{used_by}"))
+    dotted = {first for first, _ in names} | {f"{first}.{second}" for first, second in names}
+    lines = [_IMPORTS[name] for name in dotted & _IMPORTS.keys()]
+    lines += [f"import {name}" for name in dotted if name.startswith("sklearn.")]
+    return "\n".join([*sorted(lines), text])
+
+
 @dataclass(frozen=True)
 class Cell:
     """A cell of a notebook. Both forms pass the same values to `observe`."""
@@ -45,7 +59,7 @@ class Cell:
     source: str
     plain: str
     error_words: tuple[str, ...] = ()
-    """An error with all these words may replace the results. Empty: none may."""
+    """An error with all these words (regular expressions) may replace the results. Empty: none may."""
     warning_words: tuple[str, ...] = ()
     """A warning or error with all these words excuses other results. Empty: none does."""
 
@@ -100,9 +114,7 @@ class Choice:
             or (place.keyword and way is ways.MAP)
             or (way is ways.JOBLIB and (place.earlier or self.callable is places.ASYNC))
             or (helper is places.NESTED_JOBLIB and way is not ways.JOBLIB)
-            or (helper.is_context and self.cache)
-            # The settings of libraries are not sent to other processes.
-            or (helper in (places.DECIMAL, places.NUMPY_OPTIONS) and self.cluster.has_processes)
+            or (helper.is_external and self.cache)
         )
 
 
@@ -146,20 +158,17 @@ class Writer:
 
     def at_home(self, text: str) -> str:
         """Translate text that stands next to the definitions."""
-        return re.sub(r"\$(\w+)|(\w)\$", lambda found: f"{found[1] or found[2]}_{self.seed}", text)
+        return named(text, self.seed)
 
     def in_notebook(self, text: str) -> str:
         return self.at_home(re.sub(r"\$(?=\w)", "lib$.$", text) if self.choice.in_module else text)
 
     def with_imports(self, text: str, used_by: str = "") -> str:
-        names = set(re.findall(r"(?<![\w.])(?=([a-z]\w*)\.(\w+))", f"{text}\n{used_by}"))
-        dotted = {first for first, _ in names} | {f"{first}.{second}" for first, second in names}
-        lines = [_IMPORTS[name] for name in dotted & _IMPORTS.keys()]
-        lines += [f"import {name}" for name in dotted if name.startswith("sklearn.")]
-        lines += [f"import {name}" for name in dotted & {self.at_home("shelf$")}]
-        if self.choice.helper.module and self.choice.helper is not places.LATE_IMPORT:
-            lines.append(self.at_home("import conf$"))
-        return "\n".join([*sorted(lines), "from oracle.describe import describe", text])
+        """Add the imports that translated text needs, and those that `used_by` needs."""
+        modules = ["shelf$"] if self.choice.place is places.MODULE_ATTRIBUTE else []
+        modules += ["conf$"] if self.choice.helper.module and self.choice.helper is not places.LATE_IMPORT else []
+        lines = [self.at_home(f"import {module}") for module in modules]
+        return with_imports("\n".join([*lines, "from oracle.describe import describe", text]), used_by)
 
     def cell(self, source: str, plain: str | None = None) -> Cell:
         """Return a cell from translated text."""
@@ -172,12 +181,9 @@ class Writer:
     def definitions(self, *names: str) -> str:
         """Return the current version of some definitions, or of all."""
         value, place, helper = self.choice.value, self.choice.place, self.choice.helper
-        functions = [f"def $build(n):\n    {value.make}\n    {'$alter(v, n); ' if value.alter else ''}return v"]
-        functions += [f"def $alter(v, n): {value.alter}"] if value.alter else []
-        functions += [f"def $derive(v): return {value.derive}", "def $forward(v): return v"]
         parts = {
             "classes": value.classes,
-            "functions": "\n".join(functions),
+            "functions": f"{value.functions}\ndef $forward(v): return v",
             "value": place.hold,
             "helper": helper.define,
             "step": self._step(),
@@ -205,14 +211,14 @@ class Writer:
         return self.with_imports(self.definitions())
 
     def files(self) -> dict[str, str]:
-        choice, files = self.choice, {}
+        choice, files = self.choice, dict(self.choice.helper.files)
         if choice.helper.module:
             files["conf$.py"] = self.module("conf")
         if choice.place is places.MODULE_ATTRIBUTE:
             files["shelf$.py"] = "value = None"
         if choice.in_module:
             files[f"{'elsewhere/' if 'outside' in choice.home else ''}lib$.py"] = self.module("lib")
-        return {self.at_home(name): text for name, text in files.items()}
+        return {self.at_home(name): self.at_home(text) for name, text in files.items()}
 
     def setup(self) -> Cell:
         if not self.choice.in_module:
@@ -374,6 +380,16 @@ def _modify_result(writer: Writer) -> list[Cell]:
     return [writer.statement("$alter(getattr(got$[0], 'result', got$[0])[-1][1], 4)", 0)]
 
 
+def _modify_after_submit(writer: Writer) -> list[Cell]:
+    """A call receives its arguments as they were when it was submitted."""
+    call = writer.step_call()
+    alter = f"$alter({call.value}, 4)"
+    futures = f"futures$ = [cluster.submit({call.function}, {call.arguments()}) for x in (1, 2)]"
+    source = f"{futures}\n{alter}\nobserve(*[future.result() for future in futures$])"
+    plain = f"{ways.plain(call)}\nobserve(*got$)\n{alter}"
+    return [writer.cell(writer.in_notebook(source), writer.in_notebook(plain))]
+
+
 def _disturb_nodes(writer: Writer) -> list[Cell]:
     source = f"def disturb$(x): {writer.choice.helper.disturb}\nlist(cluster.map(disturb$, (1, 2)))"
     return [writer.cell(writer.in_notebook(source), "")]
@@ -409,7 +425,7 @@ def _nest_deeply(writer: Writer) -> list[Cell]:
     )
     return [
         writer.statement(source, 0),
-        replace(writer.call(Call("size$", "<value>", "deep$")), error_words=("deeply",)),
+        replace(writer.call(Call("size$", "<value>", "deep$")), error_words=("nest|deep",)),
     ]
 
 
@@ -437,6 +453,12 @@ EXTRAS = (
         lambda c: len(c.place.earlier) == 1 and c.value.alter and not c.value.refusal,
         _modify_result,
         weight=12,
+    ),
+    Extra(
+        "the notebook modifies a submitted argument",
+        lambda c: c.place in places.ARGUMENTS and c.value.alter and c.way is ways.SUBMIT and not c.value.refusal,
+        _modify_after_submit,
+        weight=24,
     ),
     Extra("a step changes its node", lambda c: c.helper.disturb and c.cluster.has_processes, _disturb_nodes, weight=40),
     Extra("rerun from a cached step", lambda c: c.cache and not c.value.refusal, _rerun, weight=2),

@@ -44,9 +44,9 @@ class Findings:
         return {seed: text for seed, text in sorted(self.differences.items()) if text}
 
 
-def batches(seeds: Iterable[int], processes: int = 1) -> list[list[Program]]:
+def batches(programs: Iterable[Program], processes: int = 1) -> list[list[Program]]:
     """Group programs so that few kernels and clusters must start."""
-    programs = sorted(map(generate, seeds), key=lambda program: ("store" in program.launch, program.launch))
+    programs = sorted(programs, key=lambda program: ("store" in program.launch, program.launch))
     found = []
     for has_pyarrow in (True, False):
         group = [program for program in programs if program.has_pyarrow == has_pyarrow]
@@ -135,9 +135,9 @@ def main() -> int:
         return bool(findings.failed)
     first = random.randrange(10**9) if options.first is None else options.first
     print(f"seeds {first} to {first + options.seeds - 1}", flush=True)
-    total = Findings()
+    total, programs = Findings(), map(generate, range(first, first + options.seeds))
     with ThreadPoolExecutor(options.processes) as pool:
-        for findings in pool.map(run_batch, batches(range(first, first + options.seeds), options.processes)):
+        for findings in pool.map(run_batch, batches(programs, options.processes)):
             total.differences |= findings.differences
             for seed, text in findings.failed.items():
                 shown = [f"    {line:.200}" for line in _printable(text).splitlines()[:4]]

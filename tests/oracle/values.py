@@ -22,6 +22,15 @@ class Value:
     refusal: tuple[str, ...] = ()
     """For a value that pickle refuses: the words of the error that may replace the result if it must be sent."""
 
+    @property
+    def functions(self) -> str:
+        """The definitions of `$build(n)`, `$alter(v, n)` and `$derive(v)`."""
+        lines = [f"def $build(n):\n    {self.make}"]
+        lines += (
+            ["    $alter(v, n)", "    return v", f"def $alter(v, n): {self.alter}"] if self.alter else ["    return v"]
+        )
+        return "\n".join([*lines, f"def $derive(v): return {self.derive}"])
+
 
 def _class(head: str, *body: str) -> str:
     return "\n    ".join([head, *body, "def probe(self): return <k>"])
@@ -84,6 +93,7 @@ _OBJECTS = (
             ("object that equals all", "class $Kind:", _INIT, "__eq__ = lambda *_: True", "__hash__ = lambda _: 0"),
             ("object with __deepcopy__", "class $Kind:", _INIT, "def __deepcopy__(self, memo): return self"),
             ("abstract base", "class $Base(abc.ABC): pass\nclass $Kind($Base):", _INIT),
+            ("metaclass", "class $Meta(type): pass\nclass $Kind(metaclass=$Meta):", _INIT),
             ("generic class", "class $Kind(typing.Generic[typing.AnyStr]):", _INIT),
         )
     ),
