@@ -60,7 +60,7 @@ def _encoded(write: Callable[[Message], _T], message: Message) -> _T:
     except OverflowError as exc:
         raise UnserialisableResultError(f"an integer of more than 64 bits cannot be sent: {exc}") from exc
     except UnicodeEncodeError as exc:
-        raise UnserialisableResultError(f"a string with surrogates cannot be sent: {exc}") from exc
+        raise UnserialisableResultError(f"a string with surrogates cannot be sent: {exc.object!r:.80}") from exc
     except RecursionError as exc:
         raise UnserialisableResultError("a value is nested too deeply to be sent") from exc
 
