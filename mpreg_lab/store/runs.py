@@ -185,7 +185,7 @@ class Store:
             with store_errors(self.folder), closing(self.connect(_WAIT_S)) as db:
                 runs = {id for (id,) in db.execute("SELECT id FROM run")}  # First, because further runs may begin.
                 self._remove(db, runs - self._in_progress(db))
-                self._remove_remains(db)
+                self.remove_remains(db)
         except BrokenStoreError as exc:
             with store_errors(self.folder), exclusive(self.folder, _WAIT_S):
                 if any(is_alive(self.folder, writer) for writer in writers(self.folder)):
@@ -324,7 +324,7 @@ class Store:
         for run in runs:
             shutil.rmtree(self.folder / "values" / run, ignore_errors=True)
 
-    def _remove_remains(self, db: sqlite3.Connection, own_writer: str = "") -> None:
+    def remove_remains(self, db: sqlite3.Connection, own_writer: str = "") -> None:
         """Remove the files of programs that were killed."""
         # A writer saves the files of a run before its row. The order of these three steps matters: if a folder exists,
         # and then its writer is gone, and then there is no row, there will never be one.

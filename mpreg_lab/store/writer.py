@@ -173,7 +173,7 @@ class StoreWriter:
         if self._lock is None:
             self._lock = WriterLock(self._store.folder, self.id, _WAIT_S)
             with suppress(OSError):  # The next writer tries again.
-                self._store._remove_remains(self._db, self.id)
+                self._store.remove_remains(self._db, self.id)
         return self._db
 
     def _disconnect(self) -> None:
