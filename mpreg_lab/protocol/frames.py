@@ -38,7 +38,7 @@ def copy_frame(value: Any, copy: Callable[[Any], Any], are_constant: Callable[[I
     made = value.copy(deep=False)
     made._mgr.blocks = tuple(blocks)
     if not is_lazy:  # Then `frame.columns.values` is writable.
-        made._mgr.axes = [axis.copy(deep=True) for axis in value.axes]
+        made._mgr.axes = [axis.copy(deep=True) for axis in value._mgr.axes]
     return made
 
 
