@@ -76,7 +76,7 @@ def test_a_brief_step_waits_for_the_slot_of_a_long_one():
         gate = Gate(cluster)
         cluster.call("echo", 1)
         with gate.closed():
-            long = cluster.submit(gate.enter, 0)
+            long = cluster.submit(lambda: gate.enter(0))
             assert gate.begun.wait(30)
             brief = cluster.submit("echo", 2)
             with pytest.raises(TimeoutError):
