@@ -28,6 +28,7 @@ from mpreg_lab.cluster.base_cluster import status_text
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.cluster.spec import default_slots, resource_names
 from mpreg_lab.cluster.standalone import StandaloneNode, read_token, run_node
+from mpreg_lab.engine.program import program
 from mpreg_lab.engine.usage import measure_process
 from mpreg_lab.errors import MpregError, NotationError, require
 from mpreg_lab.examples import EXAMPLES, Functions, load, offer
@@ -158,6 +159,7 @@ async def _until_interrupted(wanted: StandaloneNode) -> None:
     leave = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, leave.set)
+    program.is_here = False
     await run_node(wanted, lambda line: print(plain_text(line), flush=True), leave)
 
 

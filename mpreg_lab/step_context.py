@@ -76,6 +76,11 @@ def current_step() -> CurrentStep:
     return CurrentStep(*now[:4])
 
 
+def is_in_step() -> bool:
+    """Return whether the current thread or task runs a step."""
+    return _now.get() is not None
+
+
 def enter_step(run: RunId, step: StepName, attempt: int, node: NodeName, reports: Reports | None = None) -> None:
     """Set the step of the current thread or task. Called before each function call.
 

@@ -10,11 +10,13 @@ from functools import partial
 from operator import attrgetter
 from types import MappingProxyType
 from typing import Any, Protocol, Self
+from weakref import WeakSet
 
 import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.caller_context import CallerContext, contexts
+from mpreg_lab.engine.program import program
 from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.errors import (
     ConnectError,
@@ -122,6 +124,8 @@ class AsyncClient:
         client = cls("")
         client._share_values = share_values
         client._functions = functions
+        if functions is not None:
+            functions.clients.add(client)
         client._session = Session(dialer or client._address, workers)
         client._session.take(connection)
         return client
@@ -147,8 +151,9 @@ class AsyncClient:
             RoutingError: If no node can run one of the steps. No step was started.
             Exception: With `check`, the exception of the step that failed, or a RunFailedError if several failed.
         """
-        run = await self.submit(workflow, timeout=timeout)
-        return await (run if check else run.ended())
+        with program:
+            run = await self.submit(workflow, timeout=timeout)
+            return await (run if check else run.ended())
 
     async def submit(self, workflow: Workflow, *, timeout: float | None = None) -> Run:
         """Start a workflow and return its run without waiting for it.
@@ -208,8 +213,7 @@ class AsyncClient:
             return False
         plan = validate(workflow)
         check_arguments(plan.workflow.steps)
-        names = {step.function for step in plan.workflow.steps}
-        if self._functions is not None and not self._functions.is_current(names):
+        if self._functions is not None and not self._functions.is_current(plan.workflow.steps):
             return False
         earlier = len(started)
         try:
@@ -230,7 +234,7 @@ class AsyncClient:
         if peer is None or not self._session.is_direct or references(step):
             return None
         check_arguments((step,))
-        if self._functions is not None and not self._functions.is_current({step.function}):
+        if self._functions is not None and not self._functions.is_current((step,)):
             return None
         self._check_room(peer)
         if not (waits or self._share_values):
@@ -437,6 +441,7 @@ class AsyncClient:
                 keep=True,
                 earlier=earlier,
                 results=dict(results),
+                fresh=plan.fresh,
                 local=local,
                 settings=context.settings if local is None and peer.connection.trusted else "",
             )
@@ -504,6 +509,9 @@ class AsyncClient:
 class LocalFunctions(Protocol):
     """The functions of a cluster that was launched in this process."""
 
+    clients: WeakSet[AsyncClient]
+    """The clients whose steps use them."""
+
     def offered(self, function: Callable[..., Any], *, waits: bool) -> FunctionName | Callable[..., Any]:
         """Return the name of a function if the nodes have it now. Its code is then sent to each node only once.
 
@@ -521,8 +529,8 @@ class LocalFunctions(Protocol):
         Can be called on any thread.
         """
 
-    def is_current(self, names: set[FunctionName]) -> bool:
-        """Return whether the nodes have the latest version of these functions. Can be called on any thread."""
+    def is_current(self, steps: Sequence[Step]) -> bool:
+        """Return whether the nodes have the latest version of all that these steps use. Can be called on any thread."""
 
     async def refresh(
         self, workflow: Workflow, client: AsyncClient, *, uses_earlier: bool

@@ -30,7 +30,7 @@ from mpreg_lab.errors import (
     WrongThreadError,
 )
 from mpreg_lab.protocol.copying import copied_arguments
-from mpreg_lab.protocol.identity import variables_of
+from mpreg_lab.protocol.parts import variables_of
 from mpreg_lab.protocol.payload import CannotTravelError, Payload, message_of
 from mpreg_lab.step_context import CurrentStep, enter_step, leave_step
 from mpreg_lab.types import NodeName, StepName

@@ -566,6 +566,7 @@ class GrowingRun(OpenRun):
         timeout: Seconds after which the run is cancelled. None: no limit.
         earlier: Steps whose results are reused, if the workflow runs again. None: it is a new run.
         context: The settings for the steps. None: those of the current thread.
+        fresh: See `Plan.fresh`.
 
     Raises:
         MpregError: If the first steps cannot start.
@@ -578,6 +579,7 @@ class GrowingRun(OpenRun):
         timeout: float | None,
         earlier: Earlier | None = None,
         context: CallerContext | None = None,
+        fresh: tuple[StepName, ...] = (),
     ) -> None:
         super().__init__(client, workflow.name, timeout=timeout)
         self._context: CallerContext | None = context or CallerContext()
@@ -585,6 +587,7 @@ class GrowingRun(OpenRun):
         self.template = self._whole
         self._earlier = {**inputs, **(earlier or {})}
         self._is_rerun = earlier is not None
+        self._uncached = frozenset(fresh)
         self._growth = Growth(self._whole)
         self._changes = runtime.Event()
         self._start_steps()
@@ -610,11 +613,10 @@ class GrowingRun(OpenRun):
                 found[str(name)] = [there[step] for step in groups[name]] if name in groups else there[name]
         return found
 
-    def _rerun(self, keep: tuple[StepName, ...], timeout: float | None) -> Future[Run]:
+    def _rerun(self, keep: tuple[StepName, ...], from_step: str | None, timeout: float | None) -> Future[Run]:
         earlier = {step: self._find(step) for step in keep}
-        return start_growing(
-            self._client, with_latest_functions(self._whole), self.timeout if timeout is None else timeout, earlier
-        )
+        timeout = self.timeout if timeout is None else timeout
+        return start_growing(self._client, with_latest_functions(self._whole), timeout, earlier, self._fresh(from_step))
 
     def _grow(self) -> None:
         until_s = math.inf if self.timeout is None else self._began_s + self.timeout
@@ -678,13 +680,14 @@ class GrowingRun(OpenRun):
     def _submit(self, workflow: Workflow) -> Run:
         """Start steps of this run, or reuse their earlier results. If a rerun is refused, raise the exception."""
         earlier = {step.name: self._earlier.pop(step.name) for step in workflow.steps if step.name in self._earlier}
-        if not earlier and (self._parts or not self._is_rerun):
+        fresh = tuple([step.name for step in workflow.steps if step.cache and step.name in self._uncached])
+        if not earlier and not fresh and (self._parts or not self._is_rerun):
             with self.collecting():
                 return self._client._submit_workflow(workflow, self._context)
         # A lost result is computed again only if it is returned, or needed in the same part.
         later = self._growth.needed_later([step.name for step in workflow.steps])
         plan = validate(replace(workflow, returns=(*(workflow.returns or ()), *later)))
-        plan = replace(plan, earlier={**plan.earlier, **earlier})
+        plan = replace(plan, earlier={**plan.earlier, **earlier}, fresh=fresh)
         run = self._client._rerun(plan, None, self._context, listed=False, lazy=bool(later))
         self.add_run(run)
         return run
@@ -710,19 +713,23 @@ class GrowingRun(OpenRun):
 
 
 def start_growing(
-    client: Client, workflow: GrowingWorkflow, timeout: float | None, earlier: Earlier | None = None
+    client: Client,
+    workflow: GrowingWorkflow,
+    timeout: float | None,
+    earlier: Earlier | None = None,
+    fresh: tuple[StepName, ...] = (),
 ) -> Future[Run]:
     """Start a workflow in a thread, because this waits for the cluster. The caller can be on any event loop.
 
     Args:
-        earlier: See GrowingRun.
+        earlier, fresh: See GrowingRun.
     """
     started: Future[Run] = Future()
     context = CallerContext()
 
     def start() -> None:
         try:
-            run = GrowingRun(client, workflow, timeout, earlier, context)
+            run = GrowingRun(client, workflow, timeout, earlier, context, fresh)
             client.runs.add(run)
             started.set_result(run)
         except Exception as error:  # noqa: BLE001  # raised where the result is requested

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import files, runtime, terminal
 from mpreg_lab.engine.driver import LIVE_S
+from mpreg_lab.engine.program import program
 from mpreg_lab.errors import (
     MpregError,
     NodeLostError,
@@ -32,7 +33,7 @@ from mpreg_lab.errors import (
     WrongThreadError,
 )
 from mpreg_lab.protocol.copying import IMMUTABLE
-from mpreg_lab.protocol.identity import checksum
+from mpreg_lab.protocol.fingerprint import fingerprint
 from mpreg_lab.protocol.messages import RemoteResult, RunDone, StepError
 from mpreg_lab.protocol.mpreg import raised
 from mpreg_lab.protocol.payload import Payload, add_note, loaded_error, message_of
@@ -137,8 +138,8 @@ class Run(SavedRun):
         """The results by the key of the step, as far as they are in this process and a store needs them."""
         self._payloads: dict[StepName, Payload] = {}
         self._values: dict[StepName, Any] = {}
-        self.taken: dict[str | tuple[Any, ...], tuple[int, int]] = {}
-        """The results that the caller has received and may modify, by name, with their checksums at that moment."""
+        self.taken: dict[str | tuple[Any, ...], bytes] = {}
+        """The results that the caller has received and may modify, by name, with their digests at that moment."""
         self._discarded: set[StepName] = set()
         self._loaded_errors: dict[StepName, Exception] = {}
         self._unloaded_errors: tuple[StepError, ...] = ()
@@ -231,7 +232,7 @@ class Run(SavedRun):
     def _noted(self, name: str | tuple[Any, ...], found: Any) -> Any:
         """Note that the caller receives a result."""
         if type(found) not in IMMUTABLE and name not in self.taken:
-            self.taken[name] = checksum(found)
+            self.taken[name] = fingerprint(found).digest
         return found
 
     def _item(self, name: str | tuple[Any, ...]) -> Any:
@@ -322,7 +323,8 @@ class Run(SavedRun):
         if self._owner.here:
             raise WrongThreadError("waiting for a run on the event loop of the cluster would deadlock. Use `await run`")
         try:
-            return wait(self, self._done, timeout)
+            with program:
+                return wait(self, self._done, timeout)
         except KeyboardInterrupt:
             self.cancel()
             raise
@@ -419,8 +421,8 @@ class Run(SavedRun):
 
         Args:
             from_failed: Whether to reuse the results of all steps that succeeded, and run only the others.
-            from_step: The name of a step or fan-out that runs again, together with all steps that depend on it. Results
-                of other steps are reused. Without `from_step` and `from_failed`, all steps run.
+            from_step: The name of a step or fan-out that runs again, even with `cache`, together with all steps that
+                depend on it. Results of other steps are reused. Without `from_step` and `from_failed`, all steps run.
             timeout: Seconds after which the new run is cancelled. None: the timeout of this run.
             check: Whether to raise an exception if the new run fails. Otherwise, see its `exception`.
             wait: Whether to wait until the new run has ended. An interrupt then cancels it.
@@ -441,14 +443,15 @@ class Run(SavedRun):
             raise WrongThreadError(
                 "rerun() on the event loop of the cluster would deadlock. Use `await run.rerun_async()`"
             )
-        again = self._rerun(keep, timeout)
-        try:
-            run = again.result()
-        except KeyboardInterrupt:
-            again.add_done_callback(_cancel)
-            raise
-        if wait:
-            run.join()
+        with program:
+            again = self._rerun(keep, from_step, timeout)
+            try:
+                run = again.result()
+            except KeyboardInterrupt:
+                again.add_done_callback(_cancel)
+                raise
+            if wait:
+                run.join()
         return run.wait() if wait and check else run
 
     async def rerun_async(
@@ -462,16 +465,21 @@ class Run(SavedRun):
     ) -> Run:
         """Async variant of `rerun`. Works on any event loop."""
         keep = self._kept(from_failed, from_step)
-        again = self._rerun(keep, timeout)
-        run = await started_run(again)
-        if not wait:
-            return run
-        return await (run if check else run.ended())
+        with program:
+            run = await started_run(self._rerun(keep, from_step, timeout))
+            if not wait:
+                return run
+            return await (run if check else run.ended())
 
-    def _rerun(self, keep: tuple[StepName, ...], timeout: float | None) -> Future[Run]:
+    def _rerun(self, keep: tuple[StepName, ...], from_step: str | None, timeout: float | None) -> Future[Run]:
         workflow = with_latest_functions(self.template or self.workflow)
-        plan = replace(self.plan, workflow=workflow, earlier={step: self._find(step) for step in keep})
+        earlier = {step: self._find(step) for step in keep}
+        plan = replace(self.plan, workflow=workflow, earlier=earlier, fresh=self._fresh(from_step))
         return self._owner.rerun(plan, self.timeout if timeout is None else timeout)
+
+    def _fresh(self, from_step: str | None) -> tuple[StepName, ...]:
+        """Return the steps of a rerun that do not use the cache."""
+        return () if from_step is None else tuple(self.record.members(StepName(from_step)))
 
     def _kept(self, from_failed: bool, from_step: str | None) -> tuple[StepName, ...]:
         """Return the steps whose results are reused."""

@@ -527,7 +527,7 @@ class StoredRunOwner(RunOwner):
 
     def rerun(self, plan: Plan, timeout: float | None) -> Future[Run]:
         if isinstance(plan.workflow, GrowingWorkflow):
-            return start_growing(self._blocking, plan.workflow, timeout, plan.earlier)
+            return start_growing(self._blocking, plan.workflow, timeout, plan.earlier, plan.fresh)
         return super().rerun(plan, timeout)
 
     def results(self, run: RunId, steps: Iterable[StepName]) -> dict[StepName, Payload]:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.caller_context import CallerContext
+from mpreg_lab.engine.program import program
 from mpreg_lab.errors import ConnectionLostError
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.protocol.messages import Member
@@ -86,7 +87,7 @@ class Client(Executor):
     @hide_internal_frames
     def run(self, workflow: Workflow, *, timeout: float | None = None, check: bool = True) -> Run:
         """Run a workflow and wait until it has ended. An interrupt cancels the run. See AsyncClient.run."""
-        with _CancelledByInterrupt(self._loop) as started:
+        with program, _CancelledByInterrupt(self._loop) as started:
             run = self._submit(workflow, timeout, started, "run()", waits=True)
             run.join()
         return run.wait() if check else run
@@ -363,8 +364,9 @@ class Client(Executor):
 
     async def run_async(self, workflow: Workflow, *, timeout: float | None = None, check: bool = True) -> Run:
         """Async variant of `run`. Works on any event loop. Cancelling the awaiting task cancels the run."""
-        run = await self.submit_async(workflow, timeout=timeout)
-        return await (run if check else run.ended())
+        with program:
+            run = await self.submit_async(workflow, timeout=timeout)
+            return await (run if check else run.ended())
 
     async def submit_async(self, workflow: Workflow, *, timeout: float | None = None) -> Run:
         """Async variant of `submit`. Works on any event loop."""

@@ -37,8 +37,8 @@ from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.plan import DEFINE, SENT_FUNCTION, Plan, validate
 
 from .base_cluster import BaseCluster
-from .functions import FunctionVersions
 from .spec import node_specs, resource_names
+from .versions import FunctionVersions
 
 F = TypeVar("F", bound=Callable[..., Any])
 

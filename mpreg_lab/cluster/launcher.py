@@ -19,8 +19,10 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.errors import ClusterSpecError
 from mpreg_lab.node.client_runs import RunObserver
+from mpreg_lab.node.module_copies import Differences
 from mpreg_lab.node.mpreg_servers import MpregServers
 from mpreg_lab.protocol.messages import FunctionInfo, Member
+from mpreg_lab.protocol.module_state import Place
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
@@ -130,9 +132,16 @@ class Handle(Protocol):
             ConnectionError: If the node has ended.
         """
 
-    async def update_classes(self, classes: Payload) -> None:
-        """Send a list of classes that have changed, if the node has its own process. Raises the same exceptions."""
+    async def load(self, values: Payload) -> None:
+        """Send a list of values that replace their earlier versions when they are loaded, such as classes.
+
+        Only for a node with its own process. Raises the exceptions of `register`.
+        """
         return
+
+    async def compare_modules(self, digests: Mapping[Place, str]) -> Differences:
+        """Return where the user's modules on the node differ from these. Raises ClusterError if it has ended."""
+        return Differences()
 
     async def unregister(self, name: FunctionName) -> None:
         """Remove a function from the node. `Launcher.introduce` informs the other nodes. Raises ConnectionError if the

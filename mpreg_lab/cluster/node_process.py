@@ -10,20 +10,21 @@ import os
 import select
 import signal
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from pathlib import Path
-from types import FunctionType, ModuleType
 
 import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.engine import pools
+from mpreg_lab.engine.program import program
 from mpreg_lab.engine.usage import measure_process
-from mpreg_lab.errors import ClusterError, MpregError
+from mpreg_lab.errors import MpregError
+from mpreg_lab.node.module_copies import Differences, modules
 from mpreg_lab.node.process_state import ProcessState
-from mpreg_lab.protocol.identity import is_library
+from mpreg_lab.protocol.libraries import is_library
 from mpreg_lab.protocol.messages import Member
+from mpreg_lab.protocol.module_state import Place
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.faulty import Network, NetworkFaults
 from mpreg_lab.transport.tls import Tls
@@ -80,6 +81,7 @@ async def _live(orders: int, answers: int) -> None:
 
     runtime.Thread(target=_watch, args=(orders, take), name="mpreg-orders", daemon=True).start()
     state = ProcessState()
+    program.is_here = False
     pools.send_code()
     websocket.load()  # Otherwise, the first heartbeats would be late.
     setup = await given.get()
@@ -105,8 +107,8 @@ async def _live(orders: int, answers: int) -> None:
     await handle.stop()
 
 
-def _import(modules: Iterable[str]) -> None:
-    for name in modules:
+def _import(names: Iterable[str]) -> None:
+    for name in names:
         with suppress(Exception):  # Some modules cannot be imported directly.
             importlib.import_module(name)
 
@@ -120,7 +122,11 @@ async def _done(order: Order, handle: InProcessHandle, network: Network, state: 
                 state.relocate(order.directory, order.import_path, order.environment, order.umask)
                 multiprocessing.current_process().authkey = bytes.fromhex(order.authkey)
             case ReloadModules():
-                await asyncio.to_thread(_reload_modules)
+                await asyncio.to_thread(modules.reload)
+            case CompareModules():
+                differences, took_s = await asyncio.to_thread(_compare, order)
+                handle.node.loading_s += took_s
+                return Answer(handle.member, differences=differences)
             case ListLibraries():
                 return Answer(handle.member, libraries=tuple(filter(is_library, tuple(sys.modules))))
             case ApplyFaults():
@@ -131,56 +137,10 @@ async def _done(order: Order, handle: InProcessHandle, network: Network, state: 
     return Answer(handle.member)
 
 
-_loaded_s: dict[str, float] = {}
-"""When each module was last reloaded."""
-_started_s = runtime.time()
-_reloading = runtime.Lock()
-
-
-def _reload_modules() -> None:
-    """Reload the user modules whose files have changed, and those that use them.
-
-    Raises:
-        ClusterError: If one cannot be loaded.
-    """
-    failed = []
-    with _reloading:
-        own = {
-            name: module for name, module in tuple(sys.modules.items()) if name != "__main__" and not is_library(name)
-        }
-        for name in _changed(own):
-            _loaded_s[name] = runtime.time()
-            try:
-                importlib.reload(own[name])
-            except (Exception, SystemExit) as exc:  # noqa: BLE001 - runs code of the user
-                failed.append(f"{name} ({type(exc).__name__}: {exc})")
-    if failed:
-        raise ClusterError(
-            f"the new version of {', '.join(failed)} cannot be loaded, so functions may use the earlier one"
-        )
-
-
-def _changed(modules: Mapping[str, ModuleType]) -> list[str]:
-    """Return the modules whose files have changed, each followed by the modules that have imported objects from it."""
-    changed: list[str] = []
-    visited: set[str] = set()
-
-    def visit(name: str) -> None:
-        if name in visited:
-            return
-        visited.add(name)
-        values = [*vars(modules[name]).values()]
-        kinds = [value if isinstance(value, type | FunctionType) else type(value) for value in values]
-        used = {kind.__module__ for kind in kinds} & modules.keys()
-        for each in used:
-            visit(each)
-        file = Path(modules[name].__file__ or "")
-        if used & {*changed} or (file.exists() and file.stat().st_mtime > _loaded_s.get(name, _started_s)):
-            changed.append(name)
-
-    for name in modules:
-        visit(name)
-    return changed
+def _compare(order: CompareModules) -> tuple[Differences, float]:
+    """Compare modules, and return the processor time too: importing them counts as loading functions."""
+    began_s = runtime.thread_time()
+    return modules.compare(order.digests), runtime.thread_time() - began_s
 
 
 async def _answer(answers: int, done: asyncio.Task[Answer], before: asyncio.Future[None] | None) -> None:
@@ -261,11 +221,27 @@ class ReloadModules(msgspec.Struct, frozen=True, tag="reload"):
     """Reload the user modules whose files have changed."""
 
 
+class CompareModules(msgspec.Struct, frozen=True, tag="compare"):
+    """Import user modules, and return where their digests differ from these."""
+
+    digests: tuple[tuple[Place, str], ...]
+
+
 class Leave(msgspec.Struct, frozen=True, tag="leave"):
     """Leave the cluster and end. There is no answer."""
 
 
-Order = SetUp | ImportLibraries | ListLibraries | Introduce | Location | ApplyFaults | ReloadModules | Leave
+Order = (
+    SetUp
+    | ImportLibraries
+    | ListLibraries
+    | Introduce
+    | Location
+    | ApplyFaults
+    | ReloadModules
+    | CompareModules
+    | Leave
+)
 
 
 class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -274,6 +250,7 @@ class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
     member: Member | None = None
     error: str | None = None
     libraries: tuple[str, ...] = ()
+    differences: Differences | None = None
 
 
 # These functions use `json`, because paths and environment variables can contain surrogates, which msgspec rejects.

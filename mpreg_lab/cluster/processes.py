@@ -22,6 +22,7 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.output import MATPLOTLIB_BACKEND
 from mpreg_lab.errors import ClusterError, ClusterSpecError, ConnectError, FunctionError
 from mpreg_lab.node.cluster_peers import Dial
+from mpreg_lab.node.module_copies import Differences
 from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import (
     Belief,
@@ -34,6 +35,7 @@ from mpreg_lab.protocol.messages import (
     Register,
     Unregister,
 )
+from mpreg_lab.protocol.module_state import Place
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.faulty import NetworkFaults
@@ -46,6 +48,7 @@ from .node_process import (
     BOOT,
     Answer,
     ApplyFaults,
+    CompareModules,
     ImportLibraries,
     Introduce,
     Leave,
@@ -239,8 +242,15 @@ class ProcessHandle(Handle):
         assert failed is not None
         raise failed
 
-    async def update_classes(self, classes: Payload) -> None:
-        await self._request(Register, classes)
+    async def load(self, values: Payload) -> None:
+        await self._request(Register, values)
+
+    async def compare_modules(self, digests: Mapping[Place, str]) -> Differences:
+        start_s = runtime.monotonic()
+        answer = await self._execute(CompareModules(tuple(digests.items())))
+        if runtime.monotonic() - start_s > _SLOW_S:
+            self._on_slow(self)
+        return answer.differences or Differences()
 
     async def unregister(self, name: FunctionName) -> None:
         async with self._registering:

@@ -14,7 +14,8 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import MpregError
-from mpreg_lab.protocol.messages import ClearCache, Done, Keep, Recall, Recalled
+from mpreg_lab.protocol.cached_results import loading_for, pack_result, unpack_result
+from mpreg_lab.protocol.messages import Caching, ClearCache, Done, Keep, Recall, Recalled
 from mpreg_lab.protocol.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName
@@ -22,6 +23,7 @@ from mpreg_lab.types import NodeName
 if TYPE_CHECKING:
     from mpreg_lab.store import CacheFolder
 
+    from .call_keys import CallKey
     from .node import Node
 
 CACHE_BYTES = 256 << 20
@@ -89,6 +91,13 @@ def keeper(key: str, nodes: Collection[NodeName]) -> NodeName:
     return max(nodes, key=lambda node: hashlib.blake2b(f"{key}/{node}".encode(errors="surrogatepass")).digest())
 
 
+def _unpacked(found: Payload | None) -> Payload | None:
+    try:
+        return None if found is None else unpack_result(found)
+    except MpregError:
+        return None  # It is computed again.
+
+
 class Cache:
     """The cache of one node, with access to the caches of the others.
 
@@ -109,12 +118,15 @@ class Cache:
         """The handler of each message type."""
         return {Recall: self._on_recall, Keep: self._on_keep, ClearCache: self._on_clear_cache}
 
-    async def find(self, key: str, ttl_s: float | None) -> Payload | None:
+    async def find(self, call: CallKey, caching: Caching) -> Payload | None:
         """Return the cached result of an equal call. None if there is none, or its node does not reply."""
-        found = await self._find(key, ttl_s)
-        if found is None and self._folder is not None:
-            return await asyncio.to_thread(self._folder.get, key, ttl_s)
-        return found
+        if caching.fresh:
+            return None
+        found = await self._find(call.key, caching.ttl_s)
+        with loading_for(call.references):
+            if found is None and self._folder is not None:
+                found = await asyncio.to_thread(self._folder.get, call.key, caching.ttl_s)
+            return _unpacked(found)
 
     async def _find(self, key: str, ttl_s: float | None) -> Payload | None:
         node = self._keeper(key)
@@ -128,9 +140,11 @@ class Cache:
             return None
         return reply.value if isinstance(reply, Recalled) else None
 
-    def find_now(self, key: str, ttl_s: float | None) -> Payload | None:
+    def find_now(self, call: CallKey, caching: Caching) -> Payload | None:
         """Like `find`, for worker threads."""
-        finding = self._find(key, ttl_s)
+        if caching.fresh:
+            return None
+        finding = self._find(call.key, caching.ttl_s)
         try:
             found = asyncio.run_coroutine_threadsafe(finding, self._loop)
         except RuntimeError:
@@ -140,13 +154,16 @@ class Cache:
         payload = None
         with contextlib.suppress(TimeoutError, concurrent.futures.CancelledError):
             payload = found.result(2 * ANSWER_S)
-        return self._folder.get(key, ttl_s) if payload is None and self._folder is not None else payload
+        with loading_for(call.references):
+            if payload is None and self._folder is not None:
+                payload = self._folder.get(call.key, caching.ttl_s)
+            return _unpacked(payload)
 
-    def keep(self, key: str, value: Payload) -> str | None:
+    def keep(self, call: CallKey, value: Payload) -> str | None:
         """Cache the result of a call. Return why it cannot be cached, or None. It is encoded in the calling thread."""
+        key = call.key
         try:
-            # Encode a new payload. The original would keep the encoded bytes in memory until the run is forgotten.
-            head, buffers = Payload(value.value()).pack()
+            head, buffers = pack_result(value, call.references)
         except CannotTravelError as exc:
             return f"{exc.culprit} at {exc.path} cannot be stored"
         size_bytes = len(head) + sum(map(len, buffers))

@@ -37,6 +37,7 @@ from mpreg_lab.types import NodeName, RunId, StepName
 
 from . import executor
 from .cache import Cache
+from .call_keys import forget_run
 from .dispatcher import Dispatcher
 from .executor import Executor, Job
 from .functions import FunctionTable
@@ -227,6 +228,7 @@ class NodeCalls:
             self._values.pop(run, None)
             self._origins.pop(run, None)
             self._received.pop(run, None)
+            forget_run(run)
             if (now_s := runtime.monotonic()) >= self._next_trim_s:
                 self._next_trim_s = now_s + _TRIM_S
                 self._lock.send(lambda: self._lock.loop.call_later(_TRIM_S, _return_memory))

@@ -205,6 +205,7 @@ class EntryRun:
         self._has_shared: dict[NodeName, set[StepName]] = {}
         self._timeout_s = submit.timeout_s
         self._lazy = submit.lazy
+        self._fresh = frozenset(submit.fresh)
         self._settings = submit.settings
         self._node = node
         self._send = send
@@ -466,7 +467,7 @@ class EntryRun:
             self._arguments[key],
             piece.attempt,
             bool(self._plan.needs[key]) or key in self._shared_by,
-            _caching(step) if step.cache else None,
+            _caching(step, fresh=step.name in self._fresh) if step.cache else None,
             self._discards(key) if self._partial else (),
             fetches,
         )
@@ -744,8 +745,8 @@ def _earlier_steps(
             yield from ((here, there, sources[run]) for here, there in steps.items())
 
 
-def _caching(step: Step) -> Caching:
-    return Caching(tuple(sorted(step.resources)), step.cache_ttl_s)
+def _caching(step: Step, *, fresh: bool) -> Caching:
+    return Caching(tuple(sorted(step.resources)), step.cache_ttl_s, fresh)
 
 
 def _sources(reuse: Reuse | None) -> frozenset[RunId]:

@@ -13,7 +13,7 @@ import reprlib
 import sys
 import traceback
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable
 from contextvars import Context
 from functools import partial
 from typing import Any, NoReturn
@@ -30,9 +30,7 @@ from mpreg_lab.engine.usage import Meter
 from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.errors import NodeLostError, RemoteError, UnknownFunctionError, UnserialisableResultError
 from mpreg_lab.protocol.copying import copied_result
-from mpreg_lab.protocol.identity import UnstableValueError, call_key
 from mpreg_lab.protocol.messages import (
-    Caching,
     Call,
     CallFailed,
     CallHandedBack,
@@ -49,8 +47,11 @@ from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 
 from .cache import Cache
+from .call_keys import CallKey, NotComparableError, key_of
+from .changed_variables import ChangedVariables
 from .dispatcher import TICK_S, Batch, Dispatcher
 from .functions import Function
+from .module_copies import modules
 from .process_state import ProcessState
 from .state_lock import StateLock
 
@@ -198,6 +199,7 @@ class Executor:
         self.late = 0
         self.interrupts = False
         self.process_state: ProcessState | None = None
+        self._changed_variables = ChangedVariables()
         self._busy = busy
         self._node = node
         self._cache = cache
@@ -531,27 +533,32 @@ class Executor:
         """Make a call on this thread, and return its outcome."""
         if job.unfetched is not None and job.unfetched.key == call.key:
             return job.unfetched
+        key = None
         try:
             if function is None:
                 raise _missing_function(call)
             enter_step(job.run, call.step, call.attempt, self._node, printed)
             run = self._enter(job, call, printed).run
-            args, kwargs = self._arguments(job, call)
-            key = None
             if call.caching is not None and self._cache is not None:
-                key = _key(call, call.caching, function, args, kwargs, printed)
-                if key is not None and (found := self._cache.find_now(key, call.caching.ttl_s)) is not None:
-                    return _cached(job, call, found, began_s)
+                key = self._key(job, call, function, printed)
+                if key is not None and (found := self._cache.find_now(key, call.caching)) is not None:
+                    return self._cached(job, call, found, began_s)
+            args, kwargs = self._arguments(job, call)
+            observed = None if key is None and self.process_state is None else self._observe(call, function, args, key)
             if self.interrupts:
                 value = interruptible(_attempt(job.run, call), run, function, *args, **kwargs)
             else:
                 value = run(function, *args, **kwargs)
             del args, kwargs  # Otherwise, `copied_result` would copy a result that is an argument.
+            if observed is not None:
+                run(observed)
             kept = value if type(value) in _PLAIN or self._share_values else copied_result(value)
             return self._returned(job, call, kept, began_s, printed, key)
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
             return _raised(job, call, error, began_s, printed)
         finally:
+            if key is not None:
+                key.end()
             if seeding or self.process_state is not None:
                 self._leave(job, call)
 
@@ -560,16 +567,19 @@ class Executor:
     ) -> CallReturned | CallFailed:
         if job.unfetched is not None and job.unfetched.key == call.key:
             return job.unfetched
+        key = None
         try:
             variables = self._enter(job, call, printed)
-            args, kwargs = self._arguments(job, call)
-            key = None
             if call.caching is not None and self._cache is not None:
-                key = _key(call, call.caching, function, args, kwargs, printed)
-                if key is not None and (found := await self._cache.find(key, call.caching.ttl_s)) is not None:
-                    return _cached(job, call, found, began_s)
+                key = self._key(job, call, function, printed)
+                if key is not None and (found := await self._cache.find(key, call.caching)) is not None:
+                    return self._cached(job, call, found, began_s)
+            args, kwargs = self._arguments(job, call)
+            observed = self._observe(call, function, args, key)
             value = await awaited_in(variables, function(*args, **kwargs))
             del args, kwargs
+            if observed is not None:
+                variables.run(observed)
             kept = value if self._share_values else copied_result(value)
             return self._returned(job, call, kept, began_s, printed, key)
         except asyncio.CancelledError as error:
@@ -579,12 +589,16 @@ class Executor:
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the loop
             return _raised(job, call, error, began_s, printed)
         finally:
+            if key is not None:
+                key.end()
             self._leave(job, call)
 
     def _enter(self, job: Job, call: Call, printed: Printed) -> Context:
         """Give a step the settings of its caller. Return its context variables, which no other step has."""
         context = context_of(job.run, job.settings)
         if self.process_state is not None:
+            if self._used <= 1:  # Otherwise, another step may need what it has assigned.
+                modules.restore()
             self.process_state.begin((job.run, call.step, call.attempt), context.pandas)
         variables = context.enter()
         variables.run(enter_step, job.run, call.step, call.attempt, self._node, printed)
@@ -597,16 +611,45 @@ class Executor:
         if self.process_state is not None:
             self.process_state.end(step)
 
+    def _key(self, job: Job, call: Call, function: Function, printed: Printed) -> CallKey | None:
+        """Return the cache key of a call. None if it has none; the output of the step then says why."""
+        settings = context_of(job.run, job.settings).settings
+        try:
+            return key_of(job.run, call, function, job.values, settings, shared=self._share_values)
+        except NotComparableError as error:
+            printed.write(f"not cached: {error}\n")
+            return None
+
+    def _cached(self, job: Job, call: Call, found: Payload, began_s: float) -> CallReturned:
+        self._discard_inputs(job, call)
+        job.values[call.step] = found
+        large = job.pack and found.size_bytes > INLINE_BYTES
+        value, usage = (None, Usage(out_bytes=found.size_bytes)) if large else (found, None)
+        waited_s, found_s = began_s - job.arrived_s, runtime.monotonic() - began_s
+        return CallReturned(call.key, call.attempt, waited_s, found_s, 0.0, value, cached=True, usage=usage)
+
+    def _observe(self, call: Call, function: Function, args: Any, key: CallKey | None) -> Callable[[], None] | None:
+        """Begin to observe the variables of a function. Return what must be called when it has returned."""
+        if key is not None:
+            key.begin()
+        if self.process_state is None:
+            return None
+        return self._changed_variables.before(args[0] if call.function == SENT_FUNCTION else function)
+
     def _arguments(self, job: Job, call: Call) -> tuple[Any, dict[str, Any]]:
         arguments = call.arguments.arguments(job.values if call.refers else None, self._share_values)
+        if call.discards:
+            self._discard_inputs(job, call)
+        return arguments
+
+    def _discard_inputs(self, job: Job, call: Call) -> None:
         for step in call.discards:
             with self._lock:
                 if call.key not in job.dropped:  # Otherwise, the next attempt may have arrived, and needs the result.
                     job.values.pop(step, None)
-        return arguments
 
     def _returned(
-        self, job: Job, call: Call, value: Any, began_s: float, printed: Printed, cache_key: str | None
+        self, job: Job, call: Call, value: Any, began_s: float, printed: Printed, key: CallKey | None
     ) -> CallReturned:
         if os.getpid() != self.process:
             _end_child(None)
@@ -617,6 +660,8 @@ class Executor:
         try:
             if type(value) not in _PLAIN:
                 check_serialisable(value, "its result")
+            if key is not None:
+                payload.fingerprint()  # Now, so that it travels with the result.
             if job.pack:
                 payload.pack()
         except CannotTravelError as exc:
@@ -626,7 +671,7 @@ class Executor:
                 step=call.step,
             ) from None
         job.values[call.step] = payload
-        if cache_key is not None and self._cache is not None and (why := self._cache.keep(cache_key, payload)):
+        if key is not None and self._cache is not None and (why := key.end() or self._cache.keep(key, payload)):
             printed.write(f"not cached: {why}\n")
         if job.pack and (usage is not None or payload.size_bytes > INLINE_BYTES):
             usage = usage or Usage()
@@ -695,30 +740,6 @@ class Executor:
 
 def _started(job: Job, call: Call, at_s: float) -> CallStarted:
     return CallStarted(call.key, call.attempt, at_s - job.arrived_s)
-
-
-def _cached(job: Job, call: Call, found: Payload, began_s: float) -> CallReturned:
-    job.values[call.step] = found
-    large = job.pack and found.size_bytes > INLINE_BYTES
-    value, usage = (None, Usage(out_bytes=found.size_bytes)) if large else (found, None)
-    found_s = runtime.monotonic() - began_s
-    return CallReturned(call.key, call.attempt, began_s - job.arrived_s, found_s, 0.0, value, cached=True, usage=usage)
-
-
-def _key(
-    call: Call,
-    caching: Caching,
-    function: Function,
-    args: Iterable[Any],
-    kwargs: Mapping[str, Any],
-    printed: Printed,
-) -> str | None:
-    """Return the cache key of a call. None if it has no stable key; the output of the step then says why."""
-    try:
-        return call_key(function, tuple(args), kwargs, caching.resources)
-    except UnstableValueError as error:
-        printed.write(f"not cached: {error}\n")
-        return None
 
 
 def _raised(job: Job, call: Call, error: BaseException, began_s: float, printed: Printed) -> CallFailed:

@@ -24,6 +24,7 @@ from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.dask import DaskCluster
 from mpreg_lab.cluster.faults import Action, Faults, Playing
 from mpreg_lab.cluster.local import LocalCluster, running_clusters
+from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, require
 from mpreg_lab.view.compare import Comparison
 from mpreg_lab.view.html import without_math
@@ -382,8 +383,9 @@ def _rerun(
         raise MagicError(_ONLY_RECORD.format("rerun", "run again"))
     if from_failed and from_ is not None:
         raise MagicError("%mpreg rerun: --from-failed and --from STEP cannot be combined. Use one of them")
-    again = old.rerun(from_failed=from_failed, from_step=from_, timeout=timeout, wait=False)
-    return watch(notebook, again, out or settings.current.variable, detach=detach, cell=old.cell)
+    with program:
+        again = old.rerun(from_failed=from_failed, from_step=from_, timeout=timeout, wait=False)
+        return watch(notebook, again, out or settings.current.variable, detach=detach, cell=old.cell)
 
 
 @_command(

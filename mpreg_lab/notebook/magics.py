@@ -18,8 +18,11 @@ from mpreg_lab import terminal
 from mpreg_lab.client.run import Run
 from mpreg_lab.cluster.dask import DaskCluster
 from mpreg_lab.engine.output import failure
+from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, MpregError, NotationError
-from mpreg_lab.protocol.identity import checksum, is_library, names_in
+from mpreg_lab.protocol.bytecode import mentions
+from mpreg_lab.protocol.fingerprint import fingerprint
+from mpreg_lab.protocol.libraries import is_library
 from mpreg_lab.types import StepName
 from mpreg_lab.view.style import line
 from mpreg_lab.workflow.model import Workflow
@@ -91,15 +94,16 @@ class WorkflowCell:
             if not notebook.silent:
                 self._say_what_ran_here(draft, target)
             out = out or settings.current.variable
-            run = None
+        run = None
+        with program:
             try:
-                with shown_if_slow(notebook, preview, out) as shown:
+                with self._without_traceback(), shown_if_slow(notebook, preview, out) as shown:
                     run = target.submit(workflow, timeout=timeout or settings.current.timeout)
             except KeyboardInterrupt:
                 if run is not None:
                     run.cancel()
                 raise
-        return watch(notebook, run, out, detach=detach, cell=(self._text, self._lines), shown=shown)
+            return watch(notebook, run, out, detach=detach, cell=(self._text, self._lines), shown=shown)
 
     # --- helpers ---
 
@@ -123,7 +127,7 @@ class WorkflowCell:
         # all earlier runs. Not in `_evaluate`, because fan-outs are evaluated lazily.
         for code, names in self._evaluated:
             del names[WITH_ITEMS]  # It refers to the cluster. The functions do not use it.
-            for unused in names.keys() - {"__builtins__", "__name__", *names_in(code)}:
+            for unused in names.keys() - {"__builtins__", "__name__", *mentions(code).names, *mentions(code).evaluated}:
                 del names[unused]
         self._evaluated.clear()
         self._lines = dict(script.lines)
@@ -169,12 +173,14 @@ class WorkflowCell:
         cluster = self._cluster
         if isinstance(cluster, (DaskCluster, NoneType)) or not cluster.has_run(run):
             return run[key]
-        modified = key in run.taken and checksum(run[key]) != run.taken[key]
+        now = fingerprint(run[key]) if key in run.taken else None
+        modified = now is not None and (now.unknown or now.digest != run.taken[key])
         return run[key] if modified else run.ref(key)
 
 
 def _is_of_library(value: object) -> bool:
-    return is_library(value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", "__main__"))
+    module = value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", "__main__")
+    return module is None or is_library(module)  # Methods of built-in types have no module.
 
 
 def _of_cluster(nested: list[Nested], cluster: AnyCluster) -> list[Nested]:

@@ -10,7 +10,7 @@ from typing import Any
 from mpreg_lab.errors import MpregError
 
 from .code_pickling import code_pickler
-from .identity import variables_of
+from .parts import variables_of
 from .reducers import CarefulPickler
 
 

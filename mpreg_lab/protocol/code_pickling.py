@@ -9,16 +9,20 @@ import sys
 from collections import ChainMap
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from enum import Enum
 from itertools import count
-from types import CodeType, FunctionType, MappingProxyType
+from types import CodeType, FunctionType, MappingProxyType, SimpleNamespace
 from typing import Any, ClassVar
 from weakref import WeakKeyDictionary
 
-from .identity import is_library, names_in_texts
+from .libraries import is_library
 from .main_module import note_received
+from .parts import global_names
 from .reducers import reducer_of
 from .skeletons import empty_class, empty_enum, enum_state, members_of, ordered_attributes, set_enum_state
+
+_checked: ContextVar[frozenset[int]] = ContextVar("mpreg_checked", default=frozenset())
 
 
 @functools.cache
@@ -45,13 +49,26 @@ def code_pickler() -> Any:
             return str(name)
         return _cached, (function.__wrapped__, function.cache_parameters())
 
+    def can_be_sent(value: Any) -> bool:
+        checked = _checked.get()
+        if id(value) in checked:  # Functions can name each other.
+            return True
+        token = _checked.set(checked | {id(value)})
+        try:
+            CodePickler(SimpleNamespace(write=len), 5, buffer_callback=lambda _: None).dump(value)
+        except Exception:  # noqa: BLE001 - runs code of the value's class; a function that needs it gets a NameError
+            return False
+        finally:
+            _checked.reset(token)
+        return True
+
     class CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
         """Preserves what tracebacks need: the file names of code, which cloudpickle 3.1.3 replaces, and the text of
         those that do not exist, such as notebook cells.
 
         It also sends functions with `functools.cache` as code, which cloudpickle only pickles by name, and those with
         `functools.singledispatch`, which refer to a WeakKeyDictionary and a MappingProxyType. Functions keep the
-        variables that they only name in texts for pandas. Classes keep their slots, and are not changed by earlier
+        variables that they only name in formulas and queries. Classes keep their slots, and are not changed by earlier
         versions of themselves that come with their instances.
         """
 
@@ -89,8 +106,10 @@ def code_pickler() -> Any:
         def _dynamic_function_reduce(self, func: FunctionType) -> Any:
             reduced = super()._dynamic_function_reduce(func)
             _, slots = reduced[2]
-            known = func.__globals__
-            slots["__globals__"].update({name: known[name] for name in names_in_texts(func.__code__) if name in known})
+            known, sent = func.__globals__, slots["__globals__"]
+            in_texts = [name for name in global_names(func) if name not in sent]
+            # A word in a text may have nothing to do with the variable, so it must not make the function unsendable.
+            sent.update({name: known[name] for name in in_texts if can_be_sent(known[name])})
             return reduced
 
     return CodePickler
@@ -114,10 +133,22 @@ def module_as_code(name: str | None) -> Iterator[None]:
         cloudpickle.unregister_pickle_by_value(module)
 
 
-def own_classes() -> list[type]:
-    """Return the classes of the notebook or main program that were sent. Can be called on any thread."""
-    found = [reference() for reference in _class_versions.keyrefs()]
-    return [kind for kind in found if kind and kind.__module__ == "__main__" and _class_versions.get(kind) == _OWN]
+unimportable = [b"__main__"]
+"""The names of the modules that other processes cannot import."""
+
+
+def always_as_code(module: str) -> None:
+    """Pickle the functions and classes of a module as code from now on, because a node cannot import it."""
+    import cloudpickle
+
+    if module in sys.modules and not is_always_code(module):
+        cloudpickle.register_pickle_by_value(sys.modules[module])
+        unimportable.append(module.encode())
+
+
+def is_always_code(module: str | None) -> bool:
+    """Return whether other processes receive the functions and classes of a module as code."""
+    return module is not None and module.encode() in unimportable
 
 
 _OWN = math.inf

@@ -12,11 +12,12 @@ from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import Ref, follow, substitute
 
 from .blame import CannotTravelError, check_serialisable, is_plain
-from .code_pickling import _cached, _made_code, _set_class_state, code_pickler, module_as_code, own_classes
+from .code_pickling import _cached, _made_code, _set_class_state, code_pickler, module_as_code
 from .copying import IMMUTABLE, StepMemo, copied, copied_arguments
 from .differences import received
 from .error_pickling import _load_error, _set_state, add_note, message_of, notes_of, pack_error
-from .pickling import pack_by_value, pack_value, pickler_with_imports
+from .fingerprint import Fingerprint, fingerprint, from_trailer, trailer_of
+from .pickling import pack_by_value, pack_value
 from .reducers import _new_error, _variable
 from .unpickling import Packed, loads
 
@@ -31,7 +32,6 @@ __all__ = [
     "loaded_error",
     "message_of",
     "notes_of",
-    "own_classes",
 ]
 
 # Stores and other versions of this package know these functions by their names in this module.
@@ -48,21 +48,18 @@ class Payload:
     the value.
     """
 
-    __slots__ = ("_packed", "_value")
+    __slots__ = ("_fingerprint", "_packed", "_value")
+    _fingerprint: Fingerprint  # It is only set when it is needed.
 
     def __init__(self, value: Any, packed: Packed | None = None) -> None:
         self._value = value
         self._packed = packed
 
     @classmethod
-    def as_code(cls, value: Any, *modules: str | None, importable: bool = False) -> Payload:
-        """Pack a value for processes that cannot import these modules, or have imported earlier versions.
+    def as_code(cls, value: Any, *modules: str | None) -> Payload:
+        """Pack a value for processes that cannot import these modules.
 
         Functions and classes of the modules that the value uses are included as code, except those of libraries.
-
-        Args:
-            importable: Whether the processes can import the modules. Then they use their own classes, and their own
-                locks, connections and other variables that cannot be pickled.
 
         Raises:
             CannotTravelError: If a part of it cannot be pickled.
@@ -70,7 +67,7 @@ class Payload:
         with ExitStack() as stack:
             for module in modules:
                 stack.enter_context(module_as_code(module))
-            return cls(value, pack_by_value(value, pickler_with_imports(modules) if importable else code_pickler()))
+            return cls(value, pack_by_value(value, code_pickler()))
 
     @classmethod
     def packed(cls, head: bytes | memoryview, buffers: tuple[bytes | memoryview, ...] = ()) -> Payload:
@@ -140,8 +137,29 @@ class Payload:
         """Return the value as bytes. Raises CannotTravelError if a part of it cannot be pickled."""
         if self._packed is None:
             value = self._value
-            self._packed = pack_error(value) if isinstance(value, BaseException) else pack_value(value)
+            packed = pack_error(value) if isinstance(value, BaseException) else pack_value(value)
+            known = getattr(self, "_fingerprint", None)
+            trailer = b"" if known is None or type(value) in IMMUTABLE else trailer_of(known)
+            self._packed = (b"".join((packed[0], trailer)), packed[1]) if trailer else packed
         return self._packed
+
+    def fingerprint(self) -> Fingerprint:
+        """Return the fingerprint of the value. If it is known before the value is packed, it travels with it.
+
+        Raises:
+            UnserialisableResultError: If the value must be unpickled for this, and that fails.
+        """
+        found = getattr(self, "_fingerprint", None) or (self._packed and from_trailer(self._packed[0]))
+        found = found or fingerprint(_load(self._packed) if self._value is _NOT_LOADED else self._value)
+        if not found.has_files:
+            self._fingerprint = found
+        return found
+
+    def with_fingerprint(self, known: Fingerprint) -> Payload:
+        """Set the fingerprint that the value had when it was made, and return this payload."""
+        if not known.has_files:
+            self._fingerprint = known
+        return self
 
     @property
     def size_bytes(self) -> int:

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import io
 import pickle
-import sys
-from collections.abc import Iterable
-from types import FunctionType, ModuleType
 from typing import Any
 
-from .blame import LEAVES, blame, why_not
-from .code_pickling import code_pickler
+from .blame import LEAVES, blame
+from .code_pickling import code_pickler, unimportable
 from .error_pickling import reduce_contained_error
-from .reducers import _variable, reduce_exception, reducer_of
+from .reducers import reduce_exception, reducer_of
 from .unpickling import Packed
 
 
@@ -22,7 +19,7 @@ def pack_value(value: Any) -> Packed:
         return pickle.dumps(value, 5), ()
     try:
         packed = _dump(value, _ValuePickler)
-        if packed[0].find(b"__main__") < 0:  # Other processes do not have this module.
+        if max(map(packed[0].find, unimportable)) < 0:
             return packed
     except Exception:  # noqa: BLE001 - runs code of the value's class; it may be possible to send it as code
         pass
@@ -35,31 +32,6 @@ def pack_by_value(value: Any, pickler: Any) -> Packed:
         return _dump(value, type("Pickler", (_WithTracebacks, pickler), {}))
     except Exception as exc:
         raise blame(value, "value") from exc
-
-
-def pickler_with_imports(modules: Iterable[str | None]) -> Any:
-    """Return a pickler that refers to classes of these modules by name, and to variables that cannot be pickled.
-
-    Objects of these classes are sent in other messages too, and `isinstance` must recognize them.
-    """
-    places = {
-        id(value): (module, name)
-        for module in modules
-        if module in sys.modules and module != "__main__"
-        for name, value in vars(sys.modules[module]).items()
-        if (
-            value.__module__ == module if isinstance(value, type) else not isinstance(value, (FunctionType, ModuleType))
-        )
-    }
-
-    class ImportingPickler(code_pickler()):  # type: ignore[misc]
-        def reducer_override(self, obj: Any) -> Any:
-            place = places.get(id(obj))
-            if place is not None and (isinstance(obj, type) or why_not(obj) is not None):
-                return _variable, place
-            return super().reducer_override(obj)
-
-    return ImportingPickler
 
 
 class _WithTracebacks:

@@ -23,7 +23,7 @@ from types import MemberDescriptorType
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from .identity import is_library
+from .libraries import is_library
 from .resources import is_connection_class, reduce_mapped
 
 Reducer = Callable[[Any], Any]

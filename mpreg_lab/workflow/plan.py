@@ -68,6 +68,8 @@ class Plan(msgspec.Struct, frozen=True):
     """The names of the steps and groups whose results are returned."""
     earlier: dict[StepName, tuple[Any, StepName]] = {}
     """Steps that represent results of earlier runs: the run, and the name of the step there."""
+    fresh: tuple[StepName, ...] = ()
+    """Steps that run even if the cache has their results."""
 
     @property
     def wanted(self) -> frozenset[int]:

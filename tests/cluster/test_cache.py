@@ -268,13 +268,12 @@ def test_modifying_a_result_does_not_change_the_cached_one(quick: LocalCluster):
 def test_a_step_that_cannot_be_cached_gives_the_reason(quick: LocalCluster, ledger: Ledger):
     note = ledger.note
     quick.register(lambda value: note("measure") or len(value), name="measure")
-    loop: list[Any] = []
-    loop.append(loop)
     for _ in range(2):
-        run = quick.run(Workflow([Step("x", "measure", (loop,), cache=True)]))
+        run = quick.run(Workflow([Step("x", "measure", ([quick],), cache=True)]))
         step = run.record.steps["x"]  # type: ignore[index]
         assert step.status == "done"
-        assert step.printed == "not cached: argument 1 is a value of type list, which has no digest\n"
+        assert step.printed.startswith("not cached: argument 1 cannot be compared")
+        assert "LocalCluster" in step.printed
     assert ledger.news == {"measure": 2}
 
 
@@ -303,12 +302,8 @@ def test_every_view_shows_cached_steps(quick: LocalCluster, ledger: Ledger):
 
 def test_a_step_whose_result_is_not_kept_gives_the_reason(quick: LocalCluster):
     quick.register(lambda count: np.zeros(count, np.uint8), name="zeros")
-    quick.register(lambda value: value, name="same")
-    ring: list[Any] = []
-    ring.append(ring)
-    steps = [Step("large", "zeros", (65 << 20,), cache=True), Step("loop", "same", (ring,), cache=True)]
+    steps = [Step("large", "zeros", (65 << 20,), cache=True)]
     steps_of = quick.run(Workflow(steps)).record.steps
     printed = {str(name): step.printed for name, step in steps_of.items()}
 
     assert "not cached: its result has 65.0 MiB, and the limit is 64 MiB" in printed["large"]
-    assert "not cached: argument 1 is a value of type list" in printed["loop"]

@@ -22,8 +22,8 @@ from sklearn.linear_model import LinearRegression
 
 from mpreg_lab import Client, DaskCluster, LocalCluster, Ref, Step, Workflow
 from mpreg_lab.client.debug import call_of
-from mpreg_lab.cluster import functions
-from mpreg_lab.cluster.functions import FunctionVersions
+from mpreg_lab.cluster import shared_state
+from mpreg_lab.cluster.versions import FunctionVersions
 from mpreg_lab.errors import UnknownFunctionError
 from mpreg_lab.types import FunctionName, StepName
 from tests.cluster.launching import WAYS, launched
@@ -264,13 +264,17 @@ def test_local_variables_and_attributes_with_the_name_of_a_global_one_cause_no_w
 
 
 def test_a_function_that_changes_a_global_variable_is_a_warning():
-    notebook = Notebook(seen=[], cache={}, total=0)
-    notebook.run("def quiet(): cache[1] = 2\ndef add(): seen.append(1)\ndef count():\n    global total\n    total += 1")
+    notebook = Notebook(seen=[], net=pd.Series([1]), total=0)
+    notebook.run("def quiet(): net.add(1)\ndef add(): seen.append(1)\ndef count():\n    global total\n    total += 1")
     with LocalCluster(1, processes=True) as cluster:
-        cluster.register(notebook.names["quiet"])
-        for function, name in (("add", "seen"), ("count", "total")):
-            with pytest.warns(UserWarning, match=rf"{function}\(\) changes the global variable '{name}'"):
-                cluster.register(notebook.names[function])
+        with pytest.warns(UserWarning, match=r"count\(\) changes the global variable 'total'"):
+            cluster.register(notebook.names["count"])
+        for name in ("quiet", "add"):
+            cluster.register(notebook.names[name])
+        steps = cluster.run(Workflow([Step("quiet", "quiet"), Step("add", "add")])).record.steps
+
+    assert steps["quiet"].printed == ""
+    assert "'seen' has changed while add() ran" in steps["add"].printed
 
 
 def test_a_node_that_starts_while_a_function_is_corrected_has_the_new_version(monkeypatch: pytest.MonkeyPatch):
@@ -543,7 +547,7 @@ def test_nodes_use_edited_classes_and_modules_that_import_them(
     way: str, tmp_path: Path, module: tuple[Path, ModuleType], monkeypatch: pytest.MonkeyPatch
 ):
     path, loaded = module
-    monkeypatch.setattr(functions, "_FILES_S", 0)
+    monkeypatch.setattr(shared_state, "_FILES_S", 0)
     text = "class Model:\n    def predict(self): return {!r}\n"
     path.write_text(text.format("old"))
     importlib.reload(loaded)
@@ -593,7 +597,10 @@ def test_an_edited_module_that_a_node_cannot_load_is_a_warning(module: tuple[Pat
             "def answer(lock=threading.Lock()): return 'the new one'\n"
         )
         importlib.reload(loaded)
-        with pytest.warns(UserWarning, match=r"my_functions \(AssertionError: in use\) cannot be loaded"):
+        with (
+            pytest.warns(RuntimeWarning, match="my_functions.answer differs"),
+            pytest.warns(UserWarning, match=r"my_functions \(AssertionError: in use\) cannot be loaded"),
+        ):
             after = cluster.submit(loaded.answer).result()
 
         assert (before, after) == ("old", "old")
@@ -712,20 +719,15 @@ def test_variables_that_were_changed_in_place_are_sent_again(change: str):
     assert versions.changed([WORK]) == {WORK: notebook.names["work"]}
 
 
-def test_within_a_notebook_cell_a_sample_of_a_large_array_is_compared(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("__main__.In", ["", "cell 1"], raising=False)
+def test_each_item_of_a_large_array_is_compared_also_within_a_cell():
     notebook = Notebook(LARGE=np.zeros(1_000_000))
     notebook.run("def work(): return LARGE")
     versions = FunctionVersions(by_code=True)
     versions.note("work", notebook.names["work"])
+    assert versions.changed([WORK]) == {}
 
     notebook.run("LARGE[1] = 5")
 
-    assert versions.changed([WORK]) == {}
-    monkeypatch.setattr("__main__.In", ["", "cell 1", "cell 2"])
-    assert versions.changed([WORK]) == {WORK: notebook.names["work"]}
-    versions.note("work", notebook.names["work"])
-    notebook.run("LARGE[LARGE == 0] = 6")
     assert versions.changed([WORK]) == {WORK: notebook.names["work"]}
 
 

@@ -8,6 +8,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from mpreg_lab.node import cache
+from mpreg_lab.node.call_keys import CallKey
+from mpreg_lab.protocol.messages import Caching
 from mpreg_lab.protocol.payload import Packed, Payload
 
 untyped: Any = cache
@@ -98,10 +100,11 @@ async def test_a_node_that_has_left_the_cluster_uses_only_its_own_cache():
     """A step may return after its node has left the cluster. This must not raise an exception on the event loop."""
     host: Any = SimpleNamespace(name="a", own_members=())
     caching = cache.Cache(host)
+    key = CallKey("run", len, {})
 
-    caching.keep("key", Payload(5))
+    caching.keep(key, Payload(5))
     await asyncio.sleep(0)
 
-    found = await caching.find("key", None)
+    found = await caching.find(key, Caching())
     assert found is not None
     assert found.value() == 5

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import importlib
+import itertools
 import pickle
 import subprocess
 import sys
@@ -14,11 +15,21 @@ from types import SimpleNamespace
 from typing import Any
 
 import cloudpickle
-import numpy as np
 import pandas as pd
 import pytest
 
-from mpreg_lab.protocol.identity import UnstableValueError, call_key, function_identity, is_library
+from mpreg_lab.node.call_keys import NotComparableError, key_of
+from mpreg_lab.protocol.libraries import version_of
+from mpreg_lab.protocol.messages import Caching, Call
+from mpreg_lab.protocol.payload import Payload
+
+
+def call_key(function, args=(), kwargs={}, resources=()):  # noqa: B006
+    call = Call(0, "step", "function", Payload((args, kwargs)), caching=Caching(tuple(resources)))
+    return key_of(str(next(_runs)), call, function, {}, "", shared=False).key
+
+
+_runs = itertools.count()
 
 
 def made(source: str, name: str = "f", **names: Any) -> Callable[..., Any]:
@@ -39,21 +50,10 @@ SAME = {
     "the same text": (made(F), made(F)),
     "another place": (made(F), made(f"\n\n# a remark\n{F}")),
     "another file": (made(F), made(F + "\n\n\n")),
-    "a list that it fills": (made("def f():\n g.append(1)", g=[]), made("def f():\n g.append(1)", g=[1, 2])),
-    "a dict that it fills": (
-        made("def f(x):\n g[x] = 2 * x\n return g[x]", g={}),
-        made("def f(x):\n g[x] = 2 * x\n return g[x]", g={1: 2}),
-    ),
-    "calls that it counts": (
-        made("def f(x):\n g['calls'] += 1\n return x", g={"calls": 0}),
-        made("def f(x):\n g['calls'] += 1\n return x", g={"calls": 5}),
-    ),
     "equal settings": (made(G, g={"rate": 1, "names": ["a"]}), made(G, g={"rate": 1, "names": ["a"]})),
-    "an object that cannot be compared": (made(G, g=threading.Lock()), made(G, g=threading.Lock())),
-    "a count that it keeps": (
-        made("n = 0\ndef f():\n global n\n n += 1"),
-        made("n = 7\ndef f():\n global n\n n += 1"),
-    ),
+    "a lock": (made(G, g=threading.Lock()), made(G, g=threading.Lock())),
+    "a variable that only its docstring names": (made("def f():\n 'Use g.'", g=1), made("def f():\n 'Use g.'", g=2)),
+    "a variable with the name of an attribute": (made("def f(x): return x.g", g=1), made("def f(x): return x.g", g=2)),
     "built in": (sum, sum),
     "a set among the constants": (
         # Python 3.14 also keeps the first item by itself.
@@ -64,6 +64,12 @@ SAME = {
 }
 
 OTHER = {
+    "a list that it fills": (made("def f():\n g.append(1)", g=[]), made("def f():\n g.append(1)", g=[1, 2])),
+    "a count that it keeps": (
+        made("n = 0\ndef f():\n global n\n n += 1"),
+        made("n = 7\ndef f():\n global n\n n += 1"),
+    ),
+    "a variable that a query names": (made("def f(): return 'from g'", g=[1]), made("def f(): return 'from g'", g=[2])),
     "a variable that is compared": (made("def f(x): return 0 < g < x", g=1), made("def f(x): return 0 < g < x", g=9)),
     "a method of another object": (
         made(f"{M}\nf = M(1).get"),
@@ -114,29 +120,30 @@ OTHER = {
 
 @pytest.mark.parametrize("pair", SAME.values(), ids=SAME)
 def test_functions_of_the_same_code_are_the_same(pair: tuple[Callable[..., Any], Callable[..., Any]]):
-    assert function_identity(pair[0]) == function_identity(pair[1])
+    assert call_key(pair[0]) == call_key(pair[1])
 
 
 @pytest.mark.parametrize("pair", OTHER.values(), ids=OTHER)
 def test_functions_with_different_behaviour_are_different(pair: tuple[Callable[..., Any], Callable[..., Any]]):
-    assert function_identity(pair[0]) != function_identity(pair[1])
+    assert call_key(pair[0]) != call_key(pair[1])
 
 
 def test_a_function_that_came_as_code_is_the_same():
     function = made("RATE = 2\ndef g(x): return x * RATE\ndef f(x): return g(x)")
 
-    assert function_identity(pickle.loads(cloudpickle.dumps(function))) == function_identity(function)
+    assert call_key(pickle.loads(cloudpickle.dumps(function))) == call_key(function)
 
 
 def test_a_function_is_the_same_in_every_process():
     script = (
-        "from mpreg_lab.protocol.identity import call_key\n"
+        "from mpreg_lab.node.call_keys import CallKey\n"
         "def f(x, mode='a'): return x in {'a', 'b', 'c'} and mode\n"
-        "print(call_key(f, ([1.5, 'x'], {'k': (None, True)}), {'mode': 'b'}, ['gpu']))"
+        "print(CallKey('run', f, {}, apart=['gpu']).key)"
     )
+    root = Path(__file__).parents[2]
     told = {
         subprocess.run(
-            [sys.executable, "-c", script], capture_output=True, text=True, check=True, env={"PYTHONHASHSEED": seed}
+            [sys.executable, "-c", script], capture_output=True, check=True, env={"PYTHONHASHSEED": seed}, cwd=root
         ).stdout
         for seed in ("1", "2")
     }
@@ -155,11 +162,10 @@ def test_helpers_of_other_modules_count_unless_they_belong_to_libraries(
         (folder / "helpers.py").write_text(f"RATE = {rate}\ndef taxed(x): return x * RATE\n")
         monkeypatch.syspath_prepend(folder)
         monkeypatch.delitem(sys.modules, "helpers", raising=False)
-        is_library.cache_clear()
         helpers = importlib.import_module("helpers")
         return [
-            function_identity(made("def f(x): return taxed(x)", taxed=helpers.taxed)),
-            function_identity(made("def f(x): return helpers.taxed(x)", helpers=helpers)),
+            call_key(made("def f(x): return taxed(x)", taxed=helpers.taxed)),
+            call_key(made("def f(x): return helpers.taxed(x)", helpers=helpers)),
         ]
 
     ours, again, changed = (identities(rate, tmp_path / str(rate)) for rate in (1, 1, 2))
@@ -177,50 +183,11 @@ def key(*args: Any, **kwargs: Any) -> str:
     return call_key(echo, args, kwargs)
 
 
-EQUAL: list[Any] = [
-    1,
-    "text",
-    [1, [2.5, None]],
-    {"a": (1, 2)},
-    {1, 2},
-    np.arange(10),
-    np.float32(1.5),
-    pd.DataFrame({"a": [1, 2], "b": ["x", "y"]}),
-    pd.Timestamp("2026-01-01"),
-]
-
-
-@pytest.mark.parametrize("value", EQUAL, ids=lambda value: type(value).__name__)
-def test_a_value_is_the_same_after_a_round_trip(value: Any):
-    assert key(value) == key(pickle.loads(pickle.dumps(value)))
-
-
-def test_an_array_is_the_same_if_it_cannot_be_written_to():
-    array = np.arange(10)
-    array.setflags(write=False)
-
-    assert key(array) == key(np.arange(10))
-    assert key(array) != key(np.arange(10).reshape(2, 5))
-    assert key(array) != key(np.arange(10.0))
-
-
-def test_it_does_not_matter_how_often_one_object_is_in_a_value():
-    part = ["x" * 100]
-
-    assert key([part, part]) == key([["x" * 100], ["x" * 100]])
-
-
-@pytest.mark.parametrize(
-    ("one", "other"), [(1, 1.0), (1, True), ("1", 1), ([1], (1,)), (None, False), (0.0, -0.0), ("ab", b"ab")]
-)
-def test_values_of_different_types_are_different(one: Any, other: Any):
-    assert key(one) != key(other)
-
-
 def test_order_keywords_and_resources_distinguish_calls():
     assert key(1, 2) != key(2, 1)
     assert key(1, x=2) != key(1, y=2)
-    assert key(x=1, y=2) == key(y=2, x=1)
+    assert key(x=1, y=2) != key(y=2, x=1)
+    assert call_key(made(F), (), {"x": 1, "y": 2}) == call_key(made(F), (), {"y": 2, "x": 1})
     assert call_key(echo, (1,), {}, ["gpu"]) != call_key(echo, (1,), {}, [])
     assert call_key(echo, (), {}, ["ab", "c"]) != call_key(echo, (), {}, ["a", "bc"])
 
@@ -231,15 +198,25 @@ def test_functions_in_arguments_are_compared_by_their_code():
     assert key(one) == key(same) != key(other)
 
 
-def looped() -> list[Any]:
-    loop: list[Any] = []
-    loop.append(loop)
-    return loop
-
-
-@pytest.mark.parametrize("value", [threading.Lock(), looped(), (i for i in [1])], ids=lambda v: type(v).__name__)
-def test_an_argument_without_a_stable_identity_is_an_error_that_names_it(value: Any):
-    with pytest.raises(UnstableValueError, match="argument 2 is a value of type"):
+def test_an_argument_that_cannot_be_compared_is_an_error_that_names_it():
+    value = (i for i in [1])
+    with pytest.raises(NotComparableError, match=r"argument 2 cannot be compared.* generator"):
         key(1, value)
-    with pytest.raises(UnstableValueError, match="rows is a value of type"):
+    with pytest.raises(NotComparableError, match="argument 'rows' cannot be compared"):
         key(rows=value)
+
+
+def test_the_version_of_a_library_counts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    keys = []
+    for place, version in enumerate(("1.0", "1.0", "1.1")):
+        folder = tmp_path / str(place) / "site-packages"
+        (info := folder / f"the_units-{version}.dist-info").mkdir(parents=True)
+        (info / "METADATA").write_text(f"Name: the-units\nVersion: {version}\n")
+        (info / "RECORD").write_text("units.py,,\n")
+        (folder / "units.py").touch()
+        with monkeypatch.context() as patch:
+            patch.syspath_prepend(folder)
+            version_of.cache_clear()
+            keys.append(call_key(made("def f():\n import units")))
+
+    assert keys[0] == keys[1] != keys[2]

@@ -1,0 +1,78 @@
+"""Warns if the notebook assigns a variable that steps on its own threads have yet to read."""
+
+from __future__ import annotations
+
+import functools
+import warnings
+import weakref
+from collections.abc import Callable
+from types import CodeType, FunctionType, MethodType
+from typing import Any, NamedTuple
+
+from mpreg_lab.protocol.fingerprint import CONSTANTS, Fingerprint
+from mpreg_lab.protocol.libraries import is_of_library
+from mpreg_lab.protocol.parts import Part, Parts
+from mpreg_lab.step_context import is_in_step
+
+
+class _Submitted(NamedTuple):
+    """The variables of a function when it was last submitted: constants by value, and others by address."""
+
+    function: weakref.ref[FunctionType]
+    variables: list[tuple[Part, object]]
+
+
+class LateVariables:
+    """Compares the variables of functions between one submission and the next, as in a loop that changes a setting."""
+
+    def __init__(self) -> None:
+        self._submitted = weakref.WeakKeyDictionary[CodeType, _Submitted]()
+
+    def submitted(self, function: Any, is_busy: Callable[[], bool]) -> None:
+        """Note a call.
+
+        Args:
+            is_busy: Returns whether earlier calls of the function have not ended.
+        """
+        while type(function) in (functools.partial, MethodType):
+            function = function.func if type(function) is functools.partial else function.__func__
+        if type(function) is not FunctionType or is_in_step():
+            return
+        earlier = self._submitted.get(function.__code__)
+        if earlier is not None and earlier.function() is not None:
+            changed = [part.name for part, mark in earlier.variables if _mark(part.current()) != mark]
+            if changed and is_busy():
+                warnings.warn(
+                    f"{changed[0]!r} has changed, but earlier calls of {function.__name__}() have not ended. They run "
+                    "in this process and may use the new value. Pass it as an argument",
+                    RuntimeWarning,
+                    stacklevel=5,
+                )
+            if not changed and earlier.function() is function:
+                return
+        parts = Parts(_only_code).follow(function)
+        variables = [
+            (part._replace(value=None), _mark(part.value))
+            for part in parts.found
+            if part.is_variable and (id(part.owner), part.attribute) not in parts.assigned and not callable(part.value)
+        ]
+        code = function.__code__
+        forget = functools.partial(_forget, weakref.ref(self), code)
+        self._submitted[code] = _Submitted(weakref.ref(function, forget), variables)
+
+
+def _forget(owner: weakref.ref[LateVariables], code: CodeType, function: weakref.ref[FunctionType]) -> None:
+    """Release the cells and classes of a function that no longer exists."""
+    submitted = {} if (found := owner()) is None else found._submitted
+    if (entry := submitted.get(code)) is not None and entry.function is function:
+        submitted.pop(code, None)
+
+
+def _mark(value: Any) -> object:
+    # In a tuple, NaN is equal to itself.
+    return (type(value), value) if type(value) in CONSTANTS else id(value)
+
+
+def _only_code(value: Any) -> Fingerprint:
+    is_code = type(value) is FunctionType or isinstance(value, type)
+    return Fingerprint(b"", (value,) if is_code and not is_of_library(value) else ())

@@ -1,0 +1,157 @@
+"""Whether the functions of the program have changed since they were sent."""
+
+from __future__ import annotations
+
+import builtins
+import inspect
+import sys
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from types import FunctionType
+from typing import Any
+
+from mpreg_lab.client.aio import AsyncClient
+from mpreg_lab.client.sync import Client
+from mpreg_lab.node.functions import Function
+from mpreg_lab.protocol.fingerprint import ReadOnce
+from mpreg_lab.protocol.parts import Parts, State, parts_of, variables_of
+from mpreg_lab.types import FunctionName
+
+from .base_cluster import BaseCluster
+from .variables import FUNCTIONS, namesake, place_of
+
+
+@dataclass
+class _Known:
+    """A function as it was when it was last sent."""
+
+    function: Function
+    state: State
+    is_alias: bool
+    """Whether it is an alias, such as `fast` in `fast = cache(slow)`. A later `def slow` does not replace it."""
+    is_followed: bool = False
+    """Whether its name can refer to another object later: see `FunctionVersions.follow`."""
+    number: int = 0
+
+
+class FunctionVersions:
+    """Detects functions of the program that were redefined, or use objects that have changed, since they were sent.
+
+    Args:
+        by_code: Whether functions are sent as code. Then changes to objects that they use matter too.
+    """
+
+    def __init__(self, *, by_code: bool) -> None:
+        self._by_code = by_code
+        self._known: dict[str, _Known] = {}
+        self._notes = 0
+
+    def note(self, name: str, function: Function, state: State | None = None) -> None:
+        """Store the state of a function that was sent.
+
+        Args:
+            state: Its state when it was copied for sending. None: it is the current one.
+        """
+        if state is None:
+            state = parts_of(function).state() if self._by_code else ()
+        known = self._known.get(name)
+        if known is None or known.function is not function:
+            is_alias = type(function) in FUNCTIONS and _wraps(function, namesake(function))
+            known = self._known[name] = _Known(function, state, is_alias)
+        self._notes += 1
+        known.state, known.number = state, self._notes
+
+    def number(self, name: str) -> int | None:
+        """Return a number that changes whenever a function is sent. None if the function is unknown."""
+        known = self._known.get(name)
+        return None if known is None else known.number
+
+    def forget(self, name: str) -> None:
+        self._known.pop(name, None)
+
+    def follow(self, name: FunctionName) -> None:
+        """Make `missing` check whether the name is rebound later. `changed` checks this for plain functions."""
+        known = self._known[name]
+        known.is_followed = type(known.function) not in FUNCTIONS or known.function.__name__ != name
+
+    def missing(self, names: Collection[FunctionName]) -> dict[FunctionName, Function]:
+        """Return the functions of the notebook that were never sent, or whose names now refer to other objects.
+
+        Methods such as `model.predict` and objects such as `model` are always sent, because they may have changed:
+        Python creates a method anew for each use, and an object that can be called has no `__name__`.
+        """
+        unsure = [name for name in names if (known := self._known.get(name)) is None or known.is_followed]
+        return {
+            name: function
+            for name, function in (functions_of_program(unsure).items() if unsure else ())
+            if (known := self._known.get(name)) is None
+            or function is not known.function
+            or not hasattr(function, "__name__")
+        }
+
+    def changed(
+        self, names: Iterable[FunctionName], walked: dict[FunctionName, Parts] | None = None
+    ) -> dict[FunctionName, Function]:
+        """Return the current version of all functions that were redefined, or use objects that have changed.
+
+        Args:
+            walked: Receives the parts of the current versions, if functions are sent as code.
+        """
+        found, read = {}, ReadOnce()
+        for name in names:
+            if (known := self._known.get(name)) is None:
+                continue
+            latest = self._latest(known)
+            parts = parts_of(latest, read) if self._by_code else None
+            if latest is not known.function or (parts is not None and parts.state() != known.state):
+                found[name] = latest
+            if parts is not None and walked is not None:
+                walked[name] = parts
+        return found
+
+    def latest(self, name: str) -> Function | None:
+        """Return the current version of a function, or None if it is unknown."""
+        known = self._known.get(name)
+        return None if known is None else self._latest(known)
+
+    def _latest(self, known: _Known) -> Function:
+        """Return the function that a later `def` of the same name has defined."""
+        function = known.function
+        if known.is_alias or type(function) not in FUNCTIONS or function.__qualname__ != function.__name__:
+            return function
+        latest = namesake(function)
+        if latest is function or type(latest) not in FUNCTIONS or place_of(latest) != place_of(function):
+            return function
+        # A decorator may have been applied after the function was registered.
+        wraps = _wraps(latest, function)
+        others = [other.function for other in list(self._known.values())]
+        twins = {id(other) for other in others if place_of(other) == place_of(function)}
+        # Functions that one `def` creates in a loop do not replace each other.
+        return function if wraps or _uses_cluster(inspect.unwrap(latest)) or len(twins) > 1 else latest
+
+
+def _uses_cluster(function: Any) -> bool:
+    """Whether a function may call its namesake on the cluster: `def add(a, b): return cluster.call("add", a, b)`."""
+    if type(function) is not FunctionType:
+        return False
+    defaults = *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
+    used = *defaults, *[value for _, value in variables_of(function)]
+    return any(isinstance(value, (BaseCluster, Client, AsyncClient)) for value in used)
+
+
+def _wraps(outer: Any, inner: Any) -> bool:
+    """Whether a decorator has made one function from another."""
+    return outer is not inner and inspect.unwrap(outer, stop=lambda function: function is inner) is inner
+
+
+def functions_of_program(names: Iterable[FunctionName]) -> dict[FunctionName, Function]:
+    """Return what names such as `score`, `len` or `np.mean` refer to in the notebook or main program."""
+    found = {}
+    for name in names:
+        first, *parts = name.split(".")
+        value = getattr(sys.modules["__main__"], first, getattr(builtins, first, None))
+        for part in parts:
+            value = getattr(value, part, None)
+        if callable(value):
+            found[name] = value
+    return found

@@ -1,0 +1,73 @@
+"""Warns if steps on a node process change variables of the notebook, of which the node has only copies."""
+
+from __future__ import annotations
+
+import warnings
+from collections import Counter, deque
+from collections.abc import Callable
+from functools import partial
+from types import CodeType, FunctionType, MethodType
+from typing import Any
+
+from mpreg_lab.protocol.fingerprint import CONSTANTS, LARGE, Fingerprint, fingerprint, only_references
+from mpreg_lab.protocol.parts import Part, Parts
+
+_CONTAINERS = (list, dict, set, deque, bytearray)
+_TABLES = ("ndarray", "DataFrame", "Series")
+_MOST_FUNCTIONS = 10_000
+
+
+class ChangedVariables:
+    """Compares the variables of a function before and after its 1st, 2nd, 4th, 8th... call. Large ones only once."""
+
+    def __init__(self) -> None:
+        self._calls: Counter[int] = Counter()
+        self._large: dict[int, set[str]] = {}
+        self._warned: set[tuple[str, str]] = set()
+
+    def before(self, function: Any) -> Callable[[], None] | None:
+        """Return a function to call when the call has returned. None: this call is not observed."""
+        while type(function) in (partial, MethodType):
+            function = function.func if type(function) is partial else function.__func__
+        if type(function) is not FunctionType:
+            return None
+        key = _key(function.__code__)
+        if len(self._calls) > _MOST_FUNCTIONS:
+            self._calls.clear()
+            self._large.clear()
+        calls = self._calls[key] = self._calls[key] + 1
+        if calls & (calls - 1):
+            return None
+        large = self._large.setdefault(key, set())
+        found = Parts(_without_data).follow(function).found
+        watched = [part for part in found if part.is_variable and _is_data(part.value) and part.name not in large]
+        before = [part._replace(fingerprint=fingerprint(part.value)) for part in watched]
+        large.update(part.name for part in before if part.fingerprint.effort > LARGE)
+        return partial(self._after, function.__name__, before) if before else None
+
+    def _after(self, function: str, parts: list[Part]) -> None:
+        for part in parts:
+            if (function, part.name) not in self._warned and fingerprint(part.current())[0] != part.fingerprint.digest:
+                self._warned.add((function, part.name))
+                warnings.warn(
+                    f"{part.name!r} has changed while {function}() ran. Each node has a copy of this variable: other "
+                    "nodes and the notebook do not see the change. Return the new value instead, or use "
+                    "functools.cache for a cache",
+                    RuntimeWarning,
+                    stacklevel=1,
+                )
+
+
+def _key(code: CodeType) -> int:
+    """Return a number that is the same for the copies of some code that calls bring with them."""
+    return hash((code.co_filename, code.co_firstlineno, code.co_code))
+
+
+def _is_data(value: Any) -> bool:
+    """Whether a value is plain data. None usually stands for a value that is created on first use."""
+    kind = type(value)
+    return (kind in CONSTANTS and value is not None) or issubclass(kind, _CONTAINERS) or kind.__name__ in _TABLES
+
+
+def _without_data(value: Any) -> Fingerprint:
+    return Fingerprint(b"") if _is_data(value) else only_references(value)

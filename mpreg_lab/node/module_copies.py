@@ -1,0 +1,200 @@
+"""Keeps the user's modules in a node process equal to those of the notebook. See `protocol/module_state.py`."""
+
+from __future__ import annotations
+
+import copy
+import importlib
+import sys
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from types import FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+import msgspec
+
+from mpreg_lab import runtime
+from mpreg_lab.errors import ClusterError
+from mpreg_lab.protocol.bytecode import mentions
+from mpreg_lab.protocol.fingerprint import LARGE, fingerprint, is_plain
+from mpreg_lab.protocol.libraries import own_modules
+from mpreg_lab.protocol.module_state import Place, content_at
+from mpreg_lab.protocol.parts import CODE
+from mpreg_lab.protocol.unpickling import Packed, loads
+
+
+class Differences(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How the modules of a node differ from those of the notebook.
+
+    Attributes:
+        places: Where the node has another value, or none.
+        unset: Those of them where it has None or an empty container, as caches and connections are before their use.
+        missing: The modules that it cannot import.
+    """
+
+    places: tuple[Place, ...] = ()
+    unset: tuple[Place, ...] = ()
+    missing: tuple[str, ...] = ()
+
+
+class _Setting(NamedTuple):
+    """A variable that the functions of its module do not change."""
+
+    variables: dict[str, Any]
+    name: str
+    value: Any
+    items: Any
+    """A copy of the value, if it is small plain data that these functions do not use at all."""
+
+
+class ModuleCopies:
+    """The user's modules in this process. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._digests: dict[Place, str] = {}
+        """The digests before any step has run. What a module keeps for itself, such as a cache, is no difference."""
+        self._settings: dict[Place, _Setting] = {}
+        self._loaded_s: dict[str, float] = {}
+        self._started_s = runtime.time()
+        self._lock = runtime.RLock()
+
+    def compare(self, digests: Iterable[tuple[Place, str]]) -> Differences:
+        """Compare places with those of the notebook. Their modules are imported."""
+        places, unset, missing = [], [], []
+        with self._lock:
+            for place, digest in digests:
+                if place.module in missing or not _imports(place.module):
+                    missing.append(place.module)
+                    continue
+                with suppress(AttributeError, KeyError):
+                    if place not in self._digests:
+                        self._note(place, content_at(place).digest)
+                    value = place.value()
+                    if value is None or (type(value) in (dict, list, set) and not value):
+                        unset.append(place)
+                if self._digests.get(place) != digest:
+                    places.append(place)
+        return Differences(tuple(places), tuple({*unset} & {*places}), tuple(dict.fromkeys(missing)))
+
+    def assign(self, place: Place, digest: str, packed: Packed) -> None:
+        """Give a place the value that it has in the notebook. If that fails, `compare` finds the place again."""
+        with self._lock, suppress(Exception):  # Loading runs code of the user.
+            value = loads(packed)
+            # Libraries such as pydantic and enum have built the class from attributes like these.
+            is_built_in = place.kind and place.attribute[0] == place.attribute[-1] == "_" and not callable(value)
+            if (place.attribute != CODE and not is_built_in and not isinstance(value, type)) or _is_alias(place, value):
+                setattr(place.owner(), place.attribute, value)
+                self._note(place, digest)
+
+    def restore(self) -> None:
+        """Undo what steps have done to the settings in modules. A module's own functions may keep state in it."""
+        for variables, name, value, items in tuple(self._settings.values()):
+            if variables.get(name, variables) is not value:
+                variables[name] = value
+            if items is not None and not (is_plain(value) and value == items):
+                value.clear()
+                (value.extend if type(value) is list else value.update)(copy.deepcopy(items))
+
+    def reload(self) -> None:
+        """Reload the modules whose files have changed, and those that use them.
+
+        Raises:
+            ClusterError: If one cannot be loaded.
+        """
+        failed = []
+        with self._lock:
+            own = own_modules()
+            for name in self._changed(own):
+                self._loaded_s[name] = runtime.time()
+                self._digests = {place: digest for place, digest in self._digests.items() if place.module != name}
+                self._settings = {place: setting for place, setting in self._settings.items() if place.module != name}
+                try:
+                    importlib.reload(own[name])
+                except (Exception, SystemExit) as exc:  # noqa: BLE001 - runs code of the user
+                    failed.append(f"{name} ({type(exc).__name__}: {exc})")
+        if failed:
+            raise ClusterError(
+                f"the new version of {', '.join(failed)} cannot be loaded, so functions may use the earlier one"
+            )
+
+    def _note(self, place: Place, digest: str) -> None:
+        self._digests[place] = digest
+        self._settings.pop(place, None)
+        value, variables = place.value(), vars(sys.modules[place.module])
+        if place.kind or value is None or callable(value) or isinstance(value, ModuleType):
+            return
+        used = [mentions(function.__code__) for function in _functions_in(variables)]
+        if not any(place.attribute in names.assigned for names in used):
+            is_data = type(value) in (dict, list) and is_plain(value) and fingerprint(value).effort < LARGE
+            is_unused = is_data and value and not any(place.attribute in names.variables for names in used)
+            items = copy.deepcopy(value) if is_unused else None
+            self._settings[place] = _Setting(variables, place.attribute, value, items)
+
+    def _changed(self, modules: Mapping[str, ModuleType]) -> list[str]:
+        """Return the modules whose files have changed, each followed by those that have imported objects from it."""
+        changed: list[str] = []
+        visited: set[str] = set()
+
+        def visit(name: str) -> None:
+            if name in visited:
+                return
+            visited.add(name)
+            values = [*vars(modules[name]).values()]
+            kinds = [value if isinstance(value, type | FunctionType) else type(value) for value in values]
+            used = {kind.__module__ for kind in kinds} & modules.keys()
+            for each in used:
+                visit(each)
+            file = Path(modules[name].__file__ or "")
+            if used & {*changed} or (
+                file.exists() and file.stat().st_mtime > self._loaded_s.get(name, self._started_s)
+            ):
+                changed.append(name)
+
+        for name in modules:
+            visit(name)
+        return changed
+
+
+modules = ModuleCopies()
+
+
+class Assignment(NamedTuple):
+    """Calls `modules.assign` in the process that loads it."""
+
+    place: Place
+    digest: str
+    packed: Packed
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        head, buffers = self.packed
+        return _assign, (self.place, self.digest, (bytes(head), tuple(map(bytes, buffers))))
+
+
+def _assign(place: Place, digest: str, packed: Packed) -> None:
+    modules.assign(place, digest, packed)
+
+
+def _is_alias(place: Place, value: Any) -> bool:
+    """Whether a class is assigned to another name than its own, under which it was found in this process."""
+    return isinstance(value, type) and (value.__module__, value.__name__) != (place.module, place.attribute)
+
+
+def _imports(module: str) -> bool:
+    try:
+        importlib.import_module(module)
+    except (Exception, SystemExit):  # noqa: BLE001 - runs code of the user; the module is then sent as code
+        return False
+    return True
+
+
+def _functions_in(variables: dict[str, Any]) -> list[FunctionType]:
+    """Return the functions and methods that a module defines."""
+    values = [*variables.values()]
+    own = [kind for kind in values if isinstance(kind, type) and kind.__module__ == variables["__name__"]]
+    values += [member for kind in own for member in vars(kind).values()]
+    values += [value.fget for value in values if type(value) is property]
+    values += [value.__func__ for value in values if type(value) in (staticmethod, classmethod)]
+    for value in values:
+        if callable(value) and not isinstance(value, type) and "__wrapped__" in getattr(value, "__dict__", ()):
+            values.append(value.__wrapped__)
+    return [value for value in values if type(value) is FunctionType and value.__globals__ is variables]

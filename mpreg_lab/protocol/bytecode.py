@@ -1,0 +1,120 @@
+"""The names that the code of a function mentions. Nothing here says what the code does with their values."""
+
+from __future__ import annotations
+
+import dis
+import functools
+import re
+from collections.abc import Iterator
+from itertools import takewhile
+from types import CodeType
+from typing import NamedTuple
+
+Path = tuple[str, ...]
+"""The attributes that follow a name: ("io", "SEP") in `config.io.SEP`. Empty: the object itself is used."""
+
+_IDENTIFIER = re.compile(r"[^\W\d]\w*")
+_CALLED = re.compile(r"([^\W\d]\w*)\(")
+_OF_IPYTHON = re.compile(r"In|Out|exit|quit|get_ipython|__\w+__|_+|_i+|_i?\d+|_[iod]h")
+_EVALUATE = frozenset(("eval", "exec", "globals", "query", "sql", "execute"))
+_BY_TEXT = ("eval", "exec", "globals")
+_CONSTANT_USE = re.compile(r"(CALL LOAD_(ATTR|METHOD) )?LOAD_CONST CALL\b|CALL LOAD_CONST (BINARY_SUBSCR|BINARY_OP)")
+_ATTRIBUTE = ("LOAD_ATTR", "LOAD_METHOD")
+
+
+class Mentions(NamedTuple):
+    """The names in the code of a function and of the functions and classes inside it.
+
+    Attributes:
+        variables: Global and free variables, each with the ways in which it is read.
+        assigned: The variables that are assigned or deleted.
+        imports: The modules that are imported: their level, their name, and the names that are taken from them.
+        in_texts: The identifiers in string constants.
+        evaluated: Those of them that are in formulas or queries, or are called.
+        evaluates: Whether it calls a function such as `eval` or `query`.
+        computes_names: Whether it looks up variables by names that are only known when it runs.
+        names: All names of variables and attributes that are not local.
+    """
+
+    variables: dict[str, tuple[Path, ...]]
+    assigned: frozenset[str]
+    imports: tuple[tuple[int, str, tuple[str, ...]], ...]
+    in_texts: tuple[str, ...]
+    evaluated: frozenset[str]
+    evaluates: bool
+    computes_names: bool
+    names: frozenset[str]
+
+
+@functools.lru_cache(4096)
+def mentions(code: CodeType) -> Mentions:
+    """Return the names in some code."""
+    variables: dict[str, dict[Path, None]] = {}
+    assigned: set[str] = set()
+    imports: list[tuple[int, str, tuple[str, ...]]] = []
+    texts: list[str] = []
+    names: set[str] = set()
+    computes_names = False
+    for inner in _with_inner(code):
+        names.update(inner.co_names)
+        found = [each for each in dis.get_instructions(inner) if each.opname != "EXTENDED_ARG"]
+        for place, instruction in enumerate(found):
+            operation, value = instruction.opname, instruction.argval
+            if operation == "IMPORT_NAME":
+                imports.append((found[place - 2].argval, value, found[place - 1].argval or ()))
+            elif operation.endswith("_CONST"):  # A docstring is never loaded.
+                texts += _texts_in(value)
+            elif operation.endswith(("_GLOBAL", "_GLOBALS", "LOAD_NAME")) or (
+                operation.endswith("DEREF") and value in code.co_freevars
+            ):
+                after = found[place + 1 : place + 20]
+                path = tuple([each.argval for each in takewhile(lambda each: each.opname in _ATTRIBUTE, after)])
+                variables.setdefault(value, {})[path] = None
+                if not operation.startswith("LOAD"):
+                    assigned.add(value)
+                computes_names |= value in _BY_TEXT and not _takes_constant(after)
+    evaluates = not _EVALUATE.isdisjoint(names)
+    in_texts = dict.fromkeys(name for text in texts for name in identifiers(text))
+    return Mentions(
+        {name: tuple(paths) for name, paths in variables.items()},
+        frozenset(assigned),
+        tuple(dict.fromkeys(imports)),
+        tuple([name for name in in_texts if name not in code.co_varnames]),
+        frozenset(
+            name
+            for text in texts
+            for name in (identifiers(text) if evaluates or is_formula(text) else _CALLED.findall(text))
+        ),
+        evaluates,
+        computes_names,
+        frozenset(names),
+    )
+
+
+def identifiers(text: str) -> list[str]:
+    """Return the words of a text that can be names of variables, except those that IPython defines."""
+    return [name for name in _IDENTIFIER.findall(text) if not _OF_IPYTHON.fullmatch(name)]
+
+
+def is_formula(text: str) -> bool:
+    """Whether a text has the signs of a model formula, `y ~ dose(x)`, or of a query of pandas, `price > @LIMIT`."""
+    return "~" in text or "@" in text
+
+
+def _with_inner(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _with_inner(constant)
+
+
+def _texts_in(constant: object) -> list[str]:
+    if isinstance(constant, (tuple, frozenset)):
+        return sorted(text for item in constant for text in _texts_in(item))
+    return [constant] if isinstance(constant, str) else []
+
+
+def _takes_constant(after: list[dis.Instruction]) -> bool:
+    """Whether the instructions after a function are those of `f("text")`, `f()["text"]` or `f().get("text")`."""
+    operations = " ".join(each.opname for each in after if each.opname not in ("PUSH_NULL", "PRECALL"))
+    return _CONSTANT_USE.match(operations) is not None

@@ -1,0 +1,341 @@
+"""The fingerprint of a value: a digest of all of its data, and the code of the user that it refers to.
+
+Equal values have equal digests in every process. A digest does not depend on the order of sets, on which objects occur
+twice, or on how arrays and tables are laid out in memory. Objects are taken apart as pickle does it.
+
+This module pickles values but never unpickles them.
+"""
+
+from __future__ import annotations
+
+import copyreg
+import functools
+import gc
+import pickle
+import sys
+import weakref
+from collections.abc import Callable, Iterable
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from itertools import compress, count
+from types import (
+    CellType,
+    CodeType,
+    FunctionType,
+    GetSetDescriptorType,
+    MappingProxyType,
+    MemberDescriptorType,
+    MethodType,
+    ModuleType,
+    SimpleNamespace,
+)
+from typing import Any, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
+
+from xxhash import xxh3_128, xxh3_128_digest
+
+from .libraries import is_library, is_of_library
+from .reducers import library_generators
+from .tables import contents_of_table, is_table_of_data
+
+CONSTANTS = frozenset((type(None), bool, int, float, complex, str, bytes))
+LARGE = 1 << 20
+"""Above this `effort`, a fingerprint takes more than about 50 µs."""
+
+_LEAVES = CONSTANTS | {date, datetime, time, timedelta, Decimal}
+_PLAIN_CONTAINERS = frozenset((list, tuple, dict))
+_PLAIN = _LEAVES | _PLAIN_CONTAINERS
+_PLAIN_DEPTH = 4
+_OBJECT_EFFORT, _PICKLED_BYTE_EFFORT = 20_000, 50
+_TRAILER = b"digest 1"
+_CHUNK_BYTES = 1 << 22
+_OUTSIDE = ("mpreg_lab.client.", "mpreg_lab.cluster.", "multiprocessing.")
+"""Objects of these modules stand for something in other processes."""
+
+
+class Fingerprint(NamedTuple):
+    """What a value consists of.
+
+    Attributes:
+        digest: The digest of its data. Functions, classes and modules count by their names.
+        references: The functions, classes and modules in it that are not those of a library, and markers made by
+            `object()`. `parts.py` follows them.
+        libraries: The packages whose functions and classes it uses.
+        unknown: The type of a part that cannot be compared, such as a connection. The digest has only the type of such
+            parts. Empty: there is none.
+        addresses: The addresses of such parts, which tell them apart within this process.
+        has_files: Whether it contains a memory map, which can change without a change of the value.
+        size_bytes: The size of its arrays, strings and plain data.
+        effort: How long it took, in bytes of an array that take as long.
+    """
+
+    digest: bytes
+    references: tuple[Any, ...] = ()
+    libraries: frozenset[str] = frozenset()
+    unknown: str = ""
+    addresses: tuple[int, ...] = ()
+    has_files: bool = False
+    size_bytes: int = 0
+    effort: int = 0
+
+
+def fingerprint(value: Any) -> Fingerprint:
+    """Return the fingerprint of a value. All of it is read."""
+    if type(value) in CONSTANTS and sys.getsizeof(value) < LARGE:
+        return Fingerprint(_of_constant(value))
+    return _Reader(reads_data=True).read(value)
+
+
+def only_references(value: Any) -> Fingerprint:
+    """Return a fingerprint whose digest leaves out arrays and plain data. These are not read."""
+    return Fingerprint(b"") if type(value) in CONSTANTS else _Reader(reads_data=False).read(value)
+
+
+class ReadOnce:
+    """Like `fingerprint`, but reads each large object only once. Use it only while nothing can change them.
+
+    Attributes:
+        known: The large objects and their fingerprints, by address.
+    """
+
+    def __init__(self) -> None:
+        self.known: dict[int, tuple[Any, Fingerprint]] = {}
+
+    def __call__(self, value: Any) -> Fingerprint:
+        if (known := self.known.get(id(value))) is not None:
+            return known[1]
+        found = fingerprint(value)
+        if found.effort > LARGE:
+            self.known[id(value)] = value, found
+        return found
+
+
+def combined(*digests: bytes | str) -> bytes:
+    """Return one digest for a sequence of digests and words."""
+    found = xxh3_128()
+    for item in digests:
+        data = item if isinstance(item, bytes) else item.encode(errors="surrogatepass")
+        found.update(b"%d:%b" % (len(data), data))
+    return found.digest()
+
+
+def trailer_of(found: Fingerprint) -> bytes:
+    """Return a fingerprint as bytes that can follow a pickle. Empty if it has a meaning only in this process."""
+    if found.references or found.unknown or found.has_files:
+        return b""
+    libraries = " ".join(sorted(found.libraries)).encode()
+    return b"".join((libraries, found.digest, len(libraries).to_bytes(4), _TRAILER))
+
+
+def from_trailer(head: bytes | memoryview) -> Fingerprint | None:
+    """Return the fingerprint that follows a pickle. None if there is none: the pickle then ends with a full stop."""
+    end = len(head) - len(_TRAILER) - 4
+    if head[end + 4 :] != _TRAILER:
+        return None
+    libraries = bytes(head[end - 16 - int.from_bytes(head[end : end + 4]) : end - 16]).decode().split()
+    return Fingerprint(bytes(head[end - 16 : end]), libraries=frozenset(libraries))
+
+
+def _of_constant(value: Any) -> bytes:
+    return xxh3_128_digest(pickle.dumps(value, 5))
+
+
+class _Reader:
+    """Computes one fingerprint."""
+
+    def __init__(self, *, reads_data: bool) -> None:
+        self._reads_data = reads_data
+        self._seen: dict[int, tuple[bytes, Any]] = {}  # It keeps the objects, so that their addresses are not reused.
+        self._references: dict[str, list[Any]] = {}
+        self._libraries: set[str] = set()
+        self._unknown = ""
+        self._addresses: list[int] = []
+        self._has_files = False
+        self._size_bytes = self._effort = 0
+
+    def read(self, value: Any) -> Fingerprint:
+        try:
+            digest = self._of(value)
+        except (RecursionError, RuntimeError):  # It is nested too deeply, or another thread changes it.
+            digest, self._unknown, self._addresses = b"", _name_of(type(value)), [-next(_unique)]
+        references = tuple([item for name in sorted(self._references) for item in self._references[name]])
+        libraries, addresses = frozenset(self._libraries), tuple(self._addresses)
+        size_bytes, effort = self._size_bytes, self._size_bytes + self._effort
+        return Fingerprint(digest, references, libraries, self._unknown, addresses, self._has_files, size_bytes, effort)
+
+    def _of(self, value: Any) -> bytes:
+        kind = type(value)
+        if kind in CONSTANTS:
+            if kind is bytes or kind is str:
+                self._size_bytes += len(value)
+            return _of_constant(value) if self._reads_data else b""
+        if (known := self._seen.get(id(value))) is not None:
+            return known[0]
+        self._effort += _OBJECT_EFFORT
+        self._seen[id(value)] = b"cycle %d" % len(self._seen), value
+        digest = self._of_container(value) if kind in _PLAIN_CONTAINERS else self._of_object(value, kind)
+        self._seen[id(value)] = digest, value
+        return digest
+
+    def _of_items(self, label: bytes, items: Iterable[Any]) -> bytes:
+        return combined(label, *map(self._of, items))
+
+    def _of_container(self, value: Any) -> bytes:
+        if not is_plain(value):
+            items = (*value, *value.values()) if type(value) is dict else tuple(value)
+            return self._of_items(type(value).__name__.encode(), items)
+        found = xxh3_128(b"plain")
+
+        def write(data: bytes) -> None:
+            found.update(data)
+            self._size_bytes += len(data)
+            self._effort += _PICKLED_BYTE_EFFORT * len(data)
+
+        if self._reads_data:
+            pickler = pickle.Pickler(SimpleNamespace(write=write), 5)
+            pickler.fast = True  # Without the memo, it does not matter which objects occur twice.
+            pickler.dump(value)
+        return found.digest()
+
+    def _of_object(self, value: Any, kind: type) -> bytes:
+        if kind is FunctionType or issubclass(kind, (type, ModuleType)) or kind is object:
+            return self._of_reference(value, kind)
+        if issubclass(kind, (set, frozenset)):
+            state = () if kind in (set, frozenset) else (kind, getattr(value, "__dict__", None))
+            return combined(kind.__name__, *sorted(map(self._of, tuple(value))), *map(self._of, state))
+        if kind in (bytearray, memoryview, pickle.PickleBuffer):
+            view = memoryview(value)
+            return combined(kind.__name__, view.format, str(view.shape), self._of_bytes(view))
+        numpy = sys.modules.get("numpy")
+        if numpy is not None and kind in (numpy.ndarray, numpy.memmap):
+            self._has_files |= kind is numpy.memmap or type(value.base) is numpy.memmap
+            return combined(self._of(kind), self._of_array(numpy, numpy.asarray(value)))
+        if not self._reads_data and is_table_of_data(value, kind):
+            return b""
+        try:
+            contents = _contents(value, kind)
+        except RecursionError:
+            raise
+        except Exception:  # noqa: BLE001 - runs code of the value's class; the step then counts as changed
+            self._unknown = self._unknown or _name_of(kind)
+            self._addresses.append(id(value))
+            return combined("unknown", self._of(kind))
+        return self._of_items(b"object", (kind, *contents))
+
+    def _of_reference(self, value: Any, kind: type) -> bytes:
+        if issubclass(kind, ModuleType):
+            module = name = vars(value).get("__name__", "")
+            of_library = is_library(module)
+        elif kind is object:
+            module, name, of_library = "", "object()", False
+        else:
+            module, name, of_library = (
+                value.__module__,
+                f"{value.__module__}:{value.__qualname__}",
+                is_of_library(value),
+            )
+        if of_library:
+            self._libraries.add(module.partition(".")[0])
+            return combined("library", name)
+        namesakes = self._references.setdefault(name, [])
+        namesakes.append(value)
+        return combined("reference", name, str(len(namesakes)))
+
+    def _of_bytes(self, view: memoryview) -> bytes:
+        self._size_bytes += view.nbytes
+        return xxh3_128_digest(view if view.c_contiguous else view.tobytes()) if self._reads_data else b""
+
+    def _of_array(self, numpy: Any, array: Any) -> bytes:
+        dtype = array.dtype
+        described = combined(repr(dtype), str(array.shape), self._of(dtype.metadata))
+        if dtype.names:  # Field by field, because the bytes between fields are arbitrary.
+            return combined(described, *[self._of_array(numpy, array[name]) for name in dtype.names])
+        if dtype.hasobject or dtype.kind not in "biufcmMSUV":
+            return combined(described, self._of(array.ravel().tolist()))
+        self._size_bytes += array.nbytes
+        found = xxh3_128()
+        if self._reads_data and array.nbytes:
+            rows = len(array) if array.ndim else 1
+            step = rows if array.flags.c_contiguous else max(1, _CHUNK_BYTES * rows // array.nbytes)
+            for start in range(0, rows, step):
+                chunk = numpy.ascontiguousarray(array[start : start + step] if array.ndim else array)
+                found.update(chunk.reshape(-1).view("u1"))
+        return combined(described, found.digest())
+
+
+_unique = count(1)
+
+
+def _name_of(kind: type) -> str:
+    return kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
+
+
+def is_plain(container: Any) -> bool:
+    """Whether a container has only numbers, strings and dates, also in a few levels of lists, tuples and dicts."""
+    items = gc.get_referents(container) if type(container) is dict else container
+    for _ in range(_PLAIN_DEPTH):
+        kinds = set(map(type, items))
+        if kinds <= _LEAVES:
+            return True
+        if not kinds <= _PLAIN:
+            return False
+        inner = list(compress(items, map(_PLAIN_CONTAINERS.__contains__, map(type, items))))
+        items = gc.get_referents(*dict(zip(map(id, inner), inner, strict=True)).values())
+    return False
+
+
+def _contents(value: Any, kind: type) -> Iterable[Any]:
+    """Return the values that determine an object, apart from its type. Raises any exception if it has none."""
+    if (contents := _CONTENTS.get(kind)) is not None:
+        return contents(value)
+    if issubclass(kind, Enum):
+        return (
+            value._name_,
+            value._value_,
+            {key: item for key, item in vars(value).items() if key[0] != "_" or key[-1] != "_"},
+        )
+    if kind.__module__.startswith(_OUTSIDE):
+        raise TypeError("its state is in another process")
+    if kind.__module__ == "_thread" and kind.__name__ in ("lock", "RLock"):
+        return ()
+    if value is sys.stdout or value is sys.stderr or any(value is each for each in library_generators().values()):
+        return ("shared by the process",)
+    if (table := contents_of_table(value, kind)) is not None:
+        return table
+    reducer = copyreg.dispatch_table.get(kind)
+    reduced = reducer(value) if reducer is not None else kind.__reduce_ex__(value, 5)
+    if isinstance(reduced, str):
+        # Pickling fails unless the name leads to the object.
+        own = None if is_library(getattr(value, "__module__", None) or kind.__module__) else vars(value)
+        return pickle.dumps(value, 5), own
+    make, args, state, items, pairs = (*reduced, None, None, None)[:5]
+    state = None if type(state) is dict and not state else state
+    return make, args, state, items and list(items), pairs and list(pairs)
+
+
+def _of_code(code: CodeType) -> Iterable[Any]:
+    """Return what determines the behaviour of code: not its file and its lines."""
+    counts = code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, code.co_flags
+    names = code.co_names, code.co_varnames, code.co_freevars, code.co_cellvars
+    return code.co_code, code.co_exceptiontable, code.co_consts, counts, names
+
+
+_CONTENTS: dict[type, Callable[[Any], Iterable[Any]]] = {
+    CodeType: _of_code,
+    CellType: lambda cell: () if cell == CellType() else (cell.cell_contents,),
+    MethodType: lambda method: (method.__func__, method.__self__),
+    functools._lru_cache_wrapper: lambda cached: (cached.__wrapped__, cached.cache_parameters()),
+    functools.cached_property: lambda attribute: (attribute.func,),
+    property: lambda attribute: (attribute.fget, attribute.fset, attribute.fdel),
+    weakref.ref: lambda reference: (reference(),),
+    weakref.WeakSet: lambda items: (set(items),),
+    NewType: lambda new: (new.__name__, new.__supertype__),
+    **dict.fromkeys((staticmethod, classmethod), lambda method: (method.__func__,)),
+    **dict.fromkeys((MemberDescriptorType, GetSetDescriptorType), lambda slot: (slot.__name__,)),
+    **dict.fromkeys((TypeVar, ParamSpec, TypeVarTuple), lambda variable: (variable.__name__,)),
+    **dict.fromkeys(
+        (MappingProxyType, weakref.WeakKeyDictionary, weakref.WeakValueDictionary), lambda items: (dict(items),)
+    ),
+    **dict.fromkeys(map(type, ({}.keys(), {}.values(), {}.items())), lambda items: (list(items),)),
+}
+"""Types that pickle does not take apart."""

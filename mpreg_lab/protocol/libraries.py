@@ -1,0 +1,109 @@
+"""Which code belongs to Python or an installed library, and which to the user."""
+
+from __future__ import annotations
+
+import functools
+import importlib.util
+import os
+import sys
+import sysconfig
+from importlib.machinery import ModuleSpec
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+_STANDARD_LIBRARY = sysconfig.get_path("stdlib") + os.sep
+_PACKAGE = __name__.partition(".")[0]
+_HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8
+
+
+def is_library(module: str | None) -> bool:
+    """Return whether an imported module belongs to Python or an installed library, and not to the user's program."""
+    package = (module or "").partition(".")[0]
+    if package == _PACKAGE or package in sys.builtin_module_names:
+        return True
+    found = None if package == "__main__" else sys.modules.get(package)
+    return found is not None and _is_installed(getattr(found, "__spec__", None))
+
+
+def would_be_library(module: str) -> bool:
+    """Like `is_library`, also for a module that has not been imported."""
+    package = module.partition(".")[0]
+    return is_library(package) if package in sys.modules else _is_installed(importlib.util.find_spec(package))
+
+
+def is_of_library(value: Any) -> bool:
+    """Return whether a library defines a function or class under its name. Those that it creates later have state."""
+    if isinstance(value, type) and (not value.__flags__ & _HEAP_TYPE or value.__flags__ & _IMMUTABLE_TYPE):
+        return True
+    return is_library(value.__module__) and is_importable(value)
+
+
+def is_importable(value: Any) -> bool:
+    """Return whether the name of a function or class leads to it, in a module other than the main program."""
+    found: Any = None if value.__module__ == "__main__" else sys.modules.get(value.__module__)
+    for name in value.__qualname__.split(".") if found is not None else ():
+        found = getattr(found, name, None)
+    return found is value
+
+
+def own_modules() -> dict[str, ModuleType]:
+    """Return the modules that the user's program has imported from its own files."""
+    return {
+        name: module
+        for name, module in tuple(sys.modules.items())
+        if not is_library(name) and isinstance(module, ModuleType) and is_own_module(module)
+    }
+
+
+def is_own_module(module: ModuleType) -> bool:
+    """Return whether a module was imported from a file of the user."""
+    name = vars(module).get("__name__", "__main__")
+    has_file = bool(vars(module).get("__file__"))
+    return has_file and name != "__main__" and sys.modules.get(name) is module and not is_library(name)
+
+
+def module_with(variables: dict[str, Any]) -> ModuleType | None:
+    """Return the module of the user that has these global variables. None: they are the program's, or a copy."""
+    module = sys.modules.get(variables.get("__name__", ""))
+    return module if module is not None and vars(module) is variables and is_own_module(module) else None
+
+
+@functools.cache
+def version_of(package: str) -> str:
+    """Return the version of a library without importing it. That of Python for its own modules, empty if unknown."""
+    if package in sys.stdlib_module_names:
+        return sys.version
+    from importlib import metadata  # The import takes 20 ms, and only cache keys need it.
+
+    try:
+        return metadata.version(package)
+    except (metadata.PackageNotFoundError, ValueError):
+        pass
+    # Its distribution has another name, such as scikit-learn. `packages_distributions` would take a second.
+    starts = f"\n{package}/", f"\n{package}."
+    found = [
+        distribution.version
+        for distribution in metadata.distributions()
+        if any(map(f"\n{distribution.read_text('RECORD')}".__contains__, starts))
+    ]
+    return " ".join(sorted(found))
+
+
+def _is_installed(spec: ModuleSpec | None) -> bool:
+    if spec is None:
+        return False
+    if spec.origin in ("built-in", "frozen"):
+        return True
+    return _is_folder_of_libraries(spec.origin or next(iter(spec.submodule_search_locations or ()), ""))
+
+
+@functools.cache
+def _is_folder_of_libraries(path: str) -> bool:
+    if not {"site-packages", "dist-packages"}.isdisjoint(Path(path).parts):
+        return True
+    # In a browser tab, the standard library is a zip file. On Windows, its compiled modules are in a folder beside it.
+    return path.startswith((_STANDARD_LIBRARY, *_STANDARD_FOLDERS))
+
+
+_STANDARD_FOLDERS = (str(Path(os.__file__).parent) + os.sep, str(Path(sys.base_prefix, "DLLs")) + os.sep)

@@ -1,0 +1,222 @@
+"""Node processes use the user's modules and classes as the notebook has them, or say that they cannot."""
+
+import importlib
+import importlib.util
+import itertools
+import sys
+import time
+import warnings
+
+import pytest
+
+from mpreg_lab import LocalCluster, Step, Workflow
+from mpreg_lab.cluster import shared_state
+
+_numbers = itertools.count()
+
+TARIFF = """
+import functools, threading
+RATE, LIMITS, lock, _model = 1, {"most": 1}, threading.Lock(), None
+def price():
+    with lock: return RATE
+@functools.cache
+def fee(): return 1
+def model():
+    global _model
+    _model = _model or [0]
+    _model[0] += 1
+    return _model[0]
+class Shop:
+    discount = 1
+    def total(self): return self.discount * price()
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(1, processes=True, slots=1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def write(tmp_path, monkeypatch):
+    """Writes a module with a new name, and returns it."""
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    monkeypatch.syspath_prepend(tmp_path)
+    names = []
+
+    def write(text=TARIFF):
+        names.append(f"tariff_{next(_numbers)}")
+        (tmp_path / f"{names[-1]}.py").write_text(text)
+        importlib.invalidate_caches()
+        return importlib.import_module(names[-1])
+
+    yield write
+    for name in names:
+        del sys.modules[name]
+
+
+def notebook(text, **names):
+    names["__name__"] = "__main__"
+    exec(text, names)
+    return names
+
+
+def test_what_the_notebook_has_set_in_a_module_reaches_each_kind_of_call(cluster, write):
+    for early in (True, False):
+        tariff = write()
+        names = notebook(
+            f"def imports():\n  from {tariff.__name__} import RATE\n  return RATE\n"
+            "def by_name(name='LIMITS'): return getattr(tariff, name)['most']",
+            tariff=tariff,
+        )
+        calls = [
+            (tariff.price,),
+            (tariff.Shop().total,),
+            (lambda shop: shop.total(), tariff.Shop()),
+            (lambda tariff=tariff: tariff.fee(),),
+            (names["imports"],),
+            (names["by_name"],),
+        ]
+        if not early:
+            assert [cluster.submit(*call).result() for call in calls] == [1] * 6
+        tariff.RATE, tariff.Shop.discount, tariff.LIMITS["most"], tariff.fee = 2, 3, 4, lambda: 5
+
+        assert [cluster.submit(*call).result() for call in calls] == [2, 6, 6, 5, 2, 4]
+
+
+def test_a_module_that_was_edited_but_not_reloaded_runs_as_the_notebook_has_it(cluster, write, tmp_path):
+    tariff = write()
+    edited = TARIFF.replace("return RATE", "return -1").replace("return 1", "return -1").replace("* price()", "- 9")
+    (tmp_path / f"{tariff.__name__}.py").write_text(edited)
+
+    assert [cluster.submit(call).result() for call in (tariff.price, tariff.fee, tariff.Shop().total)] == [1, 1, 1]
+
+
+def test_an_edit_that_cannot_be_undone_on_the_nodes_is_a_warning(cluster, write, tmp_path):
+    text = "import enum\nclass Size(enum.Enum):\n    S = 1\ndef small(): return Size.S.value"
+    sizes = write(text)
+    (tmp_path / f"{sizes.__name__}.py").write_text(text.replace("1", "22"))
+
+    with pytest.warns(RuntimeWarning, match=rf"Size\.\w+ differs .* importlib.reload\({sizes.__name__}\)"):
+        cluster.submit(sizes.small).result()
+
+
+def test_a_value_that_is_set_back_reaches_a_function_that_has_not_changed(cluster, write):
+    tariff = write()
+    names = notebook(
+        "class Model:\n  rate = 1\n  def get(self): return self.rate\n"
+        "def one(): return tariff.RATE, Model().get()\ndef other(): return one()",
+        tariff=tariff,
+    )
+    seen = []
+    for function, rate in (("one", 1), ("other", 2), ("one", 1)):
+        tariff.RATE = names["Model"].rate = rate
+        seen.append(cluster.submit(names[function]).result())
+
+    assert seen == [(1, 1), (2, 2), (1, 1)]
+
+
+def test_calls_in_a_loop_use_the_values_that_modules_and_classes_had_when_they_were_submitted(cluster, write):
+    tariff = write()
+    names = notebook(
+        "class Trial:\n  rate = 1\n  def get(self): return self.rate\n"
+        "def trial():\n  sleep(0.02)\n  return tariff.price(), Trial().get()",
+        tariff=tariff,
+        sleep=time.sleep,
+    )
+    calls = []
+    for rate in range(4):
+        tariff.RATE = names["Trial"].rate = rate
+        calls.append(cluster.submit(names["trial"]))
+
+    assert [call.result() for call in calls] == [(rate, rate) for rate in range(4)]
+
+
+def test_a_change_that_cannot_wait_for_earlier_calls_is_a_warning(cluster, write, tmp_path, monkeypatch):
+    monkeypatch.setattr(shared_state, "WAIT_S", 0)
+    tariff, gate = write(), tmp_path / "open"
+
+    def gated():
+        while not gate.exists():
+            time.sleep(0.01)
+        return tariff.price()
+
+    first = cluster.submit(gated)
+    tariff.RATE = 2
+    with pytest.warns(RuntimeWarning, match=r"\.RATE has changed, but steps that were submitted before"):
+        second = cluster.submit(gated)
+    gate.touch()
+
+    assert (first.exception(), second.result()) == (None, 2)
+
+
+def test_a_step_does_not_change_the_settings_of_later_ones_but_a_module_keeps_its_own_state(cluster, write):
+    tariff = write()
+
+    def tamper():
+        tariff.RATE = tariff.LIMITS["most"] = 9
+        return tariff.price()
+
+    changed = cluster.submit(tamper)
+
+    assert changed.result() == 9
+    assert "RATE' has changed while tamper() ran" in changed.run.record.steps["tamper"].printed
+    assert cluster.submit(lambda: (tariff.price(), tariff.LIMITS)).result() == (1, {"most": 1})
+    assert [cluster.submit(tariff.model).result() for _ in range(3)] == [1, 2, 3]
+
+
+def test_a_restarted_node_has_the_variables_of_modules(write):
+    tariff = write()
+    tariff.RATE = 7
+    with LocalCluster(1, processes=True) as cluster:
+        cluster.register(tariff.price)
+        cluster.restart("node-1")
+
+        assert cluster.call("price") == 7
+
+
+def test_a_module_that_nodes_cannot_import_is_sent_as_code(cluster, tmp_path, monkeypatch):
+    path = tmp_path / "checks.py"
+    path.write_text("RATE = 1\nclass Box:\n    def get(self): return RATE\ndef rate(): return RATE\n")
+    spec = importlib.util.spec_from_file_location("not_on_the_path", path)
+    checks = importlib.util.module_from_spec(spec)
+    monkeypatch.setitem(sys.modules, spec.name, checks)
+    spec.loader.exec_module(checks)
+
+    seen = []
+    for checks.RATE in (1, 2):
+        seen += [cluster.submit(checks.rate).result(), cluster.submit(lambda box: box.get(), checks.Box()).result()]
+
+    assert seen == [1, 1, 2, 2]
+
+
+def test_a_cached_step_depends_on_what_it_can_reach_in_a_module_and_on_nothing_else(cluster, write):
+    tariff = write()
+    cluster.register(notebook("def most(): return tariff.LIMITS['most']", tariff=tariff)["most"])
+    seen = []
+    for change in ("", "tariff.RATE = 2", "tariff.LIMITS['most'] = 2"):
+        exec(change)
+        run = cluster.run(Workflow([Step("a", "most", cache=True)]))
+        seen.append((run["a"], run.record.steps["a"].status))
+
+    assert seen == [(1, "done"), (1, "cached"), (2, "done")]
+
+
+def test_on_threads_a_variable_that_is_assigned_while_calls_wait_is_a_warning(tmp_path):
+    names = notebook(
+        "def gated(gate):\n  while not gate.exists(): sleep(0.01)\n  return RATE", sleep=time.sleep, RATE=1
+    )
+    gate = tmp_path / "open"
+    with LocalCluster(1) as cluster:
+        calls = [cluster.submit(names["gated"], gate) for _ in range(2)]
+        names["RATE"] = 2
+        with warnings.catch_warnings(record=True, action="always") as warned:
+            calls.append(cluster.submit(names["gated"], gate))
+        gate.touch()
+        for call in calls:
+            call.result()
+        names["RATE"] = 3
+
+        assert cluster.submit(names["gated"], gate).result() == 3
+    assert ["'RATE' has changed, but earlier calls of gated()" in str(each.message) for each in warned] == [True]
