@@ -19,9 +19,9 @@ from playwright.sync_api import Browser, Page, sync_playwright
 from mpreg_lab import RunRecord
 from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.types import FunctionName, NodeName, StepName
+from mpreg_lab.workflow.events import Event, Finished, Opened, Queued, Started, happen, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import StepPlan
-from tests.events import Event, Finished, Opened, Queued, Started, happen, record_of
 
 STEPS = 998
 AT_ONCE = 16

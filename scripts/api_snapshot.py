@@ -8,6 +8,7 @@ tests/compatibility/test_api.py compares the code with all of them.
 from __future__ import annotations
 
 import argparse
+import dis
 import enum
 import inspect
 import json
@@ -136,15 +137,12 @@ def _members(cls: type) -> Iterator[tuple[str, Entry]]:
 
 
 def _assigned(initializer: Callable[..., Any]) -> list[str]:
-    """Return the attributes that `__init__` assigns and documents with a string on the next line."""
-    try:
-        return re.findall(r'self\.(\w+)(?::.*)? = .*\n *"""', inspect.getsource(initializer))
-    except OSError:  # A dataclass generates it.
-        return []
+    """Return the attributes that `__init__` assigns."""
+    return [each.argval for each in dis.get_instructions(initializer) if each.opname == "STORE_ATTR"]
 
 
 def _function(function: Callable[..., Any], kind: str) -> Entry:
-    awaited = inspect.iscoroutinefunction(inspect.unwrap(function))
+    awaited = inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(inspect.unwrap(function))
     return {"kind": f"async {kind}" if awaited else kind, "parameters": _parameters(function) or []}
 
 
@@ -271,7 +269,7 @@ def _changes(old: Entry, new: Entry) -> Iterator[str]:
     if old["kind"] != new["kind"]:
         yield f"was {old['kind']}, is {new['kind']}"
         return
-    for key in ("value", "default"):
+    for key in ("value",) if old.get("count") == "1" else ("value", "default"):  # A required word has no default.
         if old.get(key, _COMPUTED) not in (_COMPUTED, new.get(key)):
             yield f"the {key} was {old[key]}, is {new.get(key)}"
     if "count" in old and new["count"] not in _WIDER_COUNTS[old["count"]]:

@@ -9,11 +9,12 @@ from concurrent.futures import Future
 from itertools import repeat
 from os import PathLike
 from types import TracebackType
-from typing import Any, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from msgspec.structs import replace
 
 from mpreg_lab import files, runtime, terminal
+from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.engine.driver import LIVE_S
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import (
@@ -59,6 +60,9 @@ from .blocking import hide_internal_frames, in_a_thread, wait, wait_async
 from .frontend import frontend
 from .history import SavedRun
 
+if TYPE_CHECKING:
+    from mpreg_lab.workflow.events import Event
+
 
 class Owner(Protocol):
     """The client that started a run, as the run uses it. All methods can be called from any thread."""
@@ -100,7 +104,11 @@ class Run(SavedRun):
         *,
         timeout: float | None = None,
         record: RunRecord | None = None,
+        source: Run | None = None,
     ) -> None:
+        if source is not None:
+            warn_deprecated("Run(source=...)", instead="source.rerun()")
+            self._source = source  # The nodes keep the results of a run only while it is referenced.
         self.id = run_id
         self.timeout = timeout
         super().__init__(plan.record() if record is None else record)
@@ -675,6 +683,15 @@ class Run(SavedRun):
             asyncio.get_running_loop().call_later(LIVE_S, self._report_changes, version)
             if version != seen:
                 self._changed()
+
+    def apply(self, events: Iterable[Event]) -> None:
+        """Deprecated: use `mpreg_lab.workflow.events.happen` with `run.record`."""
+        from mpreg_lab.workflow.events import happen
+
+        warn_deprecated("Run.apply", instead="mpreg_lab.workflow.events.happen(run.record, event)")
+        for event in events:
+            happen(self.record, event)
+        self._changed()
 
     def _changed(self) -> None:
         for callback in tuple(self._on_change):

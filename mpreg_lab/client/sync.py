@@ -13,6 +13,7 @@ from typing import Any, Self, TypeVar, overload
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import ConnectionLostError
@@ -97,12 +98,19 @@ class Client(Executor):
     @overload
     def submit(self, function: str | Callable[..., Any], /, *args: Any, **kwargs: Any) -> CallFuture: ...
     @hide_internal_frames
-    def submit(self, work: Workflow | str | Callable[..., Any], /, *args: Any, **kwargs: Any) -> Run | CallFuture:
+    def submit(
+        self, work: Workflow | str | Callable[..., Any] | None = None, /, *args: Any, **kwargs: Any
+    ) -> Run | CallFuture:
         """Start a workflow or call a function, without waiting for it.
 
         `submit(workflow, timeout=...)` returns its run, see AsyncClient.submit. `submit(function, *args, **kwargs)`
         returns a future. The function is the name of a registered one, or any callable, which is sent with the call.
         """
+        if work is None:
+            if "workflow" not in kwargs:
+                raise TypeError("submit() needs a workflow or a function as its first argument")
+            warn_deprecated("submit(workflow=...)", instead="submit(workflow), without the keyword,")
+            work = kwargs.pop("workflow")
         if isinstance(work, Workflow):
             return self._submit_workflow(work, None, *args, **kwargs)
         needs = futures_in((*args, *kwargs.values()))

@@ -10,11 +10,12 @@ from functools import partial
 from inspect import signature
 from itertools import chain, compress, count
 from types import CodeType, FunctionType
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
+from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.errors import (
     CycleError,
     DuplicateStepError,
@@ -42,6 +43,9 @@ from .names import normal_name
 from .parameters import parameters_of
 from .record import RunRecord, StepRecord, StepTable
 from .text import plain
+
+if TYPE_CHECKING:
+    from .events import Opened
 
 W = TypeVar("W", bound=Workflow)
 
@@ -89,6 +93,15 @@ class Plan(msgspec.Struct, frozen=True):
             tuple([step.resources for step in steps]),
         )
         return RunRecord(table, groups=self.workflow.groups, name=self.workflow.name)
+
+    def opened(self, nodes: Sequence[NodeName] = ()) -> Opened:
+        """Deprecated: use `record`."""
+        from .events import Opened
+
+        warn_deprecated("Plan.opened", instead="Plan.record")
+        table = self.record().table
+        steps = tuple(map(table.plan, range(len(table))))
+        return Opened(0.0, steps, self.workflow.groups, self.workflow.name, tuple(nodes))
 
 
 def function_name(step: Step) -> FunctionName:

@@ -13,6 +13,7 @@ from pathlib import Path
 PACKAGE = "mpreg_lab"
 
 LEVELS = {
+    "deprecation": 0,
     "errors": 0,
     "files": 0,
     "import_hook": 0,

@@ -6,8 +6,8 @@ from mpreg_lab.node.entry_run import PastRuns, RunReport
 from mpreg_lab.protocol.messages import RunDone, RunUpdate
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.workflow.events import Ended, Finished, Queued, happen
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepPlan, StepTable
-from tests.events import Ended, Finished, Queued, happen
 
 RUN = RunId("r")
 

@@ -1,9 +1,21 @@
 """Run records for the tests of views."""
 
 from mpreg_lab.types import FunctionName, NodeName, StepName
+from mpreg_lab.workflow.events import (
+    Ended,
+    Event,
+    Failed,
+    Finished,
+    Opened,
+    Queued,
+    Retrying,
+    Sent,
+    Skipped,
+    Started,
+    record_of,
+)
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import Failure, FaultKind, FaultNote, RunRecord, RunStatus, StepPlan
-from tests.events import Ended, Event, Failed, Finished, Opened, Queued, Retrying, Sent, Skipped, Started, record_of
 
 TRACEBACK = """\
 Traceback (most recent call last):

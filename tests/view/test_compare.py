@@ -7,11 +7,13 @@ from typing import Any
 from xml.etree import ElementTree
 
 import pytest
+from msgspec.structs import replace
 
 from mpreg_lab.view.compare import MOST, Comparison
+from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import RunRecord
 from tests.each import each
-from tests.events import Opened, record_of, write
+from tests.events import write
 from tests.hostile import HOSTILE
 
 from . import runs
@@ -27,7 +29,7 @@ def after() -> RunRecord:
     _, *events = runs.pipeline_events((0.0123, 0.090, 0.010, 0.006))
     plans = (*runs.PIPELINE[:3], runs.plan("letter", "format_report", "summary"))
     untyped: list[Any] = events
-    renamed = [e._replace(step="letter") if getattr(e, "step", "") == "report" else e for e in untyped]
+    renamed = [replace(e, step="letter") if getattr(e, "step", "") == "report" else e for e in untyped]
     return record_of([Opened(0.0, plans), *renamed])
 
 

@@ -4,8 +4,8 @@ import pytest
 
 from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.view.state import Estimate, estimate, most_at_once
+from mpreg_lab.workflow.events import Ended, Event, Finished, Opened, Started, record_of
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepPlan
-from tests.events import Ended, Event, Finished, Opened, Started, record_of
 from tests.view.runs import fan, pipeline, plan, running
 
 

@@ -11,8 +11,8 @@ from mpreg_lab.view.html import run_html
 from mpreg_lab.view.state import detail
 from mpreg_lab.view.tables import faults_frame
 from mpreg_lab.view.text import run_text
-from tests import events
-from tests.events import Opened
+from mpreg_lab.workflow import events
+from mpreg_lab.workflow.events import Opened
 
 from . import runs
 

@@ -6,8 +6,8 @@ import pytest
 from matplotlib.colors import to_rgb
 
 from mpreg_lab.view import figures
+from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import RunRecord
-from tests.events import Opened, record_of
 
 from . import runs
 

@@ -13,9 +13,10 @@ from mpreg_lab.types import FunctionName, Resource, StepName
 from mpreg_lab.view.graph import LABEL_PX, curve, group_status, page_scene, svg
 from mpreg_lab.view.style import BOLD, MARK, MARK_PATH, PALETTE, function_colours, shorten, text_width
 from mpreg_lab.view.values import data_uri
+from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import RunRecord, StepPlan, StepStatus
-from tests.events import Opened, record_of, write
+from tests.events import write
 
 SVG = "{http://www.w3.org/2000/svg}"
 

@@ -14,10 +14,11 @@ from mpreg_lab.types import FunctionName, NodeName, StepName
 from mpreg_lab.view.charts import latency_svg, timeline_svg
 from mpreg_lab.view.html import run_html
 from mpreg_lab.view.text import graph_rows, run_text
+from mpreg_lab.workflow.events import Ended, Failed, Finished, Opened, happen, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepPlan
 from tests.each import each
-from tests.events import Ended, Failed, Finished, Opened, happen, record_of, write
+from tests.events import write
 from tests.hostile import HOSTILE
 
 from . import runs

@@ -6,8 +6,9 @@ import pytest
 
 from mpreg_lab.types import NodeName
 from mpreg_lab.view.charts import critical_path, ticks, timeline
+from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import RunRecord, StepStatus
-from tests.events import Opened, record_of, write
+from tests.events import write
 
 from . import runs
 

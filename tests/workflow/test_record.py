@@ -4,10 +4,9 @@ from typing import Any
 
 import msgspec
 
-from mpreg_lab.workflow import record
+from mpreg_lab.workflow import events, record
+from mpreg_lab.workflow.events import happen, record_of
 from mpreg_lab.workflow.record import FaultKind, RunRecord, RunStatus, StepStatus
-from tests import events
-from tests.events import happen, record_of
 
 untyped: Any = events
 Cancelled, Ended, Failed, Finished, Opened, Queued, Retrying, Sent, Skipped, Started = (

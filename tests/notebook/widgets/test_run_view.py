@@ -16,10 +16,11 @@ from mpreg_lab.notebook.widgets import run_view, script
 from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.types import StepName
 from mpreg_lab.view.values import rendered
+from mpreg_lab.workflow.events import record_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import RunRecord
-from tests.events import record_of, write
+from tests.events import write
 from tests.view import runs
 
 FILES = Path(__file__).parents[3] / "mpreg_lab" / "notebook" / "widgets"

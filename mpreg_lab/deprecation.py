@@ -1,0 +1,32 @@
+"""Deprecation warnings that name the replacement and point at the line of the caller."""
+
+from __future__ import annotations
+
+import sys
+import warnings
+from collections.abc import Callable, Iterable
+from importlib import import_module
+from types import FrameType
+from typing import Any
+
+
+def warn_deprecated(what: str, *, instead: str) -> None:
+    """Issue a DeprecationWarning for the innermost caller outside this package."""
+    frame: FrameType | None = sys._getframe()
+    level = 1
+    while frame is not None and frame.f_globals.get("__name__", "").partition(".")[0] == "mpreg_lab":
+        frame, level = frame.f_back, level + 1
+    warnings.warn(f"{what} is deprecated. Use {instead} instead", DeprecationWarning, stacklevel=level)
+
+
+def moved(names: Iterable[str], *, old: str, new: str) -> Callable[[str], Any]:
+    """Return a `__getattr__` for the module `old` that finds these names in the module `new`, with a warning."""
+    known = frozenset(names)
+
+    def find(name: str) -> Any:
+        if name not in known:
+            raise AttributeError(f"module {old!r} has no attribute {name!r}")
+        warn_deprecated(f"{old}.{name}", instead=f"{new}.{name}")
+        return getattr(import_module(new), name)
+
+    return find
