@@ -89,6 +89,12 @@ class Driver:
             self.cause = cause
             self.feed([Cancel(self.now_s)])
 
+    def abandon(self) -> None:
+        """Stop the timers, and carry out no more instructions. Unlike `cancel`, it calls none of the callbacks."""
+        self._over = True
+        self._execute = self._publish = self._ended = self._waits = _ignore
+        self._on_loop(self._cancel_timers)
+
     def note(self, fault: FaultNote) -> None:
         """Record a fault, whose time is on the clock of the loop, and publish it immediately.
 

@@ -241,6 +241,9 @@ class ClientRuns:
         with self._lock:
             self._stopped = True
             self._stop_all_waiting()
+            # The loop outlives this node. Timers would start retries, which need no connection within a process.
+            for served in self._served.values():
+                served.run.abandon()
             self._served.clear()
             self._runs_by_peer.clear()
 

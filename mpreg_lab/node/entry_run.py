@@ -291,6 +291,10 @@ class EntryRun:
         """Cancel the run. RunDone contains the cause."""
         self._driver.cancel(cause)
 
+    def abandon(self) -> None:
+        """Start no more steps, and send no more messages, because the coordinating node was killed."""
+        self._driver.abandon()
+
     def lost(self, node: NodeName, unsent: Iterable[Calls], reason: str, *, is_member: bool) -> None:
         """Handle the loss of a node, or of the connection to it. See `ClientRuns.lost`."""
         self._has.pop(node, None)

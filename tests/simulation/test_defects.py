@@ -535,3 +535,33 @@ def test_a_step_without_a_message_ends_although_its_node_considers_the_entry_nod
             assert run.join(PATIENCE_S)
 
     simulate(scenario)
+
+
+@pytest.mark.parametrize("options", [{"timeout_s": 1.0}, {"backoff_s": 1.0}], ids=["timeout", "retry"])
+def test_the_run_of_a_killed_entry_node_starts_no_more_steps(options: dict[str, Any]):
+    def scenario(simulation: Simulation) -> None:
+        started: list[int] = []
+
+        def work(is_warm_up: bool) -> None:
+            if not is_warm_up:
+                started.append(current_step().attempt)
+                if "backoff_s" in options:
+                    raise ValueError
+                simulation.sleep(10.0)
+
+        with LocalCluster({"a": [], "b": []}, token=TOKEN) as cluster:
+            cluster.register(work)
+            warm_up = Workflow([Step(f"s{i}", "work", (True,), node="b") for i in range(30)])
+            cluster.run(warm_up)
+            run = cluster.submit(Workflow([Step("s", "work", (False,), node="b", retries=3, **options)]))
+            simulation.sleep(0.1)
+            cluster.run(warm_up)  # Its calls count as brief again, so they need no connection.
+
+            cluster.kill("a")
+            assert run.join(PATIENCE_S)
+            simulation.sleep(30.0)
+
+            assert isinstance(run.exception, ConnectionLostError)
+            assert started == [1]
+
+    simulate(scenario)
