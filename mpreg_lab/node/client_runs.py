@@ -20,6 +20,7 @@ from mpreg_lab.errors import (
     RunCancelledError,
     StepNotFinishedError,
 )
+from mpreg_lab.protocol.first_json import with_events
 from mpreg_lab.protocol.messages import (
     Attach,
     Attached,
@@ -78,7 +79,7 @@ class _Served:
     def post(self, message: Message) -> None:
         """Send a message to the client, if it is connected."""
         if self.peer is not None:
-            _answer(self.peer, message)
+            _answer(self.peer, message, self.run.record)
 
     def deliver(self, message: Message) -> bool:
         """Pass a message to the client on the current thread. Return False if it must be sent."""
@@ -260,7 +261,7 @@ class ClientRuns:
         elif not served.run.is_of(submit):
             raise ProtocolError("a run of this name exists with another workflow. Choose another name")
         elif served.run.report.done is not None:
-            self._lock.send(partial(_answer, peer, served.run.report.done))
+            self._lock.send(partial(_answer, peer, served.run.report.done, served.run.record))
         # Otherwise, the run continues, and its RunDone is the reply to both messages.
 
     def _sent_again(self, peer: Peer, submit: Submit) -> bool:
@@ -289,7 +290,7 @@ class ClientRuns:
             self._lock.send(partial(peer.post, Attached(message.u, self._life, tuple(unknown), tuple(past))))
             for log, seen in logs:
                 for missed in log.since(seen):
-                    self._lock.send(partial(_answer, peer, missed))
+                    self._lock.send(partial(_answer, peer, missed, log.record))
 
     def _on_cancel(self, peer: Peer, message: Cancel) -> None:
         with self._lock:
@@ -511,7 +512,15 @@ class ClientRuns:
             self._stop_waiting(run_id)
 
 
-def _answer(peer: Peer, message: Message) -> None:
+def _answer(peer: Peer, message: Message, record: RunRecord) -> None:
+    if peer.connection.protocol is None and peer.text and not peer.foreign:
+        for each in with_events(message, record):
+            _post(peer, each)
+    else:
+        _post(peer, message)
+
+
+def _post(peer: Peer, message: Message) -> None:
     try:
         peer.post(message)
     except MpregError as error:

@@ -81,13 +81,13 @@ class RunReport:
         shared: Whether the client reads the same record. It is then only notified that there are changes.
     """
 
-    __slots__ = ("_record", "_run", "_told", "done", "kept", "shared")
+    __slots__ = ("_run", "_told", "done", "kept", "record", "shared")
 
     def __init__(self, run: RunId, record: RunRecord, *, kept: bool, shared: bool = False) -> None:
         self.kept = kept
         self.done: RunDone | None = None
         self._run = run
-        self._record = record
+        self.record = record
         self.shared = shared
         self._told = 0
 
@@ -95,27 +95,27 @@ class RunReport:
         """Return the changes since the last call."""
         if self.shared:
             return RunUpdate(self._run)
-        changes = self._record.changes(self._told)
+        changes = self.record.changes(self._told)
         self._told = changes.version
         return RunUpdate(self._run, changes)
 
     def end(self, done: RunDone) -> RunDone:
         """Store the end of the run, and return the message about it."""
-        version = self._record.version if self.kept else 0
+        version = self.record.version if self.kept else 0
         self.done = RunDone(done.u, done.results, done.errors, done.refused, version)
         return self.done if self.shared else msgspec.structs.replace(self.done, changes=self.update().changes)
 
     def since(self, version: int) -> Iterator[Message]:
         """Yield the messages for a client that has this version of the record."""
-        if self.shared or version < self._record.version:
-            yield RunUpdate(self._run) if self.shared else RunUpdate(self._run, self._record.changes(version))
+        if self.shared or version < self.record.version:
+            yield RunUpdate(self._run) if self.shared else RunUpdate(self._run, self.record.changes(version))
         if self.done is not None:
             yield self.done
 
     @property
     def size_bytes(self) -> int:
         """The approximate size. Results that are not encoded are not counted, because other objects share them."""
-        table = self._record.table
+        table = self.record.table
         results = 0 if self.done is None else sum(result.packed_bytes for result in self.done.results.values())
         return _ROW_BYTES * len(table) + sum(map(len, table.printed.values())) + results
 

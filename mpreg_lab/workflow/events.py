@@ -1,11 +1,11 @@
-"""Build the record of a run from a list of events, without running a workflow.
+"""Convert between the record of a run and a list of events.
 
 Runs do not use events: the scheduler writes their records directly.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import msgspec
@@ -20,6 +20,7 @@ from .record import (
     RunRecord,
     RunStatus,
     StepPlan,
+    StepRecord,
     StepStatus,
     StepTable,
 )
@@ -157,6 +158,44 @@ def record_of(events: Iterable[Event]) -> RunRecord:
     for event in events:
         happen(record, event)
     return record
+
+
+def events_of(record: RunRecord) -> list[Event]:
+    """Return events that lead to the record of a run that has ended, in the order of their times."""
+    steps = record.steps.values()
+    events: list[Event] = [*record.faults]
+    for step in steps:
+        events += _events_of_step(step, record.now_s)
+    events.sort(key=lambda event: event.now_s)
+    opened = Opened(0.0, tuple(step.plan for step in steps), record.groups, record.name, record.nodes)
+    return [opened, *events, Ended(record.duration_s or 0.0, record.status)]
+
+
+def _events_of_step(step: StepRecord, end_s: float) -> Iterator[Event]:
+    name, node, status, attempt = step.name, step.node, step.status, step.attempts
+    ready_s, sent_s, ended_s = step.ready_s or 0.0, step.sent_s or 0.0, step.ended_s or 0.0
+    # Never before an earlier event of this step, although the times are measured on different nodes.
+    last_s = max([end_s if step.known_s is None else step.known_s, *(each.ended_s for each in step.earlier)])
+    if step.gone:
+        yield Gone(0.0, name)
+    for number, each in enumerate(step.earlier, 1):
+        due_s = step.earlier[number].sent_s if number < len(step.earlier) else max(sent_s, each.ended_s)
+        yield Retrying(each.ended_s, name, each.failure, each.node, number, due_s, each.sent_s, each.started_s)
+    if status is StepStatus.REUSED:
+        yield Reused(0.0, name, node)
+    elif status.succeeded and node is not None:
+        times = ready_s, sent_s, step.started_s or 0.0, ended_s
+        yield Finished(last_s, name, node, attempt, *times, step.printed, status is StepStatus.CACHED)
+    elif status is StepStatus.FAILED and step.failure is not None:
+        yield Failed(last_s, name, step.failure, node, attempt, ready_s, sent_s, step.started_s, ended_s, step.printed)
+    elif status is StepStatus.SKIPPED and step.because is not None:
+        yield Skipped(last_s, name, step.because)
+    elif status is StepStatus.CANCELLED:
+        if node is not None:
+            yield Sent(min(sent_s, last_s), name, node, attempt)
+            if step.started_s is not None:
+                yield Started(min(max(sent_s, step.started_s), last_s), name, node, attempt)
+        yield Cancelled(last_s, name)
 
 
 def happen(record: RunRecord, event: Event) -> None:
