@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import importlib
 import json
-import multiprocessing
 import os
 import select
 import signal
@@ -120,7 +119,7 @@ async def _done(order: Order, handle: InProcessHandle, network: Network, state: 
                 await handle.introduce(order.members, order.left)
             case Location():
                 state.relocate(order.directory, order.import_path, order.environment, order.umask)
-                multiprocessing.current_process().authkey = bytes.fromhex(order.authkey)
+                pools.set_authkey(bytes.fromhex(order.authkey))
             case ReloadModules():
                 await asyncio.to_thread(modules.reload)
             case CompareModules():

@@ -122,7 +122,9 @@ class ProcessHandle(Handle):
 
     pausable = True
 
-    def __init__(self, spec: NodeSpec, dial: Dial, on_slow: Callable[[ProcessHandle], None], hash_seed: str) -> None:
+    def __init__(
+        self, spec: NodeSpec, dial: Dial, on_slow: Callable[[ProcessHandle], None], hash_seed: str = "random"
+    ) -> None:
         self.spec = spec
         self.stopping = False
         self.killed = False
@@ -680,8 +682,7 @@ class ProcessLauncher(Launcher):
 def _hash_seed() -> str:
     """Return the hash seed for all nodes of a cluster. Python cannot tell the seed that it has chosen itself."""
     given = os.environ.get("PYTHONHASHSEED", "")
-    is_valid = given.isascii() and given.isdigit() and int(given) < 1 << 32
-    return given if is_valid else str(int(runtime.token_hex(4), 16) or 1)
+    return str(int(runtime.token_hex(4), 16) or 1) if given in ("", "random") else given
 
 
 def _ignore(_: Peer, message: Message) -> None:

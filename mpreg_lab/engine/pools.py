@@ -18,6 +18,13 @@ def send_code() -> None:
     ForkingPickler.reducer_override = _reduce  # type: ignore[method-assign]
 
 
+def set_authkey(key: bytes) -> None:
+    """Set the key with which proxies connect to their managers."""
+    import multiprocessing  # as in `send_code`
+
+    multiprocessing.current_process().authkey = key
+
+
 def _reduce(_: object, value: Any) -> Any:
     if isinstance(value, (FunctionType, type)) and value.__module__ == "__main__":
         head, buffers = Payload.as_code(value, None).pack()
