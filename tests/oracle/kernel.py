@@ -145,7 +145,9 @@ def _has_words(words: list[str], messages: list[str]) -> bool:
 
 def _first(error: BaseException) -> BaseException:
     """Return the error of the first step, if several have failed."""
-    return _first(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
+    if type(error).__name__ == "RunError":  # A workflow cell replaces the group, and shows its errors as text.
+        error = error.run.exception
+    return error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error
 
 
 def _error_text(error: BaseException) -> str:

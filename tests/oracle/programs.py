@@ -173,7 +173,9 @@ class Writer:
     def cell(self, source: str, plain: str | None = None) -> Cell:
         """Return a cell from translated text."""
         choice = self.choice
-        error_words = choice.value.refusal if choice.cluster.sends_values else ()
+        # Every kind of cluster checks that arguments can be sent.
+        is_sent = choice.cluster.sends_values or choice.place in places.ARGUMENTS
+        error_words = choice.value.refusal if is_sent else ()
         return Cell(source, source if plain is None else plain, error_words, self.warning_words)
 
     # --- definitions ---

@@ -237,7 +237,7 @@ _NUMPY = (
     Value("arrays in a dict", "v = {'w': [np.zeros(20_000), np.ones(3)]}", "v['w'][0][12_347] = n"),
     Value("read-only view", "base = np.zeros(20_000); v = [base[:], base]; v[0].flags.writeable = False; base[9] = n"),
     Value("Generator", "v = np.random.default_rng(0)", "v.random(n)"),
-    Value("array subclass", "v = np.zeros(9).view($Kind)", "v[n] = 1", _class("class $Kind(np.ndarray):")),
+    Value("array subclass", "v = np.zeros(9).view($Kind)", "v.unit = n", _class("class $Kind(np.ndarray):")),
     _twins("same bytes, other dtype", "np.zeros(4, 'i8')", "np.zeros(4, 'f8')"),
     _twins("same bytes, other shape", "np.zeros((2, 3))", "np.zeros((3, 2))"),
     _twins("same bytes, other order", "np.arange(4).reshape(2, 2)", "np.arange(4).reshape(2, 2).T"),
