@@ -11,7 +11,7 @@ import sys
 from bdb import BdbQuit
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from importlib import metadata
 from os import PathLike
 from pdb import Pdb
@@ -35,9 +35,11 @@ from mpreg_lab.protocol.payload import CannotTravelError, Payload, message_of
 from mpreg_lab.step_context import CurrentStep, enter_step, leave_step
 from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.view.state import library_of
+from mpreg_lab.view.values import encodable
 from mpreg_lab.workflow.model import Ref, follow, substitute
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.record import StepStatus
+from mpreg_lab.workflow.text import whole
 
 from .blocking import user_frames
 from .frontend import frontend
@@ -134,9 +136,9 @@ class StepCall:
                 step=self.step.step,
             ) from None
         file = _File(
-            self.step,
+            replace(self.step, step=StepName(whole(self.step.step))),
             _versions(),
-            _sources_of(self.function),
+            encodable(_sources_of(self.function)),
             _buffers(call),
             None if self.exception is None else _buffers(Payload(self.exception)),
         )

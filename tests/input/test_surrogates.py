@@ -83,3 +83,12 @@ def test_an_error_in_a_workflow_text_shows_surrogates_and_control_codes():
         parse_workflow("a = f(reject(name))", {"reject": reject, "name": f"\x1b[2J{NAME}"})
 
     assert format_error(raised.value).endswith(f"\\x1b[2J{SHOWN}")
+
+
+def test_the_failure_of_a_step_with_surrogates_in_its_name_can_be_saved(tmp_path):
+    with LocalCluster(1) as cluster:
+        cluster.register(reject)
+        cluster.run(Workflow([Step(NAME, "reject", (NAME,))]), check=False).save_failure(NAME, tmp_path / "failure")
+
+    loaded = Run.load_failure(tmp_path / "failure")
+    assert (loaded.step.step, loaded.args) == (SHOWN, (NAME,))
