@@ -21,6 +21,7 @@ from mpreg_lab.protocol.fingerprint import CONSTANTS, only_references
 from mpreg_lab.protocol.parts import Parts, parts_of
 from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
 from mpreg_lab.types import FunctionName, Resource
+from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 
@@ -99,7 +100,7 @@ class FunctionRegistry:
 
     def _name_of(self, function: Function) -> FunctionName | None:
         """Return the name under which a function is registered. None if it is not, or was redefined since."""
-        names = (getattr(function, "__name__", ""), *tuple(self._placed))
+        names = (attribute_of(function, "__name__", ""), *tuple(self._placed))
         return next((FunctionName(name) for name in names if self._versions.latest(name) is function), None)
 
     def _new_name(self, function: Function) -> FunctionName | None:
@@ -289,7 +290,7 @@ class FunctionRegistry:
 
 def _is_object(function: Function) -> bool:
     """Whether a function is an object that can be called, or a method of an object."""
-    return not hasattr(function, "__name__") or not isinstance(getattr(function, "__self__", sys), ModuleType)
+    return not attribute_of(function, "__name__") or not isinstance(attribute_of(function, "__self__", sys), ModuleType)
 
 
 @dataclass(frozen=True)

@@ -10,7 +10,7 @@ from typing import Any
 from mpreg_lab.errors import FunctionError
 from mpreg_lab.protocol.messages import FunctionInfo, Parameter, ParameterKind
 from mpreg_lab.types import FunctionName, Resource
-from mpreg_lab.workflow.attributes import attribute_of
+from mpreg_lab.workflow.attributes import attribute_of, signature_of
 from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.text import has_surrogates, whole
 
@@ -95,7 +95,7 @@ def describe(function: Function, name: FunctionName, resources: Iterable[Resourc
     doc = whole(inspect.getdoc(function) or "")
     takes_slot = not is_async(function)
     try:
-        signature = inspect.signature(function)
+        signature = signature_of(function)
     except (TypeError, ValueError):
         return FunctionInfo(name, tuple(sorted(resources)), None, "(...)", doc, takes_slot)
     parameters = tuple(

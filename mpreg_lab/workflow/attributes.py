@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from typing import Any
 
 
@@ -15,6 +16,14 @@ def attribute_of(value: Any, name: str, default: Any = None) -> Any:
         return kind.__getattribute__(value, name)
     except Exception:  # noqa: BLE001  # a user's property
         return default
+
+
+def signature_of(function: Any) -> inspect.Signature:
+    """Like `inspect.signature`, which probes a callable for attributes. Raises ValueError if it has no signature."""
+    try:
+        return inspect.signature(function)
+    except Exception as error:  # a user's `__getattr__`
+        raise ValueError("the callable has no signature") from error
 
 
 def name_of(function: Any) -> str:

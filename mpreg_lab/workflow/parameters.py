@@ -6,7 +6,6 @@ import math
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence, Sized
 from datetime import date, time, timedelta
 from enum import Enum
-from inspect import signature
 from numbers import Number
 from pathlib import PurePath
 from types import BuiltinFunctionType, FunctionType, MethodType
@@ -15,7 +14,7 @@ from typing import Any
 from mpreg_lab.errors import UnknownStepError
 from mpreg_lab.types import StepName
 
-from .attributes import attribute_of
+from .attributes import attribute_of, signature_of
 from .model import Group, ParameterValue, Ref
 
 _LONGEST = 40
@@ -54,7 +53,7 @@ def arguments_of(
 ) -> dict[str, ParameterValue]:
     """Return the arguments of a call as numbers and short texts, as `parameters_of` does for a fan-out."""
     try:
-        arguments = signature(function).bind(*args, **kwargs).arguments
+        arguments = signature_of(function).bind(*args, **kwargs).arguments
     except (TypeError, ValueError):  # Some built-in functions have no signature.
         arguments = dict(kwargs)
     columns = parameters_of({name: [value] for name, value in arguments.items()})

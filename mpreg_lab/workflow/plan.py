@@ -7,7 +7,6 @@ import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from functools import partial
-from inspect import signature
 from itertools import chain, compress, count
 from types import CodeType, FunctionType
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -26,7 +25,7 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.types import FunctionName, NodeName, StepName
 
-from .attributes import attribute_of
+from .attributes import attribute_of, signature_of
 from .limits import MAX_STEPS as MAX_STEPS
 from .model import (
     Group,
@@ -313,7 +312,7 @@ def _arguments(
     if any((step.function, len(step.args), step.kwargs.keys()) != shape for step in steps):
         return {}
     try:
-        names = [] if function is None else list(signature(function).parameters)
+        names = [] if function is None else list(signature_of(function).parameters)
     except (ValueError, TypeError):  # some built-in functions
         names = []
     columns: dict[str, Sequence[Any]] = {key: [step.kwargs[key] for step in steps] for key in first.kwargs}

@@ -600,3 +600,15 @@ def test_a_future_that_cannot_be_replaced_and_deep_nesting_are_errors(cluster: L
             call.result()
     with pytest.raises(UnserialisableArgumentError, match=r"total.*\.result\(\)"):
         hidden.result()
+
+
+def test_a_callable_with_getattr_is_not_asked_for_attributes(cluster: LocalCluster):
+    class Model(dict):
+        __getattr__ = dict.__getitem__
+
+        def __call__(self, x):
+            return x * self.factor
+
+    with cluster.open_run():
+        assert cluster.submit(Model(factor=2), 3).result() == 6
+        assert list(cluster.map(Model(factor=2), [1, 2])) == [2, 4]
