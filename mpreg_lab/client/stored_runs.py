@@ -19,6 +19,7 @@ from mpreg_lab.errors import MpregError, StoreError, UnserialisableResultError
 from mpreg_lab.protocol.copying import Memo, copied, copied_arguments
 from mpreg_lab.protocol.messages import RunDone, StepError
 from mpreg_lab.protocol.payload import CannotTravelError, Packed, Payload, Separate, is_plain
+from mpreg_lab.protocol.resources import may_name_files, packing_for
 from mpreg_lab.store import (
     ADDED,
     ARGUMENTS,
@@ -308,7 +309,8 @@ class _UnsavedRun:
         if not isinstance(size_bytes, int) or size_bytes < _LARGE:
             return value
         try:
-            head, buffers = Payload(value).pack()
+            with packing_for("file"):
+                head, buffers = Payload(value).pack()
         except CannotTravelError:
             return value
         digest = sha256(head)
@@ -390,10 +392,14 @@ class _UnsavedRun:
 def _packed(key: int, payload: Payload) -> Iterator[tuple[int, Packed]]:
     """Yield the key and the packed form of a value, or nothing if it cannot be pickled."""
     try:
-        # Encode a new payload. The original would keep the encoded bytes in memory.
-        yield key, payload.pack() if payload.packed_bytes else Payload(payload.value()).pack()
-    except CannotTravelError:
+        packed = payload.pack() if payload.packed_bytes else None
+        if packed is None or may_name_files(packed[0]):
+            # Encode a new payload. The original would keep the encoded bytes in memory.
+            with packing_for("file"):
+                packed = Payload(payload.value()).pack()
+    except (CannotTravelError, UnserialisableResultError):
         return
+    yield key, packed
 
 
 def _snapshot(workflow: Workflow) -> Workflow:

@@ -14,10 +14,12 @@ from typing import Any
 from .code_pickling import code_pickler
 from .payload import Packed, Payload
 from .pickling import pack_by_value
+from .resources import packing_for
 
 _references: ContextVar[Sequence[Any]] = ContextVar("mpreg_references")
 
 
+@packing_for("cache")
 def pack_result(result: Payload, references: Sequence[Any]) -> Packed:
     """Pickle a result with its fingerprint. Raises CannotTravelError if a part of it cannot be pickled.
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import copyreg
 import gc
-import hashlib
 import re
 import sys
 from collections.abc import Callable, Iterable
@@ -35,6 +34,8 @@ from types import (
 from typing import Any
 from uuid import UUID
 from weakref import WeakKeyDictionary, WeakValueDictionary, getweakrefcount
+
+from xxhash import xxh3_128_digest
 
 from mpreg_lab.workflow.model import Ref
 
@@ -423,7 +424,7 @@ def _copy_polars(value: Any, memo: Memo) -> Any:
     if type(memo) is not SubmittedMemo or value.estimated_size() < _LARGE:
         return _copy_object(value, memo)
     # The key contains the content, and all calls get the same copy of it.
-    key = type(value), hashlib.sha256(value.__getstate__()).digest()
+    key = type(value), xxh3_128_digest(value.__getstate__())
     known = _submitted.get(key)
     if known is None:
         known = _submitted[key] = _copy_object(value, memo)

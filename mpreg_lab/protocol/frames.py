@@ -8,8 +8,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from .resources import is_mapped
-
 _SMALL_BYTES = 1 << 16
 _BYTES_PER_USER = 1 << 12
 """Copying this much takes as long as checking one more frame that shares a column."""
@@ -77,8 +75,6 @@ def _can_wait(block: Any, are_constant: Callable[[Iterable[Any]], bool]) -> bool
         return False
     if array.dtype.hasobject and not are_constant(array.ravel("K")):
         return False
-    if is_mapped(array):
-        return True
     size_bytes = array.nbytes
     del values, array
     block.refs.has_reference()  # It forgets the blocks that no longer exist.

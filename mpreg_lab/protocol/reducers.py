@@ -21,10 +21,10 @@ from enum import Enum
 from functools import partial
 from types import MemberDescriptorType
 from typing import Any
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, finalize
 
 from .libraries import is_library
-from .resources import is_connection_class, reduce_mapped
+from .resources import is_connection_class, is_resource_class, reduce_mapped, reduce_resource
 
 Reducer = Callable[[Any], Any]
 """Returns NotImplemented for an object that pickle restores correctly."""
@@ -77,6 +77,8 @@ def _find_reducer(kind: type) -> Reducer | None:
         return reduce_exception
     if issubclass(kind, Enum):
         return _reduce_member if kind.__reduce_ex__.__module__ == "enum" else None
+    if kind is finalize or is_resource_class(kind):
+        return reduce_resource
     if kind is object:
         return _reduce_sentinel
     names = {(base.__module__, base.__name__): base for base in kind.__mro__}

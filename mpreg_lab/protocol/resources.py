@@ -3,20 +3,60 @@
 from __future__ import annotations
 
 import mmap
+import re
 import sys
 import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from pathlib import Path
 from types import FunctionType
-from typing import Any
+from typing import Any, Literal
 
+from .libraries import is_library
 from .shared_memory import is_frame
+
+_kept_for: ContextVar[str | None] = ContextVar("mpreg_kept_for", default=None)
+_MAPPED = re.compile(b"mapped_array")
+
+
+@contextmanager
+def packing_for(place: Literal["cache", "file"]) -> Iterator[None]:
+    """Pack values that are loaded much later, when the things outside may have changed.
+
+    Memory maps are packed with their items. For the cache, objects that need their original cannot be packed.
+    """
+    token = _kept_for.set(place)
+    try:
+        yield
+    finally:
+        _kept_for.reset(token)
+
+
+def may_name_files(head: bytes | memoryview) -> bool:
+    """Whether a pickle may contain a memory map without its items."""
+    return _MAPPED.search(head) is not None
+
+
+def reduce_resource(_: Any) -> Any:
+    """Leave an object to pickle, unless it is packed for the cache."""
+    if _kept_for.get() == "cache":
+        raise TypeError("it stands for something outside itself")
+    return NotImplemented
 
 
 def is_resource_class(kind: type) -> bool:
     """Whether objects of a class belong to something outside, or release it when they are deleted."""
+    if _inherits(kind, "multiprocessing.managers", "BaseProxy"):
+        return True
     # Classes such as io.StringIO have a `__del__` too, which only releases their own memory.
-    has_destructor = type(getattr(kind, "__del__", None)) is FunctionType
-    return has_destructor or _inherits(kind, "multiprocessing.managers", "BaseProxy")
+    destructor = getattr(kind, "__del__", None)
+    if type(destructor) is not FunctionType:
+        return False
+    # So do the models of libraries such as XGBoost. They define how they are pickled, and expect copies.
+    owners = [base for base in kind.__mro__[:-1] if vars(base).keys() & {"__getstate__", "__reduce__", "__reduce_ex__"}]
+    is_prepared = any(is_library(base.__module__) for base in owners)
+    return not (is_prepared and is_library(destructor.__module__))
 
 
 def is_connection_class(kind: type) -> bool:
@@ -62,6 +102,10 @@ def reduce_mapped(array: Any) -> tuple[Any, ...] | None:
     while whole is not None and not isinstance(_owner(whole), mmap.mmap):
         whole = _owner(whole)
     if not isinstance(whole, numpy.memmap) or whole.filename is None or whole.mode == "c" or not array.size:
+        return None
+    if _kept_for.get() is not None:
+        if array.flags.writeable:
+            reduce_resource(array)  # Later steps may write to the file.
         return None
     try:
         found = Path(whole.filename).stat()

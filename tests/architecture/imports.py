@@ -83,7 +83,7 @@ LIBRARIES = {
     "tornado": ("notebook.waiting",),
     "traitlets": ("notebook",),
     "websockets": ("transport.websocket",),
-    "xxhash": ("protocol.fingerprint",),
+    "xxhash": ("protocol.copying", "protocol.fingerprint"),
     "zmq": ("notebook.waiting",),
 }
 """The parts of the package that may import a library. Other third-party libraries must not be imported."""
