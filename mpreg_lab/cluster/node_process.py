@@ -22,6 +22,7 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.node.module_copies import Differences, modules
 from mpreg_lab.node.process_state import ProcessState
 from mpreg_lab.protocol.libraries import is_library
+from mpreg_lab.protocol.main_module import stand_in_for_main
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.protocol.module_state import Place
 from mpreg_lab.transport import websocket
@@ -41,6 +42,7 @@ def main() -> None:
     """Read orders from stdin and write answers to stdout until the process is told to end."""
     orders, answers = _take_pipes()
     _end_with(int(sys.argv[-1]))
+    stand_in_for_main()
     asyncio.run(_live(orders, answers))
 
 
