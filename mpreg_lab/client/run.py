@@ -34,6 +34,7 @@ from mpreg_lab.errors import (
     WrongThreadError,
 )
 from mpreg_lab.protocol.copying import IMMUTABLE
+from mpreg_lab.protocol.differences import warn_again
 from mpreg_lab.protocol.fingerprint import fingerprint
 from mpreg_lab.protocol.messages import RemoteResult, RunDone, StepError
 from mpreg_lab.protocol.mpreg import raised
@@ -385,7 +386,7 @@ class Run(SavedRun):
     def print_output(self) -> None:
         """Print the output of all steps."""
         for _, printed in sorted(self.record.table.printed.items()):
-            terminal.write(printed)
+            terminal.write(warn_again(printed))
 
     def ref(self, name: str) -> Any:
         """Return a reference to a result, for use as an argument in other workflows on the same cluster.
@@ -784,7 +785,7 @@ def results_in_order(runs: Sequence[Run], timeout: float | None, take: Callable[
                             run.cancel()  # Exceptions arrive at the end of a run.
                         change.wait(until_s)
                     if key in run.record.table.printed:
-                        terminal.write(run.record.table.printed[key])
+                        terminal.write(warn_again(run.record.table.printed[key]))
                     yield take(run, step.name)
         finally:
             for run in runs:

@@ -30,6 +30,7 @@ from mpreg_lab.engine.usage import Meter
 from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.errors import NodeLostError, RemoteError, UnknownFunctionError, UnserialisableResultError
 from mpreg_lab.protocol.copying import copied_result
+from mpreg_lab.protocol.differences import check_arguments
 from mpreg_lab.protocol.messages import (
     Call,
     CallFailed,
@@ -545,10 +546,13 @@ class Executor:
                     return self._cached(job, call, found, began_s)
             args, kwargs = self._arguments(job, call)
             observed = None if key is None and self.process_state is None else self._observe(call, function, args, key)
-            if self.interrupts:
-                value = interruptible(_attempt(job.run, call), run, function, *args, **kwargs)
-            else:
-                value = run(function, *args, **kwargs)
+            try:
+                if self.interrupts:
+                    value = interruptible(_attempt(job.run, call), run, function, *args, **kwargs)
+                else:
+                    value = run(function, *args, **kwargs)
+            finally:
+                check_arguments(args[0] if call.function == SENT_FUNCTION else function, job.run, call.step)
             del args, kwargs  # Otherwise, `copied_result` would copy a result that is an argument.
             if observed is not None:
                 run(observed)
@@ -576,7 +580,10 @@ class Executor:
                     return self._cached(job, call, found, began_s)
             args, kwargs = self._arguments(job, call)
             observed = self._observe(call, function, args, key)
-            value = await awaited_in(variables, function(*args, **kwargs))
+            try:
+                value = await awaited_in(variables, function(*args, **kwargs))
+            finally:
+                check_arguments(function, job.run, call.step)
             del args, kwargs
             if observed is not None:
                 variables.run(observed)

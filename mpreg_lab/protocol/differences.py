@@ -97,11 +97,12 @@ def warn_again(printed: str) -> str:
     return _PRINTED.sub("", printed)
 
 
-_PRINTED = re.compile(r"^.*differences\.py:\d+: CopyWarning: (.*)\n(?:  warnings\.warn.*\n)?", re.MULTILINE)
+_PRINTED = re.compile(r"^.*differences\.py:0: CopyWarning: (.*)\n", re.MULTILINE)
 
 
 def _warn(text: str) -> None:
-    warnings.warn(" ".join(text.split()), CopyWarning, stacklevel=1)
+    # Without a registry, because a node process would then print it only for its first run.
+    warnings.warn_explicit(" ".join(text.split()), CopyWarning, __file__, 0, __name__)
 
 
 class _Watched(NamedTuple):

@@ -1,0 +1,202 @@
+"""Where a copy differs from its original, a step still does what plain Python does, or a warning names the cause."""
+
+from __future__ import annotations
+
+import pickle
+import random
+import threading
+import warnings
+
+import joblib
+import numpy as np
+import pytest
+
+from mpreg_lab import LocalCluster, Ref, Step, Workflow
+from mpreg_lab.protocol.differences import CopyWarning
+
+
+@pytest.fixture(scope="module")
+def threads():
+    with LocalCluster(2) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def processes():
+    with LocalCluster(1, processes=True) as cluster:
+        yield cluster
+
+
+@pytest.fixture(params=["threads", "processes"])
+def cluster(request):
+    return request.getfixturevalue(request.param)
+
+
+def run_cell(text, names=None):
+    names = {"__name__": "__main__"} if names is None else names
+    exec(text, names)
+    return names
+
+
+class Counter:
+    def __init__(self):
+        self.lock, self.count = threading.Lock(), 0
+
+    def add(self, _):
+        with self.lock:
+            self.count += 1
+
+
+def test_a_value_that_cannot_be_copied_is_shared_with_one_warning(threads):
+    counter = Counter()
+    with pytest.warns(CopyWarning, match="Counter cannot be copied.*lock") as warned:
+        list(threads.map(counter.add, range(5)))
+
+    assert (counter.count, len(warned)) == (5, 1)
+
+
+def test_an_event_is_shared_without_a_warning(threads):
+    event = threading.Event()
+    threads.submit(event.set).result()
+
+    assert event.is_set()
+
+
+def test_references_to_a_result_and_to_its_part_refer_to_one_copy(threads):
+    threads.register(lambda: {"rows": []}, name="make")
+    threads.register(lambda whole, part: whole["rows"] is part, name="is_part")
+
+    assert threads.run(Workflow([Step("a", "make"), Step("b", "is_part", (Ref("a"), Ref("a")["rows"]))]))["b"]
+
+
+class Market:
+    def __init__(self, rng):
+        self.rng = rng
+
+    def day(self, _):
+        return self.rng.random()
+
+    def name(self, day):
+        return f"day {day}"
+
+
+@pytest.mark.parametrize("make", [np.random.default_rng, np.random.RandomState, random.Random])
+def test_steps_that_draw_the_same_random_numbers_cause_a_warning(cluster, make):
+    with pytest.warns(CopyWarning, match="same random numbers") as warned:
+        list(cluster.map(Market(make(1)).day, range(4)))
+    assert len(warned) == 1
+
+    with warnings.catch_warnings(record=True, action="always") as warned:
+        assert list(cluster.map(Market(make(1)).name, [1, 2])) == ["day 1", "day 2"]
+        drawn = list(cluster.map(Market.day, [Market(make(seed)) for seed in range(3)], range(3)))
+    assert drawn == [make(seed).random() for seed in range(3)]
+    assert not warned
+
+
+MARKERS = """
+class Marker: ...
+AUTO, MISSING = Marker(), object()
+def is_auto(choice): return choice is AUTO
+def missing(choice): return choice is MISSING, MISSING
+"""
+
+
+def test_a_plain_object_is_recognized_as_a_marker(cluster):
+    names = run_cell(MARKERS)
+
+    assert cluster.submit(names["missing"], names["MISSING"]).result() == (True, names["MISSING"])
+
+
+def test_a_comparison_with_the_original_of_an_argument_causes_a_warning(cluster):
+    names = run_cell(MARKERS)
+
+    with pytest.warns(CopyWarning, match="is_auto.*AUTO.*Enum"):
+        cluster.submit(names["is_auto"], names["AUTO"]).result()
+    assert cluster.submit(names["is_auto"], "auto").result() is False
+
+
+def fill(out, i):
+    out[i] = i + 1
+
+
+def test_tasks_of_joblib_write_to_the_file_of_a_memory_map(cluster, tmp_path):
+    for length in (3, 200_000):
+        out = np.memmap(tmp_path / str(length), "f8", "w+", shape=length)
+        with joblib.parallel_config("mpreg", cluster=cluster):
+            joblib.Parallel(2)(joblib.delayed(fill)(out, i) for i in range(3))
+
+        assert out[:3].tolist() == [1, 2, 3]
+
+
+CHECKPOINT = """
+import io, joblib, multiprocessing, pickle
+class Checkpoint:
+    version = {0}
+    class Part: ...
+def main(x): return x * {0}
+def save():
+    file = io.BytesIO()
+    joblib.dump(Checkpoint.Part(), file)
+    with multiprocessing.get_context("fork").Pool(1) as pool:
+        return pickle.dumps(Checkpoint()), pickle.loads(pickle.dumps(Checkpoint())).version, pool.map(main, [1])
+def other(): return main(1)
+def save_argument(value): return type(pickle.loads(pickle.dumps(value))) is type(value)
+"""
+
+
+def test_a_step_can_pickle_classes_and_functions_of_the_notebook_by_name(processes):
+    names = run_cell(CHECKPOINT.format(1))
+    earlier = names["Checkpoint"]()
+    for version in (1, 2):
+        run_cell(CHECKPOINT.format(version), names)
+        processes.register(names["save"])
+        processes.register(names["other"])
+        assert processes.submit(names["save_argument"], earlier).result()
+
+        saved, found, computed = processes.call("save")
+
+        assert (found, computed) == (version, [version])
+        assert pickle.SHORT_BINUNICODE + b"\x08__main__" in saved
+        assert b"mpreg_lab" not in saved
+
+
+class Scratch:
+    def __init__(self, path):
+        self.path = path
+
+    def __del__(self):
+        self.path.unlink()
+
+
+def test_a_result_that_stands_for_something_outside_is_not_cached(threads, tmp_path):
+    def scratch(path):
+        path.touch()
+        return [Scratch(path)]
+
+    def mapped(path):
+        return np.memmap(path, mode="w+", shape=2)
+
+    for function in (scratch, mapped):
+        threads.register(function)
+        workflow = Workflow([Step("s", function.__name__, (tmp_path / function.__name__,), cache=True)])
+
+        assert "not cached" in threads.run(workflow).record.steps["s"].printed
+
+
+def saved_and_mapped(path, number):
+    np.save(path, [number])
+    return np.load(path, mmap_mode="r")
+
+
+def test_a_stored_or_cached_memory_map_does_not_change_with_its_file(tmp_path):
+    with LocalCluster(1, transport="ws", store=tmp_path / "store") as cluster:
+        cluster.register(saved_and_mapped)
+        runs = [
+            cluster.run(Workflow([Step("s", "saved_and_mapped", (tmp_path / "a.npy", number), cache=True)]))
+            for number in (1, 1)
+        ]
+    np.save(tmp_path / "a.npy", [2])
+
+    assert runs[1]["s"].tolist() == [1]
+    with LocalCluster(1, store=tmp_path / "store") as cluster:
+        assert [run["s"].tolist() for run in cluster.runs] == [[1], [1]]
