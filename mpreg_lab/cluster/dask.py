@@ -167,6 +167,7 @@ class DaskCluster(BaseCluster):
         """
         self._check_running()
         info = describe(function, function_name(function, name), resource_names(resources, "a function"))
+        self._versions.forget(info.name)
         self._loop.call(self._register(info, function), doing="register()")
 
     @hide_internal_frames

@@ -27,7 +27,7 @@ from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 
 from .late_variables import LateVariables
 from .launcher import Handle, Launcher, Location
-from .shared_state import SharedState, Use, shared_state_of, warn_of_change
+from .shared_state import SharedState, Use, has_shared, shared_state_of, warn_of_change
 from .spec import NodeSpec
 from .variables import FUNCTIONS, namesake, with_current_variables
 from .versions import FunctionVersions, functions_of_program
@@ -68,6 +68,7 @@ class FunctionRegistry:
                 name = self._name_of(function)
                 if name is None and (name := self._new_name(function)) is not None:
                     self._loop.call(self.place(name, Registration(function, frozenset(), None)), doing="submit()")
+                    self._versions.follow(name)
         if self._shared is None:
             self._late.submitted(function, lambda: self._is_busy(name or SENT_FUNCTION))
         if name is None:
@@ -128,6 +129,7 @@ class FunctionRegistry:
             parts = parts_of(placed.function)
             await self._shared.update([Use(parts, (name,))])
         await self._send(name, placed, parts, tuple(self._launcher.handles.values()))
+        self._versions.forget(name)
         self._versions.note(name, placed.function, None if parts is None else parts.state())
 
     async def _send(
@@ -273,7 +275,8 @@ class FunctionRegistry:
         values = {id(value): value for step in steps for value in (*step.args, *step.kwargs.values())}
         names = {step.function for step in steps}
         arguments = [value for value in (*values.values(), *objects) if type(value) not in _WITHOUT_CODE]
-        if arguments and (references := only_references(arguments).references):
+        references = only_references(arguments).references if arguments else ()
+        if references and has_shared(Parts(only_references).follow(*references)):
             users = names | {SENT_FUNCTION} if objects else names
             uses.append(Use(Parts().follow(*references), users, in_arguments=True))
         if uses_earlier and (classes := self._shared.classes):

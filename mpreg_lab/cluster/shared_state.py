@@ -161,6 +161,11 @@ class SharedState:
                 await asyncio.sleep(_CHECK_S)
 
 
+def has_shared(parts: Parts) -> bool:
+    """Return whether some parts include modules or classes."""
+    return any(_shared_in(parts))
+
+
 def shared_state_of(parts: Parts) -> dict[str, Any]:
     """Return the states of the modules and classes that some parts use, by their names in messages."""
     places, kinds = _shared_in(parts)
@@ -207,7 +212,7 @@ class _Sent:
         self._digests = {place: content.digest for place, content in places.items()}
         # Objects that cannot be compared count as equal, unless this process has replaced them.
         self._replaced = {p for p, now in places.items() if p in before and now.addresses != before[p].addresses}
-        self._assignments: dict[Place, Assignment | None] = {}
+        self._assignments: dict[tuple[Place, ...], dict[Place, Assignment]] = {}
         self._warned: set[Place] | None = set() if warns else None
         self._classes = []
         for part in [Separate(kind, str) for kind in kinds]:  # Separately, as a node may be unable to load one.
@@ -231,13 +236,14 @@ class _Sent:
         for module in differences.missing:
             always_as_code(module)
         places = [place for place in self._digests if place in self._replaced or place in differences.places]
-        # Other values refer to functions by name.
-        places.sort(key=lambda place: getattr(place.value(), "__module__", None) != place.module)
-        unsent = [place for place in places if self._assignment(place) is None]
-        if len(unsent) < len(places):
-            await handle.load(Payload([self._assignment(place) for place in places if place not in unsent]))
+        assignments = self._assignments_for(tuple(places))
+        if assignments:
+            await handle.load(Payload([*assignments.values()]))
             differences = await handle.compare_modules(self._digests)
-        for place in {*differences.places, *unsent} - ({*differences.unset} - self._replaced):
+        unsent = {*places} - assignments.keys()
+        # A connection that the notebook has opened on first use cannot be sent, and the node opens its own.
+        on_first_use = unsent.intersection(differences.unset) - self._replaced
+        for place in unsent.union(differences.places) - on_first_use:
             if self._warned is not None and place not in self._warned and not is_always_code(place.module):
                 self._warned.add(place)
                 warnings.warn(
@@ -248,15 +254,15 @@ class _Sent:
                     stacklevel=1,
                 )
 
-    def _assignment(self, place: Place) -> Assignment | None:
-        if place not in self._assignments:
-            try:
-                self._assignments[place] = Assignment(place, self._digests[place], pack_variable(place))
-            except CannotTravelError:
-                self._assignments[place] = None
-            else:
-                warn_of_generator("a step", str(place), place.value())
-        return self._assignments[place]
+    def _assignments_for(self, places: tuple[Place, ...]) -> dict[Place, Assignment]:
+        """Pickle the values at some places, except those that cannot be sent."""
+        if places not in self._assignments:
+            found = self._assignments[places] = {}
+            for place in places:
+                with suppress(CannotTravelError):
+                    found[place] = Assignment(place, self._digests[place], pack_variable(place, places))
+                    warn_of_generator("a step", str(place), place.value())
+        return self._assignments[places]
 
 
 class _Version(NamedTuple):

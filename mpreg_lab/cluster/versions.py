@@ -30,7 +30,7 @@ class _Known:
     is_alias: bool
     """Whether it is an alias, such as `fast` in `fast = cache(slow)`. A later `def slow` does not replace it."""
     is_followed: bool = False
-    """Whether its name can refer to another object later: see `FunctionVersions.follow`."""
+    """See `FunctionVersions.follow`."""
     number: int = 0
 
 
@@ -57,7 +57,7 @@ class FunctionVersions:
         known = self._known.get(name)
         if known is None or known.function is not function:
             is_alias = type(function) in FUNCTIONS and _wraps(function, namesake(function))
-            known = self._known[name] = _Known(function, state, is_alias)
+            known = self._known[name] = _Known(function, state, is_alias, known is not None and known.is_followed)
         self._notes += 1
         known.state, known.number = state, self._notes
 
@@ -70,12 +70,11 @@ class FunctionVersions:
         self._known.pop(name, None)
 
     def follow(self, name: FunctionName) -> None:
-        """Make `missing` check whether the name is rebound later. `changed` checks this for plain functions."""
-        known = self._known[name]
-        known.is_followed = type(known.function) not in FUNCTIONS or known.function.__name__ != name
+        """Let a name that the user has not registered mean whatever it means in the program."""
+        self._known[name].is_followed = True
 
     def missing(self, names: Collection[FunctionName]) -> dict[FunctionName, Function]:
-        """Return the functions of the notebook that were never sent, or whose names now refer to other objects.
+        """Return the functions of the notebook that were never sent, and names that now refer to other objects.
 
         Methods such as `model.predict` and objects such as `model` are always sent, because they may have changed:
         Python creates a method anew for each use, and an object that can be called has no `__name__`.
@@ -85,7 +84,7 @@ class FunctionVersions:
             name: function
             for name, function in (functions_of_program(unsure).items() if unsure else ())
             if (known := self._known.get(name)) is None
-            or function is not known.function
+            or (function is not known.function and type(function) not in FUNCTIONS)
             or not hasattr(function, "__name__")
         }
 
@@ -101,7 +100,7 @@ class FunctionVersions:
         for name in names:
             if (known := self._known.get(name)) is None:
                 continue
-            latest = self._latest(known)
+            latest = self._latest(name, known)
             parts = parts_of(latest, read) if self._by_code else None
             if latest is not known.function or (parts is not None and parts.state() != known.state):
                 found[name] = latest
@@ -112,11 +111,14 @@ class FunctionVersions:
     def latest(self, name: str) -> Function | None:
         """Return the current version of a function, or None if it is unknown."""
         known = self._known.get(name)
-        return None if known is None else self._latest(known)
+        return None if known is None else self._latest(name, known)
 
-    def _latest(self, known: _Known) -> Function:
-        """Return the function that a later `def` of the same name has defined."""
+    def _latest(self, name: str, known: _Known) -> Function:
+        """Return what a followed name refers to, or the function that a later `def` of the same name has defined."""
         function = known.function
+        named: Function = _of_program(name) if known.is_followed else None
+        if type(named) in FUNCTIONS:
+            return named if named is function or not _uses_cluster(inspect.unwrap(named)) else function
         if known.is_alias or type(function) not in FUNCTIONS or function.__qualname__ != function.__name__:
             return function
         latest = namesake(function)
@@ -146,12 +148,12 @@ def _wraps(outer: Any, inner: Any) -> bool:
 
 def functions_of_program(names: Iterable[FunctionName]) -> dict[FunctionName, Function]:
     """Return what names such as `score`, `len` or `np.mean` refer to in the notebook or main program."""
-    found = {}
-    for name in names:
-        first, *parts = name.split(".")
-        value = getattr(sys.modules["__main__"], first, getattr(builtins, first, None))
-        for part in parts:
-            value = getattr(value, part, None)
-        if callable(value):
-            found[name] = value
-    return found
+    return {name: value for name in names if callable(value := _of_program(name))}
+
+
+def _of_program(name: str) -> Any:
+    first, *parts = name.split(".")
+    value = getattr(sys.modules["__main__"], first, getattr(builtins, first, None))
+    for part in parts:
+        value = getattr(value, part, None)
+    return value

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping
-from types import MappingProxyType
+from operator import attrgetter
+from types import FunctionType, MappingProxyType
 from typing import Any
 
 from mpreg_lab.errors import FunctionError
@@ -15,6 +16,8 @@ from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.text import has_surrogates, whole
 
 Function = Callable[..., Any]
+_ANY_ARGUMENTS = {"args": ParameterKind.VAR_POSITIONAL, "kwargs": ParameterKind.VAR_KEYWORD}
+_kind_of = attrgetter("kind")
 
 
 def echo(value: Any) -> Any:
@@ -104,6 +107,11 @@ def describe(function: Function, name: FunctionName, resources: Iterable[Resourc
         )
         for p in signature.parameters.values()
     )
+    if type(function) is FunctionType and "__wrapped__" in vars(function):
+        # A decorator can supply arguments or accept others, so the signature is only a hint.
+        kinds = {p.kind for p in parameters}
+        more = [Parameter(name, kind, False) for name, kind in _ANY_ARGUMENTS.items() if kind not in kinds]
+        parameters = tuple(sorted([*(Parameter(p.name, p.kind, False) for p in parameters), *more], key=_kind_of))
     return FunctionInfo(name, tuple(sorted(resources)), parameters, _readable(signature), doc, takes_slot)
 
 

@@ -1,7 +1,9 @@
 """The fingerprint of a value: a digest of all of its data, and the code of the user that it refers to.
 
-Equal values have equal digests in every process. A digest does not depend on the order of sets, on which objects occur
-twice, or on how arrays and tables are laid out in memory. Objects are taken apart as pickle does it.
+Equal values have equal digests in every process. A digest does not depend on the order of sets, or on how arrays
+and tables are laid out in memory. It does not matter whether equal parts are the same object, except for lists, dicts,
+sets and objects of the user: a function that modifies `[[0]] * 2` changes both rows.
+Objects are taken apart as pickle does it.
 
 This module pickles values but never unpickles them.
 """
@@ -34,7 +36,7 @@ from typing import Any, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
 
 from xxhash import xxh3_128, xxh3_128_digest
 
-from .libraries import is_library, is_of_library
+from .libraries import is_library, is_of_library, module_of
 from .reducers import library_generators
 from .tables import contents_of_table, is_table_of_data
 
@@ -44,12 +46,13 @@ LARGE = 1 << 20
 
 _LEAVES = CONSTANTS | {date, datetime, time, timedelta, Decimal}
 _PLAIN_CONTAINERS = frozenset((list, tuple, dict))
+_MUTABLE = frozenset((list, dict, set))
 _PLAIN = _LEAVES | _PLAIN_CONTAINERS
 _PLAIN_DEPTH = 4
 _OBJECT_EFFORT, _PICKLED_BYTE_EFFORT = 20_000, 50
 _TRAILER = b"digest 1"
 _CHUNK_BYTES = 1 << 22
-_OUTSIDE = ("mpreg_lab.client.", "mpreg_lab.cluster.", "multiprocessing.")
+_OUTSIDE = ("mpreg_lab.client.", "mpreg_lab.cluster.local", "mpreg_lab.cluster.dask", "multiprocessing.")
 """Objects of these modules stand for something in other processes."""
 
 
@@ -146,6 +149,7 @@ class _Reader:
     def __init__(self, *, reads_data: bool) -> None:
         self._reads_data = reads_data
         self._seen: dict[int, tuple[bytes, Any]] = {}  # It keeps the objects, so that their addresses are not reused.
+        self._inner: set[int] = set()  # the lists and dicts in plain data, which is read as a whole
         self._references: dict[str, list[Any]] = {}
         self._libraries: set[str] = set()
         self._unknown = ""
@@ -170,18 +174,19 @@ class _Reader:
                 self._size_bytes += len(value)
             return _of_constant(value) if self._reads_data else b""
         if (known := self._seen.get(id(value))) is not None:
-            return known[0]
+            return combined("again", known[0]) if _is_mutable(kind) else known[0]
         self._effort += _OBJECT_EFFORT
         self._seen[id(value)] = b"cycle %d" % len(self._seen), value
         digest = self._of_container(value) if kind in _PLAIN_CONTAINERS else self._of_object(value, kind)
         self._seen[id(value)] = digest, value
-        return digest
+        return combined("again", digest) if id(value) in self._inner else digest
 
     def _of_items(self, label: bytes, items: Iterable[Any]) -> bytes:
         return combined(label, *map(self._of, items))
 
     def _of_container(self, value: Any) -> bytes:
-        if not is_plain(value):
+        inner = _containers_in(value)
+        if inner is None or not self._are_new(inner):
             items = (*value, *value.values()) if type(value) is dict else tuple(value)
             return self._of_items(type(value).__name__.encode(), items)
         found = xxh3_128(b"plain")
@@ -196,6 +201,17 @@ class _Reader:
             pickler.fast = True  # Without the memo, it does not matter which objects occur twice.
             pickler.dump(value)
         return found.digest()
+
+    def _are_new(self, containers: list[Any]) -> bool:
+        """Whether no list or dict among these occurs twice in the value so far. If so, they are noted."""
+        if not containers or not self._reads_data:
+            return True
+        mutable = list(map(id, compress(containers, map(_MUTABLE.__contains__, map(type, containers)))))
+        addresses = set(mutable)
+        are_new = len(addresses) == len(mutable) and self._inner.isdisjoint(addresses)
+        if are_new := are_new and self._seen.keys().isdisjoint(addresses):
+            self._inner |= addresses
+        return are_new
 
     def _of_object(self, value: Any, kind: type) -> bytes:
         if kind is FunctionType or issubclass(kind, (type, ModuleType)) or kind is object:
@@ -230,8 +246,8 @@ class _Reader:
             module, name, of_library = "", "object()", False
         else:
             module, name, of_library = (
-                value.__module__,
-                f"{value.__module__}:{value.__qualname__}",
+                module_of(value),
+                f"{module_of(value)}:{value.__qualname__}",
                 is_of_library(value),
             )
         if of_library:
@@ -267,21 +283,32 @@ _unique = count(1)
 
 
 def _name_of(kind: type) -> str:
-    return kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
+    return kind.__qualname__ if module_of(kind) == "builtins" else f"{module_of(kind)}.{kind.__qualname__}"
 
 
 def is_plain(container: Any) -> bool:
     """Whether a container has only numbers, strings and dates, also in a few levels of lists, tuples and dicts."""
+    return _containers_in(container) is not None
+
+
+def _containers_in(container: Any) -> list[Any] | None:
+    """Return each occurrence of a container within plain data. None if it is not plain data."""
+    found: list[Any] = []
     items = gc.get_referents(container) if type(container) is dict else container
     for _ in range(_PLAIN_DEPTH):
         kinds = set(map(type, items))
         if kinds <= _LEAVES:
-            return True
+            return found
         if not kinds <= _PLAIN:
-            return False
+            return None
         inner = list(compress(items, map(_PLAIN_CONTAINERS.__contains__, map(type, items))))
+        found += inner
         items = gc.get_referents(*dict(zip(map(id, inner), inner, strict=True)).values())
-    return False
+    return None
+
+
+def _is_mutable(kind: type) -> bool:
+    return kind in _MUTABLE or not (issubclass(kind, (Enum, tuple, type)) or is_library(module_of(kind)))
 
 
 def _contents(value: Any, kind: type) -> Iterable[Any]:
@@ -294,9 +321,9 @@ def _contents(value: Any, kind: type) -> Iterable[Any]:
             value._value_,
             {key: item for key, item in vars(value).items() if key[0] != "_" or key[-1] != "_"},
         )
-    if kind.__module__.startswith(_OUTSIDE):
+    if module_of(kind).startswith(_OUTSIDE):
         raise TypeError("its state is in another process")
-    if kind.__module__ == "_thread" and kind.__name__ in ("lock", "RLock"):
+    if module_of(kind) == "_thread" and kind.__name__ in ("lock", "RLock"):
         return ()
     if value is sys.stdout or value is sys.stderr or any(value is each for each in library_generators().values()):
         return ("shared by the process",)
@@ -306,7 +333,7 @@ def _contents(value: Any, kind: type) -> Iterable[Any]:
     reduced = reducer(value) if reducer is not None else kind.__reduce_ex__(value, 5)
     if isinstance(reduced, str):
         # Pickling fails unless the name leads to the object.
-        own = None if is_library(getattr(value, "__module__", None) or kind.__module__) else vars(value)
+        own = None if is_library(module_of(value) or module_of(kind)) else vars(value)
         return pickle.dumps(value, 5), own
     make, args, state, items, pairs = (*reduced, None, None, None)[:5]
     state = None if type(state) is dict and not state else state

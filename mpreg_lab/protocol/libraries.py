@@ -26,6 +26,12 @@ def is_library(module: str | None) -> bool:
     return found is not None and _is_installed(getattr(found, "__spec__", None))
 
 
+def module_of(definition: Any) -> str:
+    """Return the name of the module of a function or class. Empty if it has none, as some classes of Cython."""
+    module = getattr(definition, "__module__", None)
+    return module if type(module) is str else ""
+
+
 def would_be_library(module: str) -> bool:
     """Like `is_library`, also for a module that has not been imported."""
     package = module.partition(".")[0]
@@ -36,12 +42,12 @@ def is_of_library(value: Any) -> bool:
     """Return whether a library defines a function or class under its name. Those that it creates later have state."""
     if isinstance(value, type) and (not value.__flags__ & _HEAP_TYPE or value.__flags__ & _IMMUTABLE_TYPE):
         return True
-    return is_library(value.__module__) and is_importable(value)
+    return is_library(module_of(value)) and is_importable(value)
 
 
 def is_importable(value: Any) -> bool:
     """Return whether the name of a function or class leads to it, in a module other than the main program."""
-    found: Any = None if value.__module__ == "__main__" else sys.modules.get(value.__module__)
+    found: Any = None if module_of(value) == "__main__" else sys.modules.get(module_of(value))
     for name in value.__qualname__.split(".") if found is not None else ():
         found = getattr(found, name, None)
     return found is value

@@ -9,13 +9,13 @@ from __future__ import annotations
 import functools
 import importlib
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 from .code_pickling import code_pickler
 from .fingerprint import Fingerprint, combined, fingerprint
-from .libraries import is_importable, is_own_module, module_with
+from .libraries import is_importable, is_own_module, module_of, module_with
 from .parts import CODE, Parts, definition_of
 from .pickling import pack_by_value
 from .unpickling import Packed
@@ -60,18 +60,18 @@ def places_in(parts: Parts) -> list[Place]:
     """Return the places that some parts have in modules of the user."""
     found: list[Place] = []
     for value in parts.references:
-        named = getattr(value, "__qualname__", None) is not None and _is_own(value.__module__)
+        named = getattr(value, "__qualname__", None) is not None and _is_own(module_of(value))
         if named and (type(value) is not FunctionType or "<locals>" not in value.__qualname__):
             kind, _, name = value.__qualname__.rpartition(".")
             # A function with `functools.cache` is not itself at its place.
-            if is_importable(value) or (not kind and _is_cached(vars(sys.modules[value.__module__]).get(name))):
-                found += _defining(Place(value.__module__, kind, name))
+            if is_importable(value) or (not kind and _is_cached(vars(sys.modules[module_of(value)]).get(name))):
+                found += _defining(Place(module_of(value), kind, name))
     for part in parts.found:
         owner = part.owner
         if type(owner) is dict and module_with(owner) is not None:
             found.append(Place(owner["__name__"], "", part.attribute))
-        elif isinstance(owner, type) and _is_own(owner.__module__) and is_importable(owner):
-            found.append(Place(owner.__module__, owner.__qualname__, part.attribute))
+        elif isinstance(owner, type) and _is_own(module_of(owner)) and is_importable(owner):
+            found.append(Place(module_of(owner), owner.__qualname__, part.attribute))
     return list(dict.fromkeys(found))
 
 
@@ -87,19 +87,21 @@ def content_at(place: Place, read: Callable[[Any], Fingerprint] = fingerprint) -
     return Content(combined(*map(parts.digest, parts.found)).hex(), addresses)
 
 
-def pack_variable(place: Place) -> Packed:
+def pack_variable(place: Place, differing: Collection[Place]) -> Packed:
     """Pickle the value at a place. Its functions will use the modules of the process that loads it.
+
+    Args:
+        differing: The places where that process has other values. It must not look up functions there.
 
     Raises:
         CannotTravelError: If a part of it cannot be pickled.
     """
-    name = place.module, f"{place.kind}.{place.attribute}".removeprefix(".")
+    names = {(each.module, f"{each.kind}.{each.attribute}".removeprefix(".")) for each in differing}
 
     class VariablePickler(code_pickler()):  # type: ignore[misc]
         def reducer_override(self, obj: Any) -> Any:
             is_function = type(obj) is FunctionType
-            if (is_function or _is_cached(obj)) and (obj.__module__, obj.__qualname__) == name:
-                # By name, the other process would find its own version.
+            if (is_function or _is_cached(obj)) and (obj.__module__, obj.__qualname__) in names:
                 if is_function:
                     return self._dynamic_function_reduce(obj)
                 return _with_cache, (obj.__wrapped__, obj.cache_parameters())

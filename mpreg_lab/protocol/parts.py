@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from .bytecode import Mentions, Path, identifiers, is_formula, mentions
 from .fingerprint import CONSTANTS, Fingerprint, combined, fingerprint
-from .libraries import is_importable, is_library, module_with, would_be_library
+from .libraries import is_importable, is_library, module_of, module_with, would_be_library
 
 CODE, DEFAULTS = "<code>", "<defaults>"
 """The `attribute` of the parts that are not variables. DEFAULTS includes the attributes of the function."""
@@ -325,7 +325,7 @@ def global_names(function: FunctionType, *, all_texts: bool = False) -> list[str
         name
         for name in names.in_texts
         if (value := known.get(name, _MISSING)) is not _MISSING
-        and not type(value).__module__.startswith("mpreg_lab.")
+        and not module_of(type(value)).startswith("mpreg_lab.")
         and (all_texts or name in names.evaluated or type(value) in CONSTANTS)
     ]
     in_values = _in_values([known[name] for name in used], names, known)
@@ -339,7 +339,7 @@ def _in_values(values: Iterable[Any], names: Mentions, known: dict[str, Any]) ->
         for text in values
         if type(text) is str and len(text) < _LONGEST_FORMULA and (names.evaluates or is_formula(text))
         for name in identifiers(text)
-        if name in known and not type(known[name]).__module__.startswith("mpreg_lab.")
+        if name in known and not module_of(type(known[name])).startswith("mpreg_lab.")
     ]
 
 

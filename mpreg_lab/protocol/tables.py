@@ -5,19 +5,21 @@ from __future__ import annotations
 import sys
 from typing import Any
 
+from .libraries import module_of
+
 Contents = tuple[Any, ...] | None
 
 
 def contents_of_table(value: Any, kind: type) -> Contents:
     """Return the arrays and plain values that determine a table or column. None for all other objects."""
-    package = kind.__module__.partition(".")[0]
+    package = module_of(kind).partition(".")[0]
     contents = _BY_PACKAGE.get(package)
     return None if contents is None else contents(sys.modules[package], value, kind)
 
 
 def is_table_of_data(value: Any, kind: type) -> bool:
     """Whether an object is a table or column of a library that holds no Python objects."""
-    package = kind.__module__.partition(".")[0]
+    package = module_of(kind).partition(".")[0]
     if package != "pandas":
         return package in _BY_PACKAGE
     if kind.__name__ not in ("DataFrame", "Series"):

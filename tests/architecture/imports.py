@@ -55,6 +55,7 @@ EVERYWHERE = {"msgspec"}
 """Libraries that everything from level 1 up may import."""
 
 LIBRARIES = {
+    "annotationlib": ("protocol.parts",),  # part of Python 3.14
     "anywidget": ("notebook",),
     "cloudpickle": ("protocol.code_pickling",),
     "comm": ("notebook",),

@@ -59,6 +59,8 @@ def distinct_values():
         *(None, False, 0, 0.0, -0.0, 1, True, 1.0, 1j, "1", b"1", bytearray(b"1"), "caf\udce9", 10**5000),
         *(Decimal("1"), Decimal("1.0"), Fraction(1), Path("1"), range(1), slice(1), re.compile("a"), re.compile("b")),
         *([1], (1,), {1}, frozenset({1}), {1: 1}, [[1]], [[], 1], [1, []], deque([1]), deque([1], 5), ring(1), ring(2)),
+        *([[0]] * 2, [[0], [0]], [Point(0)] * 2, [Point(0), Point(0)]),
+        *([(row := [0]), Point([row])], [[0], Point([[0]])]),
         *({"a": 1, "b": 2}, {"b": 2, "a": 1}, OrderedDict(a=1, b=2), Counter(a=1, b=2)),
         *(defaultdict(int, a=1), defaultdict(list, a=1), [[[[[[1]]]]]], [[[[[[2]]]]]], [{"a", "b"}], [{"a", "c"}]),
         *(Colour.RED, Colour.BLUE, Colour.RED | Colour.BLUE, Point(1), Point(2), SimpleNamespace(x=1)),
@@ -114,14 +116,14 @@ def test_a_value_has_the_digest_of_an_equal_one_of_its_copy_and_of_what_another_
 
 
 def test_the_layout_in_memory_does_not_matter():
-    grid, part = np.arange(600_000.0).reshape(1000, 600), ["x" * 100]
+    grid, part = np.arange(600_000.0).reshape(1000, 600), ("x" * 100,)
     by_columns = pd.DataFrame({"a": [1.0, 2.0]}).assign(b=[3.0, 4.0])
     texts = pd.Series(["a", "bb", None, "dddd"])
     pairs = [
         (grid, np.asfortranarray(grid)),
         (grid[::2, 1:], grid[::2, 1:].copy()),
-        ([part, part], [["x" * 100], ["x" * 100]]),
-        ([Point(part), Point(part)], [Point(part[:]), Point(part[:])]),
+        ([part, part], [tuple(map(str.lower, part)) for _ in range(2)]),
+        ([Point(part), Point(part)], [Point(part), Point(tuple(map(str.lower, part)))]),
         (by_columns, pd.DataFrame([[1.0, 3.0], [2.0, 4.0]], columns=["a", "b"])),
         (texts, pd.concat([texts[:1], texts[1:]]).reset_index(drop=True)),
         (texts[1:3].reset_index(drop=True), pd.Series(["bb", None])),
