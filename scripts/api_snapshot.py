@@ -25,6 +25,12 @@ Entry = dict[str, Any]
 """What programs can rely on for one name: its "kind", and details such as "parameters"."""
 Snapshot = dict[str, Entry]
 
+_RETURNED = (
+    *("mpreg_lab.client.history.Runs", "mpreg_lab.protocol.messages.Member", "mpreg_lab.workflow.plan.Plan"),
+    *("mpreg_lab.view.cluster_status.ClusterStatus", "mpreg_lab.view.cluster_status.NodeStatus"),
+    *(f"mpreg_lab.workflow.record.{name}" for name in ("Attempt", "Failure", "FaultNote", "StepRecord", "Usage")),
+)
+"""Classes whose instances programs receive, but do not create."""
 _COMPUTED = "..."
 """Stands for a default that is not a constant."""
 _SPECIAL_METHODS = frozenset(
@@ -53,6 +59,7 @@ def write(snapshot: Snapshot, file: Path) -> None:
 def documented_names(checkout: Path) -> set[str]:
     """Return the full names of the modules, classes, functions and constants that users are told about."""
     names = {f"{module}.{name}" for module in ("mpreg_lab", "mpreg_lab.testing") for name in _find(module).__all__}
+    names.update(_RETURNED)
     current = ""
     reference = (checkout / "docs" / "api.md").read_text(encoding="utf-8")
     for directive, name in re.findall(r"^\.\. (\w+):: (\S+)", reference, re.MULTILINE):
@@ -105,7 +112,8 @@ def describe(name: str, value: Any) -> Snapshot:
     entry: Entry = {"kind": "class"}
     if issubclass(value, BaseException):
         entry["bases"] = sorted(base.__name__ for base in value.__mro__[1:-1])
-    if not issubclass(value, enum.Enum) and (parameters := _parameters(value)) is not None:
+    is_created = name not in _RETURNED and not issubclass(value, enum.Enum)
+    if is_created and (parameters := _parameters(value)) is not None:
         entry["parameters"] = parameters
     return {name: entry} | {f"{name}.{member}": described for member, described in _members(value)}
 
