@@ -682,10 +682,11 @@ class TakesLongToLoad:
     """Like a library that takes long to import."""
 
     def __reduce__(self):
-        return compute, (1.1,)
+        return TakesLongToLoad, (), os.getpid()
 
-    def __deepcopy__(self, _):
-        return self
+    def __setstate__(self, process):
+        if process != os.getpid():
+            compute(1.1)
 
 
 @pytest.mark.slow
