@@ -32,6 +32,7 @@ from mpreg_lab.errors import (
 from mpreg_lab.protocol.copying import copied_arguments
 from mpreg_lab.protocol.parts import variables_of
 from mpreg_lab.protocol.payload import CannotTravelError, Payload, message_of
+from mpreg_lab.protocol.resources import packing_for
 from mpreg_lab.step_context import CurrentStep, enter_step, leave_step
 from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.view.state import library_of
@@ -126,9 +127,10 @@ class StepCall:
         file_name = getattr(module, "__file__", None)
         is_library = file_name is None or library_of(file_name) is not None
         try:
-            call = Payload.as_code(
-                (self.function, self.args, self.kwargs), None if is_library else self.function.__module__
-            )
+            with packing_for("file"):
+                call = Payload.as_code(
+                    (self.function, self.args, self.kwargs), None if is_library else self.function.__module__
+                )
         except CannotTravelError as exc:
             raise DebugError(
                 f"step {self.step.step!r} cannot be saved: its function or an argument uses {exc.culprit}, which "

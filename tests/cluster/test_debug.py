@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import numpy as np
 import pytest
 
 from mpreg_lab import Client, Group, LocalCluster, Ref, Run, Step, Workflow, current_step
@@ -327,3 +328,14 @@ def test_a_function_that_cannot_be_pickled_cannot_be_saved(tmp_path: Path):
         with pytest.raises(DebugError, match=r"step 'x' cannot be saved: .* uses an open file"):
             run.save_failure("x", tmp_path / "x.failure")
     assert not (tmp_path / "x.failure").exists()
+
+
+def test_a_saved_failure_contains_the_items_of_a_memory_map(tmp_path: Path):
+    np.save(tmp_path / "a.npy", [1, 2])
+    with LocalCluster(1) as cluster:
+        cluster.register(lambda values: values[2], name="third")
+        run = cluster.run(Workflow([Step("x", "third", (np.load(tmp_path / "a.npy", mmap_mode="r"),))]), check=False)
+        run.save_failure("x", tmp_path / "x.failure")
+    (tmp_path / "a.npy").unlink()
+
+    assert Run.load_failure(tmp_path / "x.failure").arguments["values"].tolist() == [1, 2]
