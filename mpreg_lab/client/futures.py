@@ -68,7 +68,9 @@ class CallFuture(Future[Any]):
             self.error_seen = not self.cancelled()
             raise
         assert self.run is not None
-        return self.run[self.run.workflow.steps[0].name]
+        name = self.run.workflow.steps[0].name
+        self.run.taken[name] = b""  # It counts as modified: the digests of many results would take too long.
+        return self.run._item(name)
 
     @hide_internal_frames
     def exception(self, timeout: float | None = None) -> BaseException | None:

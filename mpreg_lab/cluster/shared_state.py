@@ -13,7 +13,7 @@ import weakref
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from types import ModuleType
+from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
@@ -325,5 +325,7 @@ def _edited_s(module: ModuleType) -> float:
 def _ids_in(module: ModuleType) -> list[int]:
     values = [*vars(module).values()]
     for kind in [value for value in values if isinstance(value, type) and value.__module__ == module.__name__]:
-        values += [getattr(value, "fget", getattr(value, "__func__", value)) for value in vars(kind).values()]
-    return [id(getattr(value, "__code__", value)) for value in values]
+        values += vars(kind).values()
+    values = [value.fget if type(value) is property else value for value in values]
+    values = [value.__func__ if type(value) in (staticmethod, classmethod) else value for value in values]
+    return [id(value.__code__ if type(value) is FunctionType else value) for value in values]

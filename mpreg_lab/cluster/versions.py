@@ -116,7 +116,7 @@ class FunctionVersions:
     def _latest(self, name: str, known: _Known) -> Function:
         """Return what a followed name refers to, or the function that a later `def` of the same name has defined."""
         function = known.function
-        named: Function = _of_program(name) if known.is_followed else None
+        named: Any = _of_program(name) if known.is_followed else None
         if type(named) in FUNCTIONS:
             return named if named is function or not _uses_cluster(inspect.unwrap(named)) else function
         if known.is_alias or type(function) not in FUNCTIONS or function.__qualname__ != function.__name__:

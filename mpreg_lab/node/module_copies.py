@@ -28,7 +28,7 @@ class Differences(msgspec.Struct, frozen=True, omit_defaults=True):
 
     Attributes:
         places: Where the node has another value, or none.
-        unset: Those of them where it has None or an empty container, as caches and connections are before their use.
+        unset: Those of them where it has None or an empty container that the module fills on first use.
         missing: The modules that it cannot import.
     """
 
@@ -70,11 +70,12 @@ class ModuleCopies:
                     if place not in self._digests:
                         self._note(place, content_at(place).digest)
                     value = place.value()
-                    if value is None or (type(value) in (dict, list, set) and not value):
+                    is_empty = value is None or (type(value) in (dict, list, set) and not value)
+                    if is_empty and self._digests[place] != digest and _is_filled_later(place):
                         unset.append(place)
                 if self._digests.get(place) != digest:
                     places.append(place)
-        return Differences(tuple(places), tuple({*unset} & {*places}), tuple(dict.fromkeys(missing)))
+        return Differences(tuple(places), tuple(unset), tuple(dict.fromkeys(missing)))
 
     def assign(self, place: Place, digest: str, packed: Packed) -> None:
         """Give a place the value that it has in the notebook. If that fails, `compare` finds the place again."""
@@ -172,6 +173,13 @@ class Assignment(NamedTuple):
 
 def _assign(place: Place, digest: str, packed: Packed) -> None:
     modules.assign(place, digest, packed)
+
+
+def _is_filled_later(place: Place) -> bool:
+    """Whether a function of its module can give a place a value."""
+    used = [mentions(function.__code__) for function in _functions_in(vars(sys.modules[place.module]))]
+    is_variable = place.value() is None and not place.kind
+    return any(place.attribute in (names.assigned if is_variable else names.names) for names in used)
 
 
 def _is_alias(place: Place, value: Any) -> bool:

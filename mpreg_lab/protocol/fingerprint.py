@@ -13,14 +13,15 @@ from __future__ import annotations
 import copyreg
 import functools
 import gc
+import operator
 import pickle
 import sys
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from itertools import compress, count
+from itertools import chain, compress, count, repeat
 from types import (
     CellType,
     CodeType,
@@ -38,7 +39,7 @@ from xxhash import xxh3_128, xxh3_128_digest
 
 from .libraries import is_library, is_of_library, module_of
 from .reducers import library_generators
-from .tables import contents_of_table, is_table_of_data
+from .tables import contents_of_table, is_container_of_library, is_table_of_data
 
 CONSTANTS = frozenset((type(None), bool, int, float, complex, str, bytes))
 LARGE = 1 << 20
@@ -49,7 +50,8 @@ _PLAIN_CONTAINERS = frozenset((list, tuple, dict))
 _MUTABLE = frozenset((list, dict, set))
 _PLAIN = _LEAVES | _PLAIN_CONTAINERS
 _PLAIN_DEPTH = 4
-_OBJECT_EFFORT, _PICKLED_BYTE_EFFORT = 20_000, 50
+_MANY = 16
+_OBJECT_EFFORT, _ITEM_EFFORT, _PICKLED_BYTE_EFFORT = 50_000, 5_000, 50
 _TRAILER = b"digest 1"
 _CHUNK_BYTES = 1 << 22
 _OUTSIDE = ("mpreg_lab.client.", "mpreg_lab.cluster.local", "mpreg_lab.cluster.dask", "multiprocessing.")
@@ -86,11 +88,17 @@ def fingerprint(value: Any) -> Fingerprint:
     """Return the fingerprint of a value. All of it is read."""
     if type(value) in CONSTANTS and sys.getsizeof(value) < LARGE:
         return Fingerprint(_of_constant(value))
+    if type(value) in (FunctionType, ModuleType):  # A shortcut, because most variables of functions are of these types.
+        name, library = _named(value, type(value))
+        digest = _of_name(name, 0 if library else 1)
+        return Fingerprint(digest, (), frozenset((library,))) if library else Fingerprint(digest, (value,))
     return _Reader(reads_data=True).read(value)
 
 
 def only_references(value: Any) -> Fingerprint:
     """Return a fingerprint whose digest leaves out arrays and plain data. These are not read."""
+    if type(value) in (FunctionType, ModuleType):
+        return fingerprint(value)
     return Fingerprint(b"") if type(value) in CONSTANTS else _Reader(reads_data=False).read(value)
 
 
@@ -139,6 +147,11 @@ def from_trailer(head: bytes | memoryview) -> Fingerprint | None:
     return Fingerprint(bytes(head[end - 16 : end]), libraries=frozenset(libraries))
 
 
+def _joined(*digests: bytes) -> bytes:
+    """Like `combined`, for a label and digests."""
+    return xxh3_128_digest(b"".join(digests))
+
+
 def _of_constant(value: Any) -> bytes:
     return xxh3_128_digest(pickle.dumps(value, 5))
 
@@ -149,7 +162,8 @@ class _Reader:
     def __init__(self, *, reads_data: bool) -> None:
         self._reads_data = reads_data
         self._seen: dict[int, tuple[bytes, Any]] = {}  # It keeps the objects, so that their addresses are not reused.
-        self._inner: set[int] = set()  # the lists and dicts in plain data, which is read as a whole
+        self._inner: set[int] = set()  # objects that were read together with others
+        self._temporary: list[Any] = []
         self._references: dict[str, list[Any]] = {}
         self._libraries: set[str] = set()
         self._unknown = ""
@@ -174,21 +188,22 @@ class _Reader:
                 self._size_bytes += len(value)
             return _of_constant(value) if self._reads_data else b""
         if (known := self._seen.get(id(value))) is not None:
-            return combined("again", known[0]) if _is_mutable(kind) else known[0]
+            return _joined(b"again", known[0]) if _is_mutable(kind) else known[0]
         self._effort += _OBJECT_EFFORT
-        self._seen[id(value)] = b"cycle %d" % len(self._seen), value
+        self._seen[id(value)] = _joined(b"cycle %d" % len(self._seen)), value
         digest = self._of_container(value) if kind in _PLAIN_CONTAINERS else self._of_object(value, kind)
         self._seen[id(value)] = digest, value
-        return combined("again", digest) if id(value) in self._inner else digest
-
-    def _of_items(self, label: bytes, items: Iterable[Any]) -> bytes:
-        return combined(label, *map(self._of, items))
+        return _joined(b"again", digest) if id(value) in self._inner and _is_mutable(kind) else digest
 
     def _of_container(self, value: Any) -> bytes:
         inner = _containers_in(value)
-        if inner is None or not self._are_new(inner):
-            items = (*value, *value.values()) if type(value) is dict else tuple(value)
-            return self._of_items(type(value).__name__.encode(), items)
+        mutable = list(compress(inner, map(_MUTABLE.__contains__, map(type, inner)))) if inner else []
+        if inner is not None and (not self._reads_data or self._are_new(mutable)):
+            return self._of_plain(value)
+        items = [*value, *value.values()] if type(value) is dict else list(value)
+        return _joined(type(value).__name__.encode(), self._of_items(items))
+
+    def _of_plain(self, value: Any) -> bytes:
         found = xxh3_128(b"plain")
 
         def write(data: bytes) -> None:
@@ -202,13 +217,42 @@ class _Reader:
             pickler.dump(value)
         return found.digest()
 
-    def _are_new(self, containers: list[Any]) -> bool:
-        """Whether no list or dict among these occurs twice in the value so far. If so, they are noted."""
-        if not containers or not self._reads_data:
-            return True
-        mutable = list(map(id, compress(containers, map(_MUTABLE.__contains__, map(type, containers)))))
-        addresses = set(mutable)
-        are_new = len(addresses) == len(mutable) and self._inner.isdisjoint(addresses)
+    def _of_items(self, items: Sequence[Any]) -> bytes:
+        """Return one digest for a sequence. The items of a long one are read type by type, which is much faster."""
+        if len(items) < _MANY:
+            return _joined(b"items", *map(self._of, items))
+        kinds = list(map(type, items))
+        numbers = {kind: number for number, kind in enumerate(dict.fromkeys(kinds))}
+        if len(numbers) > _MANY:
+            return _joined(b"items", *map(self._of, items))
+        groups = [list(compress(items, map(operator.is_, kinds, repeat(kind)))) for kind in numbers]
+        pattern = self._of_bytes(memoryview(bytes(map(numbers.__getitem__, kinds))))
+        return _joined(b"types", pattern, *map(self._of_group, groups))
+
+    def _of_group(self, items: list[Any]) -> bytes:
+        """Return one digest for objects of one type."""
+        kind = type(items[0])
+        if kind in _LEAVES:
+            return self._of_plain(items)
+        self._effort += _ITEM_EFFORT * len(items)
+        if len(items) >= _MANY and (kind is tuple or self._are_new(items)):
+            if kind in _PLAIN_CONTAINERS:
+                parts = [items, map(dict.values, items)] if kind is dict else [items]
+                flat = [self._of_items(list(chain.from_iterable(part))) for part in parts]
+                return _joined(b"many " + kind.__name__.encode(), self._of_plain(list(map(len, items))), *flat)
+            if (reduced := _reduced_items(items, kind)) is not None:
+                self._temporary.append(reduced)
+                return _joined(b"many objects", self._of(kind), self._of_group(reduced))
+        addresses = list(map(id, items))
+        if _is_mutable(kind):
+            return _joined(b"group", *map(self._of, items))
+        digests = {address: self._of(item) for address, item in dict(zip(addresses, items, strict=True)).items()}
+        return _joined(b"group", *map(digests.__getitem__, addresses))
+
+    def _are_new(self, objects: list[Any]) -> bool:
+        """Whether none of these objects occurs twice in the value so far. If so, they are noted."""
+        addresses = set(map(id, objects))
+        are_new = len(addresses) == len(objects) and self._inner.isdisjoint(addresses)
         if are_new := are_new and self._seen.keys().isdisjoint(addresses):
             self._inner |= addresses
         return are_new
@@ -217,8 +261,11 @@ class _Reader:
         if kind is FunctionType or issubclass(kind, (type, ModuleType)) or kind is object:
             return self._of_reference(value, kind)
         if issubclass(kind, (set, frozenset)):
-            state = () if kind in (set, frozenset) else (kind, getattr(value, "__dict__", None))
-            return combined(kind.__name__, *sorted(map(self._of, tuple(value))), *map(self._of, state))
+            state = () if kind in (set, frozenset) else (getattr(value, "__dict__", None),)
+            items = list(value)
+            if set(map(type, items)) in ({str}, {int}):
+                return _joined(b"sorted set", self._of(kind), self._of_plain(sorted(items)), *map(self._of, state))
+            return _joined(b"set", self._of(kind), _joined(*sorted(map(self._of, items))), *map(self._of, state))
         if kind in (bytearray, memoryview, pickle.PickleBuffer):
             view = memoryview(value)
             return combined(kind.__name__, view.format, str(view.shape), self._of_bytes(view))
@@ -236,26 +283,16 @@ class _Reader:
             self._unknown = self._unknown or _name_of(kind)
             self._addresses.append(id(value))
             return combined("unknown", self._of(kind))
-        return self._of_items(b"object", (kind, *contents))
+        return _joined(b"object", self._of(kind), self._of_items(tuple(contents)))
 
     def _of_reference(self, value: Any, kind: type) -> bytes:
-        if issubclass(kind, ModuleType):
-            module = name = vars(value).get("__name__", "")
-            of_library = is_library(module)
-        elif kind is object:
-            module, name, of_library = "", "object()", False
-        else:
-            module, name, of_library = (
-                module_of(value),
-                f"{module_of(value)}:{value.__qualname__}",
-                is_of_library(value),
-            )
-        if of_library:
-            self._libraries.add(module.partition(".")[0])
-            return combined("library", name)
+        name, library = _named(value, kind)
+        if library:
+            self._libraries.add(library)
+            return _of_name(name, 0)
         namesakes = self._references.setdefault(name, [])
         namesakes.append(value)
-        return combined("reference", name, str(len(namesakes)))
+        return _of_name(name, len(namesakes))
 
     def _of_bytes(self, view: memoryview) -> bytes:
         self._size_bytes += view.nbytes
@@ -280,6 +317,23 @@ class _Reader:
 
 
 _unique = count(1)
+
+
+def _named(value: Any, kind: type) -> tuple[str, str]:
+    """Return the name of a function, class, module or marker, and its library. Empty: it belongs to the user."""
+    if kind is object:
+        return "object()", ""
+    if issubclass(kind, ModuleType):
+        name = vars(value).get("__name__", "")
+        return name, name.partition(".")[0] if is_library(name) else ""
+    module = module_of(value)
+    return f"{module}:{value.__qualname__}", (module.partition(".")[0] or "builtins") if is_of_library(value) else ""
+
+
+@functools.lru_cache(4096)
+def _of_name(name: str, number: int) -> bytes:
+    """Return the digest of the first, second... reference with a name. 0: it belongs to a library."""
+    return combined("name", name, str(number))
 
 
 def _name_of(kind: type) -> str:
@@ -309,6 +363,21 @@ def _containers_in(container: Any) -> list[Any] | None:
 
 def _is_mutable(kind: type) -> bool:
     return kind in _MUTABLE or not (issubclass(kind, (Enum, tuple, type)) or is_library(module_of(kind)))
+
+
+def _reduced_items(items: list[Any], kind: type) -> list[Any] | None:
+    """Take objects apart as pickle does. None if they need more than a function, its arguments and a state."""
+    is_special = kind in _CONTENTS or kind in (FunctionType, object, bytearray) or module_of(kind).startswith(_OUTSIDE)
+    if is_special or issubclass(kind, (type, ModuleType, set, frozenset, Enum)) or is_container_of_library(kind):
+        return None
+    try:
+        reducer = copyreg.dispatch_table.get(kind)
+        reduced = list(map(kind.__reduce_ex__, items, repeat(5)) if reducer is None else map(reducer, items))
+    except Exception:  # noqa: BLE001 - runs code of the class; `_contents` then finds the culprit
+        return None
+    if set(map(type, reduced)) != {tuple} or any(chain.from_iterable(map(operator.itemgetter(slice(3, 5)), reduced))):
+        return None
+    return list(map(operator.itemgetter(slice(3)), reduced))
 
 
 def _contents(value: Any, kind: type) -> Iterable[Any]:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
-from .code_pickling import code_pickler
+from .code_pickling import code_pickler, is_always_code
 from .fingerprint import Fingerprint, combined, fingerprint
 from .libraries import is_importable, is_own_module, module_of, module_with
 from .parts import CODE, Parts, definition_of
@@ -109,7 +109,8 @@ def pack_variable(place: Place, differing: Collection[Place]) -> Packed:
 
         def _dynamic_function_reduce(self, func: FunctionType) -> Any:
             make, args, state, *rest = super()._dynamic_function_reduce(func)
-            if (module := module_with(func.__globals__)) is not None:
+            module = module_with(func.__globals__)
+            if module is not None and not is_always_code(module.__name__):
                 state[1]["__globals__"].clear()
                 args = args[0], _Variables(module), *args[2:]
             return make, args, state, *rest

@@ -120,7 +120,7 @@ class Parts:
 
     def add_member(self, kind: type, name: str, value: Any) -> Parts:
         """Add an attribute of a class, without following it."""
-        known = self._read(_of_validators(value)) if name == "__pydantic_decorators__" else None
+        known = self._read(_OF_PYDANTIC[name](value)) if name in _OF_PYDANTIC else None
         self._part(f"{kind.__qualname__}.{name}", kind, name, value, known)
         return self
 
@@ -296,6 +296,14 @@ def _of_validators(decorators: Any) -> list[Any]:
     """Return the options of the validators of a pydantic model, without the address of the model."""
     kinds = [getattr(decorators, field) for field in decorators.__dataclass_fields__]
     return [{name: (decorator.func, decorator.info) for name, decorator in kind.items()} for kind in kinds]
+
+
+def _of_private(attributes: Any) -> dict[str, Any]:
+    """Return the defaults of the private attributes of a pydantic model, without what it notes on first use."""
+    return {name: (each.default, each.default_factory) for name, each in attributes.items()}
+
+
+_OF_PYDANTIC = {"__pydantic_decorators__": _of_validators, "__private_attributes__": _of_private}
 
 
 def parts_of(function: Any, read: Callable[[Any], Fingerprint] = fingerprint) -> Parts:

@@ -19,7 +19,8 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import partial
-from types import MemberDescriptorType
+from inspect import getattr_static
+from types import FunctionType, MemberDescriptorType, MethodType
 from typing import Any
 from weakref import WeakKeyDictionary, finalize
 
@@ -81,6 +82,8 @@ def _find_reducer(kind: type) -> Reducer | None:
         return reduce_resource
     if kind is object:
         return _reduce_sentinel
+    if kind is MethodType:
+        return _reduce_method
     names = {(base.__module__, base.__name__): base for base in kind.__mro__}
     if not _GENERATORS.isdisjoint(names):
         return _reduce_generator
@@ -104,6 +107,18 @@ def _overrides(kind: type, base: type, names: tuple[str, ...]) -> bool:
     """Whether a subclass replaces one of these methods. Those that `namedtuple` generates do not count."""
     owners = [owner for owner in kind.__mro__ if owner not in base.__mro__ and "_fields" not in vars(owner)]
     return any(name in vars(owner) for owner in owners for name in names)
+
+
+def _reduce_method(method: MethodType) -> Any:
+    """Pickle looks up a method by the name of its function. That can be "<lambda>", or that of an override."""
+    function, owner = method.__func__, method.__self__
+    found = getattr_static(owner, function.__name__, None) if type(function) is FunctionType else function
+    is_found = (found.__func__ if type(found) is classmethod else found) is function
+    return NotImplemented if is_found else (_bound, (function, owner))
+
+
+def _bound(function: Any, owner: Any) -> MethodType:
+    return MethodType(function, owner)
 
 
 def _refuse_connection(_: Any) -> Any:

@@ -17,6 +17,11 @@ def contents_of_table(value: Any, kind: type) -> Contents:
     return None if contents is None else contents(sys.modules[package], value, kind)
 
 
+def is_container_of_library(kind: type) -> bool:
+    """Whether a type can be that of an array, a table or a column."""
+    return module_of(kind).partition(".")[0] in ("numpy", *_BY_PACKAGE) and hasattr(kind, "__len__")
+
+
 def is_table_of_data(value: Any, kind: type) -> bool:
     """Whether an object is a table or column of a library that holds no Python objects."""
     package = module_of(kind).partition(".")[0]

@@ -85,6 +85,15 @@ def test_what_the_notebook_has_set_in_a_module_reaches_each_kind_of_call(cluster
         assert [cluster.submit(*call).result() for call in calls] == [2, 6, 6, 5, 2, 4]
 
 
+def test_a_bound_method_keeps_its_function(cluster, write):
+    shops = write(
+        "class Shop:\n    short = lambda self: 1\n    def total(self): return 1\nclass Mall(Shop):\n    total = None"
+    )
+    mall = shops.Mall()
+
+    assert [cluster.submit(method).result() for method in (mall.short, super(shops.Mall, mall).total)] == [1, 1]
+
+
 def test_a_module_that_was_edited_but_not_reloaded_runs_as_the_notebook_has_it(cluster, write, tmp_path):
     tariff = write()
     edited = TARIFF.replace("return RATE", "return -1").replace("return 1", "return -1").replace("* price()", "- 9")
