@@ -173,8 +173,8 @@ class Writer:
     def cell(self, source: str, plain: str | None = None) -> Cell:
         """Return a cell from translated text."""
         choice = self.choice
-        # Every kind of cluster checks that arguments can be sent.
-        is_sent = choice.cluster.sends_values or choice.place in places.ARGUMENTS
+        # Every kind of cluster checks that arguments and results can be sent.
+        is_sent = choice.cluster.sends_values or choice.place.argument
         error_words = choice.value.refusal if is_sent else ()
         return Cell(source, source if plain is None else plain, error_words, self.warning_words)
 
