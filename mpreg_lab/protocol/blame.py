@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Iterator
+from functools import partial
 from types import FunctionType, MethodType
 from typing import Any
 
@@ -170,7 +171,14 @@ def _children(value: Any) -> Iterator[tuple[str, Any]]:
     elif isinstance(value, FunctionType):
         for name, item in variables_of(value):
             yield f"'s variable {name!r}", item
-    elif not isinstance(value, type) and isinstance(getattr(value, "__dict__", None), dict):
+        for item in (*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values()):
+            yield "'s default value", item
+    elif isinstance(value, partial):
+        yield from ((f".{name}", getattr(value, name)) for name in ("func", "args", "keywords"))
+    elif isinstance(value, type):
+        # Python's own attributes, such as `_abc_impl`, are not pickled.
+        yield from ((f".{name}", item) for name, item in vars(value).items() if name[0] != "_" or callable(item))
+    elif isinstance(getattr(value, "__dict__", None), dict):
         for name, item in vars(value).items():
             yield f".{name}", item
 

@@ -244,6 +244,8 @@ def test_what_can_be_sent_passes(value):
             r"numpy.ndarray at args cannot be sent .*: cannot pickle '_thread",
         ),
         ([threading.local()], r"a value of type _thread._local at args\[0\] cannot be sent to another process$"),
+        (lambda *, lock=threading.Lock(): 1, r"a lock \(_thread.lock\) at args's default value "),  # noqa: B008
+        (type("Shared", (), {"lock": threading.Lock()}), r"a lock \(_thread.lock\) at args.lock "),
         ({threading.Lock(): 1}, r"a lock \(_thread.lock\) at args key "),
         (Ref(threading.Lock()), r"a lock \(_thread.lock\) at args.step "),  # type: ignore[arg-type]
     ],
