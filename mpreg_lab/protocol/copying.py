@@ -223,6 +223,7 @@ _COPIERS: dict[type, _Copier] = {
     bytearray: lambda value, _: value.copy(),
     PickleBuffer: _copy_buffer,
     MethodType: _copy_method,
+    re.Match: _share,
     **dict.fromkeys((CodeType, GenericAlias, UnionType, TracebackType, property, classmethod, staticmethod), _share),
 }
 _found_copiers: WeakKeyDictionary[type, _Copier] = WeakKeyDictionary()

@@ -38,7 +38,7 @@ from typing import Any, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
 from xxhash import xxh3_128, xxh3_128_digest
 
 from .libraries import is_library, is_of_library, module_of
-from .reducers import library_generators
+from .reducers import library_generators, loses_attributes, lost_attributes
 from .tables import contents_of_table, is_container_of_library, is_table_of_data
 
 CONSTANTS = frozenset((type(None), bool, int, float, complex, str, bytes))
@@ -370,6 +370,8 @@ def _reduced_items(items: list[Any], kind: type) -> list[Any] | None:
     is_special = kind in _CONTENTS or kind in (FunctionType, object, bytearray) or module_of(kind).startswith(_OUTSIDE)
     if is_special or issubclass(kind, (type, ModuleType, set, frozenset, Enum)) or is_container_of_library(kind):
         return None
+    if loses_attributes(kind):
+        return None
     try:
         reducer = copyreg.dispatch_table.get(kind)
         reduced = list(map(kind.__reduce_ex__, items, repeat(5)) if reducer is None else map(reducer, items))
@@ -406,6 +408,8 @@ def _contents(value: Any, kind: type) -> Iterable[Any]:
         return pickle.dumps(value, 5), own
     make, args, state, items, pairs = (*reduced, None, None, None)[:5]
     state = None if type(state) is dict and not state else state
+    if loses_attributes(kind):
+        state = state, lost_attributes(value)
     return make, args, state, items and list(items), pairs and list(pairs)
 
 

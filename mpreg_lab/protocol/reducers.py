@@ -58,6 +58,19 @@ def library_generators() -> dict[tuple[str, str], Any]:
     return {place: generator for place, generator in found.items() if generator is not None}
 
 
+def loses_attributes(kind: type) -> bool:
+    """Whether `__reduce_ex__` omits attributes that a copy has."""
+    return issubclass(kind, (Counter, defaultdict)) or reducer_of(kind) is _reduce_array
+
+
+def lost_attributes(value: Any) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return these attributes. The others of a masked array only hold its mask and its fill value, or are caches."""
+    named, slots = attributes_of(value)
+    if "_hardmask" in named:
+        named = {name: item for name, item in named.items() if name == "_hardmask" or not name.startswith("_")}
+    return named, slots
+
+
 def _variable(module: str, name: str) -> Any:
     return getattr(importlib.import_module(module), name)
 
@@ -94,7 +107,7 @@ def _find_reducer(kind: type) -> Reducer | None:
         return None if _overrides(kind, masked or names["numpy", "ndarray"], _PICKLING) else _reduce_array
     if native := next((base for base in kind.__mro__ if base in _NATIVE), None):
         is_changed = native in (Counter, defaultdict) or _overrides(kind, native, _CONSTRUCTION)
-        if kind is not native and is_changed and not _overrides(kind, native, _PICKLING):
+        if kind is not defaultdict and is_changed and not _overrides(kind, native, _PICKLING):
             return partial(_reduce_subclass, native)
     elif is_library(kind.__module__) and kind.__eq__ is object.__eq__ and not _overrides(kind, object, _PICKLING):
         variables = tuple(getattr(sys.modules.get(kind.__module__), "__dict__", {}).items())
@@ -209,6 +222,8 @@ _CONSTRUCTION = ("__new__", "__init__", "__setitem__", "__setattr__", "__iter__"
 
 
 def _reduce_subclass(native: Any, value: Any) -> Any:
+    if type(value) is Counter and not vars(value):
+        return NotImplemented
     items = None
     if issubclass(native, dict):
         items = list(native.items(value))

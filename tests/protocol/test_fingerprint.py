@@ -37,6 +37,17 @@ class Point:
     x: object
 
 
+class Measured(np.ndarray):
+    @classmethod
+    def empty(cls):
+        return cls(0)
+
+
+def with_unit(value, unit):
+    value.unit = unit
+    return value
+
+
 def ring(item):
     made = [item]
     made.append(made)
@@ -76,6 +87,9 @@ def distinct_values():
         *(np.array(["a"]), np.array(["a"], "T"), np.array(["a" * 99], "T"), np.array(["b" * 99], "T")),
         *(np.array([1], "M8[s]"), np.array([1], "M8[ms]"), np.array([(1, 2)], "i1,i8"), np.array([(1, 3)], "i1,i8")),
         *(np.ma.array([1, 2], mask=[0, 1]), np.ma.array([1, 2], mask=[1, 0])),
+        np.ma.array([1, 2], mask=[0, 1], hard_mask=True),
+        *(with_unit(make(), unit) for make in (Measured.empty, Counter) for unit in "ms"),
+        *([with_unit(Measured.empty(), unit) for _ in range(20)] for unit in "ms"),
         *(scipy.sparse.csr_array([[0, 1]]), scipy.sparse.csr_array([[1, 0]])),
         *(pd.Series([1, last], dtype=dtype) for dtype in DTYPES for last in (2, 3)),
         *(pd.Series(["a", last], dtype=dtype) for dtype in TEXT_DTYPES for last in ("b", "", None)),
