@@ -33,6 +33,22 @@ _RECOVERY_S = 15.0
 """The time after the last fault until every node must know all others."""
 
 
+class _Outside:
+    """A function of the simulator that is not part of the fingerprint of the steps that call it.
+
+    Otherwise, the fingerprint would read the whole simulation. That takes long, and no result would be cached.
+    """
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+
+    def __call__(self, *args: Any) -> Any:
+        return self._function(*args)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return str, ("outside",)
+
+
 class History:
     """What happened in one scenario.
 
@@ -123,12 +139,14 @@ class History:
             chance = random.Random(f"{self.scenario.seed} {tag} {here.attempt}")
             return 2 * self.scenario.typical_work_s * chance.random() ** 3
 
+        draw_duration, sleep = _Outside(begin), _Outside(self._simulation.sleep)
+
         def work(tag: str, failures: int, large: bool, *inputs: object) -> object:
-            self._simulation.sleep(begin(tag, failures))
+            sleep(draw_duration(tag, failures))
             return make_result(tag, large, inputs)
 
         async def work_async(tag: str, failures: int, large: bool, *inputs: object) -> object:
-            await asyncio.sleep(begin(tag, failures))
+            await asyncio.sleep(draw_duration(tag, failures))
             return make_result(tag, large, inputs)
 
         return work, work_async
