@@ -37,6 +37,7 @@ def test_a_value_whose_state_is_hidden_is_not_described():
         describe(iter([1]))
 
 
+@pytest.mark.slow
 def test_seeds_reach_all_kinds():
     facts = {fact.split(": ", 1)[-1] for seed in range(3000) for fact in generate(seed).summary.split("; ")}
     kinds: list = [

@@ -1,0 +1,35 @@
+"""Generated programs give the same results on a cluster as in plain Python. `make oracle` tries more of them."""
+
+from pathlib import Path
+
+import pytest
+
+import mpreg_lab
+from tests.oracle.programs import Program, generate
+from tests.oracle.search import batches, run_batch
+
+SEEDS = range(240)
+
+
+def starts_slowly(program: Program) -> bool:
+    """Whether a further process must import scikit-learn, which takes as long as fifty programs."""
+    return "sklearn" in str(program) and ("processes" in program.launch or len(program.sessions) > 1)
+
+
+def check(programs: list[Program]) -> None:
+    failed = {}
+    for batch in batches(programs):
+        findings = run_batch(batch)
+        assert Path(findings.package) == Path(mpreg_lab.__file__).resolve().parent
+        assert findings.differences.keys() == {program.seed for program in batch}
+        failed |= findings.failed
+    assert not failed, "\n".join(f"make oracle SEED={seed}\n{text}" for seed, text in failed.items())
+
+
+def test_programs_give_the_results_of_plain_python():
+    check([program for program in map(generate, SEEDS) if not starts_slowly(program)])
+
+
+@pytest.mark.slow
+def test_further_programs_give_the_results_of_plain_python():
+    check([program for program in map(generate, range(800)) if program.seed not in SEEDS or starts_slowly(program)])
