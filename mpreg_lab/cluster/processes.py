@@ -130,6 +130,7 @@ class ProcessHandle(Handle):
         self.killed = False
         self._dial = dial
         self._on_slow = on_slow
+        self._importing_s = 0.0  # for the modules of the function that is registered next
         self._location = Location.here()
         self._peer: Peer | None = None
         self._member: Member | None = None
@@ -238,7 +239,8 @@ class ProcessHandle(Handle):
                     failed = error
                     continue
                 await self._update_member()
-                if runtime.monotonic() - start_s > _SLOW_S:
+                took_s, self._importing_s = runtime.monotonic() - start_s + self._importing_s, 0.0
+                if took_s > _SLOW_S:
                     self._on_slow(self)
                 return
         assert failed is not None
@@ -250,8 +252,7 @@ class ProcessHandle(Handle):
     async def compare_modules(self, digests: Mapping[Place, str]) -> Differences:
         start_s = runtime.monotonic()
         answer = await self._execute(CompareModules(tuple(digests.items())))
-        if runtime.monotonic() - start_s > _SLOW_S:
-            self._on_slow(self)
+        self._importing_s += runtime.monotonic() - start_s
         return answer.differences or Differences()
 
     async def unregister(self, name: FunctionName) -> None:
