@@ -160,7 +160,10 @@ async def _until_interrupted(wanted: StandaloneNode) -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, leave.set)
     program.is_here = False
-    await run_node(wanted, lambda line: print(plain_text(line), flush=True), leave)
+    try:
+        await run_node(wanted, lambda line: print(plain_text(line), flush=True), leave)
+    finally:
+        program.is_here = True
 
 
 def _status(options: argparse.Namespace) -> int:

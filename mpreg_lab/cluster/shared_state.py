@@ -21,7 +21,7 @@ from mpreg_lab.errors import ClusterError
 from mpreg_lab.node.module_copies import Assignment
 from mpreg_lab.protocol.code_pickling import always_as_code, is_always_code
 from mpreg_lab.protocol.fingerprint import ReadOnce
-from mpreg_lab.protocol.libraries import is_importable, own_modules
+from mpreg_lab.protocol.libraries import is_importable, is_library, own_modules
 from mpreg_lab.protocol.module_state import Content, Place, content_at, pack_variable, places_in
 from mpreg_lab.protocol.parts import Parts, State
 from mpreg_lab.protocol.payload import CannotTravelError, Payload, Separate
@@ -36,6 +36,8 @@ _CHECK_S = 0.005
 _FILES_S = 0.1
 """How often the files of modules are checked. That takes longer than a short call."""
 _MOST_STATES = 1000
+_HARMLESS = ("_thread.", "_contextvars.", "mpreg_lab.")
+"""Types that have nothing that a node would miss."""
 _UNKNOWN = Content("", ())
 
 
@@ -212,6 +214,11 @@ class _Sent:
         self._digests = {place: content.digest for place, content in places.items()}
         # Objects that cannot be compared count as equal, unless this process has replaced them.
         self._replaced = {p for p, now in places.items() if p in before and now.addresses != before[p].addresses}
+        self._connections = {
+            place: content.unknown
+            for place, content in places.items()
+            if place not in before and is_library(content.unknown) and not content.unknown.startswith(_HARMLESS)
+        }
         self._assignments: dict[tuple[Place, ...], dict[Place, Assignment]] = {}
         self._warned: set[Place] | None = set() if warns else None
         self._classes = []
@@ -243,6 +250,15 @@ class _Sent:
         unsent = {*places} - assignments.keys()
         # A connection that the notebook has opened on first use cannot be sent, and the node opens its own.
         on_first_use = unsent.intersection(differences.unset) - self._replaced
+        for place, kind in self._connections.items():
+            if place not in places and self._warned is not None and place not in self._warned:
+                self._warned.add(place)
+                warnings.warn(
+                    f"{place} has a {kind}, which cannot be sent. Each node creates its own when it imports the "
+                    "module, and does not see what the notebook has done with this one",
+                    RuntimeWarning,
+                    stacklevel=1,
+                )
         for place in unsent.union(differences.places) - on_first_use:
             if self._warned is not None and place not in self._warned and not is_always_code(place.module):
                 self._warned.add(place)
@@ -281,13 +297,13 @@ class _ModuleFiles:
 
     def __init__(self) -> None:
         self._modules: dict[str, _Version] = {}  # those that other processes may have imported
-        self._searched = 0  # the number of modules when they were last searched
+        self._searched = 0, ""  # the number of modules when they were last searched, and the newest one
         self._next_s = 0.0  # when to look at their files again
 
     def loaded_again(self) -> dict[str, _Version]:
         """Return the new versions of the modules that were edited and reloaded since `note`."""
-        if self._searched != len(sys.modules):
-            self._searched = len(sys.modules)
+        if self._searched != (imported := (len(sys.modules), _last_imported())):
+            self._searched = imported
             self._modules |= {name: _version(each) for name, each in own_modules().items() if name not in self._modules}
         now_s = runtime.monotonic()
         found = {
@@ -302,6 +318,13 @@ class _ModuleFiles:
     def note(self, modules: dict[str, _Version]) -> None:
         """Record that other processes have reloaded these modules."""
         self._modules |= modules
+
+
+def _last_imported() -> str:
+    try:
+        return next(reversed(sys.modules))
+    except RuntimeError:  # Another thread is importing one.
+        return ""
 
 
 def _version(module: ModuleType) -> _Version:

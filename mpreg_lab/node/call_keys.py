@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import inspect
 import json
+import sys
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -96,10 +97,13 @@ class CallKey:
         callees = [each for found in arguments.values() for each in found.references if type(each) is FunctionType]
         self._reading = _reading(run, (id(function), *[id(each.__code__) for each in callees]))
         with self._reading.lock:
-            parts = self._parts = Parts(self._reading.read, for_cache=True).add("the function", function)
-            for name, found in arguments.items():
-                parts.add(name, None, found)
-            parts.add_named(texts)
+            imported = None
+            while imported != len(sys.modules):  # An import adds to packages that have already been read.
+                imported = len(sys.modules)
+                parts = self._parts = Parts(self._reading.read, for_cache=True).add("the function", function)
+                for name, found in arguments.items():
+                    parts.add(name, None, found)
+                parts.add_named(texts)
             known = self._reading.read.known
             for address in known.keys() - {id(part.value) for part in parts.found}:
                 del known[address]  # Functions that come with their calls have new copies each time.

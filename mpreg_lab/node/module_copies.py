@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import functools
 import importlib
 import sys
 from collections.abc import Iterable, Mapping
@@ -16,10 +17,11 @@ import msgspec
 from mpreg_lab import runtime
 from mpreg_lab.errors import ClusterError
 from mpreg_lab.protocol.bytecode import mentions
-from mpreg_lab.protocol.fingerprint import LARGE, fingerprint, is_plain
+from mpreg_lab.protocol.fingerprint import LARGE, fingerprint, is_plain, only_references
 from mpreg_lab.protocol.libraries import own_modules
-from mpreg_lab.protocol.module_state import Place, content_at
-from mpreg_lab.protocol.parts import CODE
+from mpreg_lab.protocol.main_module import is_stand_in, stand_in_for
+from mpreg_lab.protocol.module_state import Place, content_at, places_in
+from mpreg_lab.protocol.parts import CODE, parts_of
 from mpreg_lab.protocol.unpickling import Packed, loads
 
 
@@ -86,6 +88,7 @@ class ModuleCopies:
             if (place.attribute != CODE and not is_built_in and not isinstance(value, type)) or _is_alias(place, value):
                 setattr(place.owner(), place.attribute, value)
                 self._note(place, digest)
+                self._clear_caches(place)
 
     def restore(self) -> None:
         """Undo what steps have done to the settings in modules. A module's own functions may keep state in it."""
@@ -104,11 +107,12 @@ class ModuleCopies:
         """
         failed = []
         with self._lock:
+            self.restore()
             own = own_modules()
             for name in self._changed(own):
                 self._loaded_s[name] = runtime.time()
-                self._digests = {place: digest for place, digest in self._digests.items() if place.module != name}
-                self._settings = {place: setting for place, setting in self._settings.items() if place.module != name}
+                # Also those of other modules, which can hold instances of its earlier classes.
+                self._digests, self._settings = {}, {}
                 try:
                     importlib.reload(own[name])
                 except (Exception, SystemExit) as exc:  # noqa: BLE001 - runs code of the user
@@ -130,6 +134,16 @@ class ModuleCopies:
             is_unused = is_data and value and not any(place.attribute in names.variables for names in used)
             items = copy.deepcopy(value) if is_unused else None
             self._settings[place] = _Setting(variables, place.attribute, value, items)
+
+    def _clear_caches(self, changed: Place) -> None:
+        """Empty the functions with `functools.cache` that use a place."""
+        for place in self._digests:
+            with suppress(AttributeError, KeyError):
+                value = place.value()
+                if type(value) is functools._lru_cache_wrapper and changed in places_in(
+                    parts_of(value, only_references)
+                ):
+                    value.cache_clear()
 
     def _changed(self, modules: Mapping[str, ModuleType]) -> list[str]:
         """Return the modules whose files have changed, each followed by those that have imported objects from it."""
@@ -189,10 +203,10 @@ def _is_alias(place: Place, value: Any) -> bool:
 
 def _imports(module: str) -> bool:
     try:
-        importlib.import_module(module)
+        return not is_stand_in(importlib.import_module(module))
     except (Exception, SystemExit):  # noqa: BLE001 - runs code of the user; the module is then sent as code
+        stand_in_for(module)
         return False
-    return True
 
 
 def _functions_in(variables: dict[str, Any]) -> list[FunctionType]:

@@ -23,6 +23,8 @@ from mpreg_lab.errors import NoStepError
 from mpreg_lab.import_hook import after_import
 from mpreg_lab.step_context import current_step
 
+from .module_copies import modules
+
 Part = str | bytes
 """One of the following constants, or the name of an environment variable."""
 
@@ -78,6 +80,8 @@ class ProcessState:
         """Prepare the process for a step."""
         with self._lock:
             self._restore()
+            if not self._running:  # Otherwise, a step may need what it has assigned.
+                modules.restore()
             # Options that a running step has set stay, unless this step needs others than that one began with.
             if not self._running or pandas != self._pandas:
                 self._pandas = pandas
@@ -159,6 +163,8 @@ class ProcessState:
     def _note_variable(self, name: str | bytes, value: str | bytes | None = None) -> Part | None:
         name, value = os.fsencode(name), None if value is None else os.fsencode(value)
         if _is_importing():
+            if _current_attempt() is None:
+                return None  # The notebook has imported the module too, and may have changed the variable since.
             self._keep_variable(name, value)
         return self._unless_restored(name, is_restored=value == self._environment.get(name))
 

@@ -16,6 +16,7 @@ from types import CodeType, FunctionType, MappingProxyType, SimpleNamespace
 from typing import Any, ClassVar
 from weakref import WeakKeyDictionary
 
+from .bytecode import mentions
 from .libraries import is_library
 from .main_module import note_received
 from .parts import global_names
@@ -109,7 +110,8 @@ def code_pickler() -> Any:
             known, sent = func.__globals__, slots["__globals__"]
             in_texts = [name for name in global_names(func) if name not in sent]
             # A word in a text may have nothing to do with the variable, so it must not make the function unsendable.
-            sent.update({name: known[name] for name in in_texts if can_be_sent(known[name])})
+            are_names = not {"eval", "exec", "globals"}.isdisjoint(mentions(func.__code__).variables)
+            sent.update({name: known[name] for name in in_texts if are_names or can_be_sent(known[name])})
             return reduced
 
     return CodePickler

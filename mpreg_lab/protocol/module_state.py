@@ -50,15 +50,20 @@ class Place(NamedTuple):
 
 
 class Content(NamedTuple):
-    """The digest of the value at a place, which is the same in each process, and the addresses of unknown parts."""
+    """The digest of the value at a place, which is the same in each process, and its parts that cannot be compared."""
 
     digest: str
     addresses: tuple[int, ...]
+    unknown: str = ""
 
 
 def places_in(parts: Parts) -> list[Place]:
-    """Return the places that some parts have in modules of the user."""
+    """Return the places in modules of the user that some parts use after they were sent to another process.
+
+    A function that is sent as code, such as a lambda of a module, has copies of its variables instead.
+    """
     found: list[Place] = []
+    by_name = []
     for value in parts.references:
         named = getattr(value, "__qualname__", None) is not None and _is_own(module_of(value))
         if named and (type(value) is not FunctionType or "<locals>" not in value.__qualname__):
@@ -66,7 +71,8 @@ def places_in(parts: Parts) -> list[Place]:
             # A function with `functools.cache` is not itself at its place.
             if is_importable(value) or (not kind and _is_cached(vars(sys.modules[module_of(value)]).get(name))):
                 found += _defining(Place(module_of(value), kind, name))
-    for part in parts.found:
+                by_name.append(value)
+    for part in parts.reached_from(by_name):
         owner = part.owner
         if type(owner) is dict and module_with(owner) is not None:
             found.append(Place(owner["__name__"], "", part.attribute))
@@ -84,7 +90,8 @@ def content_at(place: Place, read: Callable[[Any], Fingerprint] = fingerprint) -
     else:
         parts.add("value", value)
     addresses = tuple([address for part in parts.found for address in part.fingerprint.addresses])
-    return Content(combined(*map(parts.digest, parts.found)).hex(), addresses)
+    unknown = next((part.fingerprint.unknown for part in parts.found if part.fingerprint.unknown), "")
+    return Content(combined(*map(parts.digest, parts.found)).hex(), addresses, unknown)
 
 
 def pack_variable(place: Place, differing: Collection[Place]) -> Packed:

@@ -96,6 +96,9 @@ class Parts:
         self._numbers: dict[int, int] = {}
         self._places: dict[tuple[int, str], Part] = {}
         self._followed = 0
+        self._user: int | None = None
+        """The address of the reference whose parts are being added. 0: they are attributes of a module."""
+        self._used: dict[int | None, list[Part]] = {}
         self._state: tuple[int, State] = -1, ()
 
     def follow(self, *references: Any) -> Parts:
@@ -105,13 +108,27 @@ class Parts:
         while self._followed < len(self.references):
             value = self.references[self._followed]
             self._followed += 1
+            self._user = 0 if isinstance(value, ModuleType) else id(value)
             if type(value) is FunctionType:
                 self._function(value)
             elif isinstance(value, type) and (self._in_modules or not is_importable(value)):
                 self._class(value)
             elif isinstance(value, ModuleType) and self._in_modules:
                 self._module(value)
+        self._user = None
         return self
+
+    def reached_from(self, references: Iterable[Any]) -> list[Part]:
+        """Return the parts of some references, those that are attributes of modules, and all that these refer to."""
+        todo = [0, *map(id, references)]
+        seen, found = set(todo), {}
+        for user in todo:
+            for part in self._used.get(user, ()):
+                found[id(part)] = part
+                new = [address for address in map(id, part.fingerprint.references) if address not in seen]
+                seen.update(new)
+                todo += new
+        return [*found.values()]
 
     def add(self, name: str, value: Any, known: Fingerprint | None = None) -> Parts:
         """Add a value that has no owner, such as a callable object or an argument, and all that it refers to."""
@@ -171,6 +188,7 @@ class Parts:
             part = self._places[id(owner), attribute] = Part(name, owner, attribute, value, known or self._read(value))
             self.found.append(part)
             self.libraries |= part.fingerprint.libraries
+        self._used.setdefault(self._user, []).append(part)
         for reference in part.fingerprint.references:
             self._refer(reference, only_read=read and reference is value)
 
@@ -233,12 +251,13 @@ class Parts:
         self._attributes(value, paths)
 
     def _attributes(self, module: ModuleType, paths: Iterable[Path]) -> None:
-        known = vars(module)
+        known, user, self._user = vars(module), self._user, 0
         for path in paths if self._in_modules else ():
             if path and not path[0].startswith("__") and (path[0] in known or "__getattr__" not in known):
                 self._variable(known, path[0], (path[1:],))
             else:
                 self._refer(module)
+        self._user = user
 
     def _import(self, known: dict[str, Any], level: int, name: str, taken: tuple[str, ...]) -> None:
         try:

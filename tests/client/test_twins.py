@@ -36,6 +36,7 @@ NOT_BLOCKING: dict[type, set[str]] = {
     DaskCluster: {"function"},
     Client: {"on", "view", "submit", "map", "shutdown", "open_run", "has_run"},
     Run: {
+        "apply",
         "cancel",
         "finish",
         "lose",

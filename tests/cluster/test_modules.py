@@ -175,6 +175,36 @@ def test_a_step_does_not_change_the_settings_of_later_ones_but_a_module_keeps_it
     assert [cluster.submit(tariff.model).result() for _ in range(3)] == [1, 2, 3]
 
 
+def test_a_function_with_a_cache_forgets_what_it_has_computed_from_an_earlier_value(cluster, write):
+    rates = write("import functools\nRATE = 1\n@functools.cache\ndef rate(): return RATE")
+    seen = []
+    for rates.RATE in (1, 2):
+        rates.rate.cache_clear()
+        seen.append(cluster.submit(rates.rate).result())
+
+    assert seen == [1, 2]
+
+
+def test_the_notebook_overrides_an_environment_variable_that_a_module_sets(cluster, write, monkeypatch):
+    monkeypatch.setenv("MPREG_TEST", "")
+    mode = write("import os\nos.environ['MPREG_TEST'] = 'module'\ndef get(): return os.environ['MPREG_TEST']")
+    monkeypatch.setenv("MPREG_TEST", "notebook")
+
+    assert cluster.submit(mode.get).result() == "notebook"
+
+
+def test_a_connection_of_a_module_is_one_warning(cluster, write):
+    shop = write(
+        "import sqlite3\ndb = sqlite3.connect(':memory:', check_same_thread=False)\ndef get(): return bool(db)"
+    )
+
+    with pytest.warns(RuntimeWarning, match=r"\.db has a sqlite3.Connection, .* Each node creates its own"):
+        first = cluster.submit(shop.get)
+
+    assert (first.result(), cluster.submit(shop.get).result()) == (True, True)
+    shop.db.close()
+
+
 def test_a_restarted_node_has_the_variables_of_modules(write):
     tariff = write()
     tariff.RATE = 7
