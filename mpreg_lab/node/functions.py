@@ -107,7 +107,7 @@ def describe(function: Function, name: FunctionName, resources: Iterable[Resourc
         )
         for p in signature.parameters.values()
     )
-    if type(function) is FunctionType and "__wrapped__" in vars(function):
+    if type(function) is FunctionType and "__wrapped__" in vars(function) and "__signature__" not in vars(function):
         # A decorator can supply arguments or accept others, so the signature is only a hint.
         kinds = {p.kind for p in parameters}
         more = [Parameter(name, kind, False) for name, kind in _ANY_ARGUMENTS.items() if kind not in kinds]

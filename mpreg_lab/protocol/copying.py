@@ -425,7 +425,7 @@ def _copy_polars(value: Any, memo: Memo) -> Any:
     if type(memo) is not SubmittedMemo or value.estimated_size() < _LARGE:
         return _copy_object(value, memo)
     # The key contains the content, and all calls get the same copy of it.
-    key = type(value), xxh3_128_digest(value.__getstate__())
+    key = type(value), xxh3_128_digest(value.clone().__getstate__())
     known = _submitted.get(key)
     if known is None:
         known = _submitted[key] = _copy_object(value, memo)

@@ -100,6 +100,8 @@ def _find_reducer(kind: type) -> Reducer | None:
     names = {(base.__module__, base.__name__): base for base in kind.__mro__}
     if not _GENERATORS.isdisjoint(names):
         return _reduce_generator
+    if kind.__name__ in ("DataFrame", "Series") and kind.__module__.startswith("polars."):
+        return _reduce_polars
     if ("matplotlib.figure", "Figure") in names:
         return _reduce_figure
     if ("numpy", "ndarray") in names:
@@ -132,6 +134,11 @@ def _reduce_method(method: MethodType) -> Any:
 
 def _bound(function: Any, owner: Any) -> MethodType:
     return MethodType(function, owner)
+
+
+def _reduce_polars(table: Any) -> Any:
+    """Pickle a clone. Polars locks what it pickles, and deadlocks with another thread that reads it meanwhile."""
+    return table.clone().__reduce_ex__(5)
 
 
 def _refuse_connection(_: Any) -> Any:

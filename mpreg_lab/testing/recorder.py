@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import inspect
 import json
@@ -80,6 +81,8 @@ class Recorder:
                 self._note(called, args, kwargs)
                 return function(*args, **kwargs)
 
+        with contextlib.suppress(TypeError, ValueError):  # It takes the same arguments, so nodes can check them.
+            vars(recorded)["__signature__"] = inspect.signature(function)
         return cast(F, recorded)
 
     @property

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pickle
 import random
+import subprocess
+import sys
 import threading
 import warnings
 
@@ -200,3 +202,16 @@ def test_a_stored_or_cached_memory_map_does_not_change_with_its_file(tmp_path):
     assert runs[1]["s"].tolist() == [1]
     with LocalCluster(1, store=tmp_path / "store") as cluster:
         assert [run["s"].tolist() for run in cluster.runs] == [[1], [1]]
+
+
+@pytest.mark.slow
+def test_threads_can_copy_one_polars_frame_at_the_same_time():
+    """In a process of its own, because the fault stops all threads."""
+    script = (
+        "import sys, polars as pl\nfrom mpreg_lab import LocalCluster\nsys.setswitchinterval(1e-5)\n"
+        "frame = pl.DataFrame({'a': pl.Series(['x', None]).cast(pl.Enum(['x', 'y']))})\n"
+        "with LocalCluster(4) as cluster:\n"
+        "    print(all(frame.equals(each) for each in cluster.map(lambda _: frame, range(3000))))"
+    )
+
+    assert subprocess.check_output([sys.executable, "-c", script], text=True, timeout=30) == "True\n"

@@ -79,9 +79,10 @@ def test_what_cannot_run_is_rejected(commands, error):
         workflow_of(commands)
 
 
-def test_an_argument_that_contains_itself_is_rejected():
+def test_an_argument_that_contains_itself_stays_as_it_is():
     ring: list[Any] = []
     ring.append(ring)
 
-    with pytest.raises(InvalidStepError, match="contains itself"):
-        workflow_of([RPCCommand("a", "f", (ring,))])
+    (argument,) = workflow_of([RPCCommand("a", "f", (ring,))]).steps[0].args
+
+    assert argument[0] is argument

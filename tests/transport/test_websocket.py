@@ -73,7 +73,8 @@ async def test_a_client_with_the_token_is_accepted(listener):
 
 @pytest.mark.parametrize("token", [None, "", "wrong", TOKEN + "x", "t\u00f6ken"])
 async def test_a_client_without_the_token_is_rejected(listener, token):
-    with pytest.raises(ConnectError, match="wrong or missing token"):
+    cause = "wrong or missing token" if (token or "").isascii() else "not printable ASCII"
+    with pytest.raises(ConnectError, match=cause):
         await transport.connect(listener.url, token=token)
 
 
