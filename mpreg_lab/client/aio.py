@@ -466,6 +466,8 @@ class AsyncClient:
                 local=local,
                 settings=context.settings if local is None and peer.connection.trusted else "",
             )
+            if not waits and self._functions is not None and not _argument_types(steps) <= _PLAIN:
+                self._functions.capture((*submit.arguments, *[each.value for each in shared]))
             started.append(run)
             send = self._session.submit_soon if soon else self._session.submit
             send(run, submit, tuple(sources.values()))
@@ -543,6 +545,12 @@ class LocalFunctions(Protocol):
             waits: Whether the call waits for the results of others. It uses the function as it is now, even if the
                 program changes it until then.
         """
+
+    def capture(self, arguments: Iterable[Payload]) -> None:
+        """Pickle arguments now if they are sent later, and can hold functions or classes that may change until then."""
+
+    def kept_argument(self, value: Any) -> Any:
+        """Return an argument for a call that waits for others. A function keeps the variables that it has now."""
 
     def name_of_kept(self, function: Callable[..., Any]) -> FunctionName | None:
         """Return the name of a function that `offered` has returned for a waiting call, if the nodes still have it.

@@ -123,6 +123,10 @@ class Client(Executor):
             function, args = SENT_FUNCTION, (work, *args)
         if waits:
             # The caller may modify them before the call starts.
+            if (functions := self._aio._functions) is not None:
+                first = int(function == SENT_FUNCTION)
+                args = (*args[:first], *map(functions.kept_argument, args[first:]))
+                kwargs = {key: functions.kept_argument(value) for key, value in kwargs.items()}
             args, kwargs = copied_except_futures(args, kwargs, needs)
         future, context = CallFuture(), CallerContext()
         open_run, part = open_run_of(self), None

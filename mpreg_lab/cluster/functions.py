@@ -6,7 +6,7 @@ import functools
 import sys
 import weakref
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from types import ModuleType
@@ -19,7 +19,7 @@ from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import BUILTINS, Function, describe
 from mpreg_lab.protocol.fingerprint import CONSTANTS, only_references
 from mpreg_lab.protocol.parts import Parts, parts_of
-from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable, is_plain
 from mpreg_lab.types import FunctionName, Resource
 from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow
@@ -86,6 +86,15 @@ class FunctionRegistry:
             if shared:
                 self._shared_then.setdefault(kept, deque()).append(shared)
         return kept
+
+    def capture(self, arguments: Iterable[Payload]) -> None:
+        for payload in arguments if self._shared is not None else ():
+            if not is_plain(payload.value()):
+                with suppress(CannotTravelError):  # The step reports it.
+                    payload.pack()
+
+    def kept_argument(self, value: Any) -> Any:
+        return self._sent(value) if type(value) in (*FUNCTIONS, functools.partial) else value
 
     def name_of_kept(self, function: Function) -> FunctionName | None:
         if type(function) not in FUNCTIONS:
@@ -246,7 +255,7 @@ class FunctionRegistry:
         busy = [name for name in changed if self._is_everywhere(name) and client.uses(name)]
         objects |= {name: self._sent(changed.pop(name)) for name in busy}
         if busy and self._shared is not None:
-            await self._shared.update([Use(walked[name], (SENT_FUNCTION,), in_arguments=True) for name in busy])
+            await self._shared.update([Use(walked[name], (SENT_FUNCTION,)) for name in busy])
         for name, function in (changed | missing).items():
             placed = self._placed.get(name, Registration(function, frozenset(), None))
             handles = tuple(self._launcher.handles.values())
@@ -278,7 +287,7 @@ class FunctionRegistry:
         references = only_references(arguments).references if arguments else ()
         if references and has_shared(Parts(only_references).follow(*references)):
             users = names | {SENT_FUNCTION} if objects else names
-            uses.append(Use(Parts().follow(*references), users, in_arguments=True))
+            uses.append(Use(Parts().follow(*references), users))
         if uses_earlier and (classes := self._shared.classes):
             uses.append(Use(Parts().follow(*classes), ()))
         return uses

@@ -74,5 +74,6 @@ def _mark(value: Any) -> object:
 
 
 def _only_code(value: Any) -> Fingerprint:
+    value = value.__wrapped__ if type(value) is functools._lru_cache_wrapper else value
     is_code = type(value) is FunctionType or isinstance(value, type)
     return Fingerprint(b"", (value,) if is_code and not is_of_library(value) else ())

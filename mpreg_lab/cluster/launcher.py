@@ -139,7 +139,9 @@ class Handle(Protocol):
         """
         return
 
-    async def compare_modules(self, digests: Mapping[Place, str]) -> Differences:
+    async def compare_modules(
+        self, digests: Mapping[Place, str], *, again: bool = False, deleted: Sequence[Place] = ()
+    ) -> Differences:
         """Return where the user's modules on the node differ from these. Raises ClusterError if it has ended."""
         return Differences()
 

@@ -141,7 +141,8 @@ async def _done(order: Order, handle: InProcessHandle, network: Network, state: 
 def _compare(order: CompareModules) -> tuple[Differences, float]:
     """Compare modules, and return the processor time too: importing them counts as loading functions."""
     began_s = runtime.thread_time()
-    return modules.compare(order.digests), runtime.thread_time() - began_s
+    modules.delete(order.deleted)
+    return modules.compare(order.digests, again=order.again), runtime.thread_time() - began_s
 
 
 async def _answer(answers: int, done: asyncio.Task[Answer], before: asyncio.Future[None] | None) -> None:
@@ -226,6 +227,10 @@ class CompareModules(msgspec.Struct, frozen=True, tag="compare"):
     """Import user modules, and return where their digests differ from these."""
 
     digests: tuple[tuple[Place, str], ...]
+    again: bool = False
+    """See `ModuleCopies.compare`."""
+    deleted: tuple[Place, ...] = ()
+    """Places to delete first."""
 
 
 class Leave(msgspec.Struct, frozen=True, tag="leave"):

@@ -249,9 +249,11 @@ class ProcessHandle(Handle):
     async def load(self, values: Payload) -> None:
         await self._request(Register, values)
 
-    async def compare_modules(self, digests: Mapping[Place, str]) -> Differences:
+    async def compare_modules(
+        self, digests: Mapping[Place, str], *, again: bool = False, deleted: Sequence[Place] = ()
+    ) -> Differences:
         start_s = runtime.monotonic()
-        answer = await self._execute(CompareModules(tuple(digests.items())))
+        answer = await self._execute(CompareModules(tuple(digests.items()), again, tuple(deleted)))
         self._importing_s += runtime.monotonic() - start_s
         return answer.differences or Differences()
 

@@ -13,8 +13,8 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.protocol import copying
 from mpreg_lab.protocol.bytecode import mentions
-from mpreg_lab.protocol.code_pickling import is_always_code
 from mpreg_lab.protocol.fingerprint import fingerprint, only_references
+from mpreg_lab.protocol.libraries import is_always_code
 from mpreg_lab.protocol.parts import Parts, global_names, parts_of
 
 FUNCTIONS = (FunctionType, functools._lru_cache_wrapper)
@@ -92,7 +92,7 @@ def with_current_variables(
             return copied
         if type(value) is not FunctionType:
             return value if id(value) in large else copying.copied(value, memo)
-        if value.__module__ != "__main__" and namesake(value) is value and not is_always_code(value.__module__):
+        if not is_always_code(value.__module__) and namesake(value) is value:
             return value
         if id(value) in functions:
             return functions[id(value)]
@@ -105,7 +105,8 @@ def with_current_variables(
         functools.update_wrapper(new, value)
         new.__dict__.clear()
         new.__dict__.update({name: copy(item) for name, item in value.__dict__.items()})
-        new.__kwdefaults__ = value.__kwdefaults__
+        new.__defaults__ = value.__defaults__ and tuple(map(copy, value.__defaults__))
+        new.__kwdefaults__ = value.__kwdefaults__ and {name: copy(item) for name, item in value.__kwdefaults__.items()}
         for cell, new_cell in zip(closure, new_closure, strict=True):
             if cell != CellType() and new_cell == CellType():  # An empty cell has no contents.
                 new_cell.cell_contents = copy(cell.cell_contents)

@@ -6,12 +6,10 @@ counts as unchanged if it is as the function found it, or as its run left it.
 
 from __future__ import annotations
 
-import functools
 import inspect
-import json
 import sys
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import FunctionType
 from typing import Any
@@ -19,9 +17,10 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.engine.program import program
 from mpreg_lab.protocol.fingerprint import Fingerprint, ReadOnce, combined, fingerprint
+from mpreg_lab.protocol.indirect_parts import add_indirect
 from mpreg_lab.protocol.libraries import version_of
 from mpreg_lab.protocol.messages import Call
-from mpreg_lab.protocol.parts import CODE, DEFAULTS, Part, Parts
+from mpreg_lab.protocol.parts import CODE, DEFAULTS, NAMES, Part, Parts
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.workflow.model import Ref, follow, substitute
@@ -78,7 +77,7 @@ class CallKey:
 
     Args:
         arguments: The fingerprints of the arguments, by their names in messages.
-        texts: The arguments that are strings.
+        values: The arguments, as far as they can contain formulas and queries.
         apart: Further words that are part of the key.
 
     Raises:
@@ -90,7 +89,7 @@ class CallKey:
         run: RunId,
         function: Callable[..., Any],
         arguments: Mapping[str, Fingerprint],
-        texts: Iterable[str] = (),
+        values: Sequence[Any] = (),
         apart: Iterable[str] = (),
     ) -> None:
         self._run, self._turn = run, program.turn()
@@ -103,7 +102,7 @@ class CallKey:
                 parts = self._parts = Parts(self._reading.read, for_cache=True).add("the function", function)
                 for name, found in arguments.items():
                     parts.add(name, None, found)
-                parts.add_named(texts)
+                add_indirect(parts, values)
             known = self._reading.read.known
             for address in known.keys() - {id(part.value) for part in parts.found}:
                 del known[address]  # Functions that come with their calls have new copies each time.
@@ -202,7 +201,7 @@ def key_of(
     named = {f"argument {i}" if i else "the sent function": value for i, value in enumerate(args, first)}
     sees_order = type(function) is not FunctionType or function.__code__.co_flags & inspect.CO_VARKEYWORDS
     named |= {f"argument {name!r}": kwargs[name] for name in (kwargs if sees_order else sorted(kwargs))}
-    found, texts = {}, []
+    found, values = {}, []
     for name, value in named.items():
         if call.refers and type(value) is Ref and not value.path and not shared:
             result = results[value.step]
@@ -212,20 +211,9 @@ def key_of(
             if call.refers:
                 value = substitute(value, lambda ref: follow(results[ref.step].value(), ref))
             found[name] = fingerprint(value)
-        if type(value) is str:
-            texts.append(value)
+        values.append(value)
     resources = () if call.caching is None else call.caching.resources
-    return CallKey(run, function, found, texts, (_without_display(settings), *resources))
-
-
-@functools.lru_cache(16)
-def _without_display(settings: str) -> str:
-    """Remove the options that only say how a notebook shows tables."""
-    options = json.loads(settings or "{}")
-    options["pandas"] = {
-        name: value for name, value in options.get("pandas", {}).items() if not name.startswith("display.")
-    }
-    return json.dumps(options, sort_keys=True)
+    return CallKey(run, function, found, values, (settings, *resources))
 
 
 def forget_run(run: RunId) -> None:
@@ -275,7 +263,7 @@ def _slot(code: bytes, part: Part, function: object) -> _Slot:
 
 def _not_comparable(part: Part) -> str:
     unknown = part.fingerprint.unknown
-    if part.attribute == "<names>":
+    if part.attribute == NAMES:
         return f"{part.name} can use {unknown}"
     name = part.name if part.owner is None or part.attribute == DEFAULTS else repr(part.name)
     return f"{name} cannot be compared, because of a value of type {unknown}"

@@ -6,7 +6,7 @@ import copy
 import functools
 import importlib
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from types import FunctionType, ModuleType
@@ -21,7 +21,7 @@ from mpreg_lab.protocol.fingerprint import LARGE, fingerprint, is_plain, only_re
 from mpreg_lab.protocol.libraries import own_modules
 from mpreg_lab.protocol.main_module import is_stand_in, stand_in_for
 from mpreg_lab.protocol.module_state import Place, content_at, places_in
-from mpreg_lab.protocol.parts import CODE, parts_of
+from mpreg_lab.protocol.parts import CODE, NAMES, parts_of
 from mpreg_lab.protocol.unpickling import Packed, loads
 
 
@@ -30,7 +30,7 @@ class Differences(msgspec.Struct, frozen=True, omit_defaults=True):
 
     Attributes:
         places: Where the node has another value, or none.
-        unset: Those of them where it has None or an empty container that the module fills on first use.
+        unset: Those of them where it began with None or an empty container that the module fills on first use.
         missing: The modules that it cannot import.
     """
 
@@ -55,14 +55,21 @@ class ModuleCopies:
     def __init__(self) -> None:
         self._digests: dict[Place, str] = {}
         """The digests before any step has run. What a module keeps for itself, such as a cache, is no difference."""
+        self._live: dict[Place, str] = {}
+        """The digests that this process computed then. A copy can have another one than its original."""
+        self._unset: set[Place] = set()
         self._settings: dict[Place, _Setting] = {}
         self._loaded_s: dict[str, float] = {}
         self._started_s = runtime.time()
         self._lock = runtime.RLock()
 
-    def compare(self, digests: Iterable[tuple[Place, str]]) -> Differences:
-        """Compare places with those of the notebook. Their modules are imported."""
-        places, unset, missing = [], [], []
+    def compare(self, digests: Iterable[tuple[Place, str]], *, again: bool = False) -> Differences:
+        """Compare places with those of the notebook. Their modules are imported.
+
+        Args:
+            again: Whether what steps have done to them counts as a difference too.
+        """
+        places, missing = [], []
         with self._lock:
             for place, digest in digests:
                 if place.module in missing or not _imports(place.module):
@@ -71,24 +78,33 @@ class ModuleCopies:
                 with suppress(AttributeError, KeyError):
                     if place not in self._digests:
                         self._note(place, content_at(place).digest)
-                    value = place.value()
-                    is_empty = value is None or (type(value) in (dict, list, set) and not value)
-                    if is_empty and self._digests[place] != digest and _is_filled_later(place):
-                        unset.append(place)
+                        if _is_filled_later(place):
+                            self._unset.add(place)
+                    elif again and self._live[place] != content_at(place).digest:
+                        places.append(place)
+                        continue
                 if self._digests.get(place) != digest:
                     places.append(place)
+            unset = [place for place in places if place in self._unset]
         return Differences(tuple(places), tuple(unset), tuple(dict.fromkeys(missing)))
 
-    def assign(self, place: Place, digest: str, packed: Packed) -> None:
-        """Give a place the value that it has in the notebook. If that fails, `compare` finds the place again."""
+    def assign(self, digests: Mapping[Place, str], packed: Packed) -> None:
+        """Give places the values that they have in the notebook. If that fails, `compare` finds them again."""
         with self._lock, suppress(Exception):  # Loading runs code of the user.
-            value = loads(packed)
-            # Libraries such as pydantic and enum have built the class from attributes like these.
-            is_built_in = place.kind and place.attribute[0] == place.attribute[-1] == "_" and not callable(value)
-            if (place.attribute != CODE and not is_built_in and not isinstance(value, type)) or _is_alias(place, value):
-                setattr(place.owner(), place.attribute, value)
-                self._note(place, digest)
-                self._clear_caches(place)
+            assigned = [place for place, value in zip(digests, loads(packed), strict=True) if _assign_at(place, value)]
+            for place in assigned:
+                self._note(place, digests[place])
+                self._live[place] = content_at(place).digest
+            self._clear_caches(assigned)
+
+    def delete(self, places: Iterable[Place]) -> None:
+        """Delete variables and attributes that the notebook has deleted."""
+        with self._lock:
+            for place in places:
+                self._digests.pop(place, None)
+                self._settings.pop(place, None)
+                with suppress(AttributeError, ImportError):
+                    delattr(place.owner(), place.attribute)
 
     def restore(self) -> None:
         """Undo what steps have done to the settings in modules. A module's own functions may keep state in it."""
@@ -123,7 +139,7 @@ class ModuleCopies:
             )
 
     def _note(self, place: Place, digest: str) -> None:
-        self._digests[place] = digest
+        self._digests[place] = self._live[place] = digest
         self._settings.pop(place, None)
         value, variables = place.value(), vars(sys.modules[place.module])
         if place.kind or value is None or callable(value) or isinstance(value, ModuleType):
@@ -135,14 +151,14 @@ class ModuleCopies:
             items = copy.deepcopy(value) if is_unused else None
             self._settings[place] = _Setting(variables, place.attribute, value, items)
 
-    def _clear_caches(self, changed: Place) -> None:
-        """Empty the functions with `functools.cache` that use a place."""
+    def _clear_caches(self, changed: Collection[Place]) -> None:
+        """Empty the functions with `functools.cache` that use one of these places."""
         for place in self._digests:
             with suppress(AttributeError, KeyError):
                 value = place.value()
-                if type(value) is functools._lru_cache_wrapper and changed in places_in(
-                    parts_of(value, only_references)
-                ):
+                value = value.__func__ if type(value) in (staticmethod, classmethod) else value
+                is_cached = type(value) is functools._lru_cache_wrapper
+                if is_cached and not set(changed).isdisjoint(places_in(parts_of(value, only_references))):
                     value.cache_clear()
 
     def _changed(self, modules: Mapping[str, ModuleType]) -> list[str]:
@@ -176,24 +192,45 @@ modules = ModuleCopies()
 class Assignment(NamedTuple):
     """Calls `modules.assign` in the process that loads it."""
 
-    place: Place
-    digest: str
+    digests: dict[Place, str]
     packed: Packed
 
     def __reduce__(self) -> tuple[Any, ...]:
         head, buffers = self.packed
-        return _assign, (self.place, self.digest, (bytes(head), tuple(map(bytes, buffers))))
+        return _assign, (self.digests, (bytes(head), tuple(map(bytes, buffers))))
 
 
-def _assign(place: Place, digest: str, packed: Packed) -> None:
-    modules.assign(place, digest, packed)
+def _assign(digests: dict[Place, str], packed: Packed) -> None:
+    modules.assign(digests, packed)
+
+
+def _assign_at(place: Place, value: Any) -> bool:
+    """Assign a value, and return whether that has the effect that it has in the notebook."""
+    name = place.attribute
+    # Libraries such as pydantic and enum have built the class from attributes like these.
+    is_built_in = place.kind and name[0] == name[-1] == "_" and not callable(value) and name != "__dataclass_fields__"
+    if name == CODE or is_built_in or (isinstance(value, type) and not _is_alias(place, value)):
+        return False
+    try:
+        if name == NAMES:  # The other attributes are places of their own.
+            for extra in set(place.value()).difference(value):
+                delattr(place.owner(), extra)
+        else:
+            setattr(place.owner(), name, value)
+    except (AttributeError, TypeError):
+        return False
+    return True
 
 
 def _is_filled_later(place: Place) -> bool:
-    """Whether a function of its module can give a place a value."""
+    """Whether a place has None or an empty container, and a function of its module can give it a value."""
+    value = place.value()
+    if value is not None and (type(value) not in (dict, list, set) or value):
+        return False
     used = [mentions(function.__code__) for function in _functions_in(vars(sys.modules[place.module]))]
-    is_variable = place.value() is None and not place.kind
-    return any(place.attribute in (names.assigned if is_variable else names.names) for names in used)
+    return any(
+        place.attribute in (names.assigned if value is None and not place.kind else names.names) for names in used
+    )
 
 
 def _is_alias(place: Place, value: Any) -> bool:

@@ -127,7 +127,7 @@ class WorkflowCell:
         # all earlier runs. Not in `_evaluate`, because fan-outs are evaluated lazily.
         for code, names in self._evaluated:
             del names[WITH_ITEMS]  # It refers to the cluster. The functions do not use it.
-            for unused in names.keys() - {"__builtins__", "__name__", *mentions(code).names, *mentions(code).evaluated}:
+            for unused in names.keys() - {"__builtins__", "__name__", *mentions(code).names, *mentions(code).in_texts}:
                 del names[unused]
         self._evaluated.clear()
         self._lines = dict(script.lines)

@@ -11,6 +11,7 @@ from typing import Any
 from mpreg_lab.errors import MpregError
 
 from .code_pickling import code_pickler
+from .libraries import is_importable, is_library, module_of, unimportable
 from .parts import variables_of
 from .reducers import CarefulPickler
 
@@ -92,7 +93,7 @@ def _is_table(value: Any) -> bool:
 
 
 class _Sink:
-    """A file object that discards the written data, but records whether it contains __main__."""
+    """A file object that discards the written data, but records whether it names a module that is sent as code."""
 
     __slots__ = ("names_main",)
 
@@ -100,7 +101,7 @@ class _Sink:
         self.names_main = False
 
     def write(self, chunk: Any) -> int:
-        self.names_main = self.names_main or b"__main__" in bytes(chunk[:65536])
+        self.names_main = self.names_main or any(map(bytes(chunk[:65536]).__contains__, unimportable))
         return len(chunk)
 
 
@@ -181,6 +182,8 @@ def _children(value: Any) -> Iterator[tuple[str, Any]]:
     elif isinstance(getattr(value, "__dict__", None), dict):
         for name, item in vars(value).items():
             yield f".{name}", item
+        if not is_importable(type(value)) and not is_library(module_of(type(value))):
+            yield "'s class", type(value)
 
 
 _NOUNS = {

@@ -10,13 +10,13 @@ from itertools import takewhile
 from types import CodeType
 from typing import NamedTuple
 
+from .texts import names_in, words_in
+
 Path = tuple[str, ...]
 """The attributes that follow a name: ("io", "SEP") in `config.io.SEP`. Empty: the object itself is used."""
 
-_IDENTIFIER = re.compile(r"[^\W\d]\w*")
-_CALLED = re.compile(r"([^\W\d]\w*)\(")
-_OF_IPYTHON = re.compile(r"In|Out|exit|quit|get_ipython|__\w+__|_+|_i+|_i?\d+|_[iod]h")
-_EVALUATE = frozenset(("eval", "exec", "globals", "query", "sql", "execute"))
+_EVALUATE = frozenset(("eval", "evaluate", "query", "sql"))
+_IMPORT = ("import_module", "__import__")
 _BY_TEXT = ("eval", "exec", "globals")
 _CONSTANT_USE = re.compile(r"(CALL LOAD_(ATTR|METHOD) )?LOAD_CONST CALL\b|CALL LOAD_CONST (BINARY_SUBSCR|BINARY_OP)")
 _ATTRIBUTE = ("LOAD_ATTR", "LOAD_METHOD")
@@ -29,19 +29,17 @@ class Mentions(NamedTuple):
         variables: Global and free variables, each with the ways in which it is read.
         assigned: The variables that are assigned or deleted.
         imports: The modules that are imported: their level, their name, and the names that are taken from them.
-        in_texts: The identifiers in string constants.
-        evaluated: Those of them that are in formulas or queries, or are called.
-        evaluates: Whether it calls a function such as `eval` or `query`.
-        computes_names: Whether it looks up variables by names that are only known when it runs.
+        texts: The string constants.
+        in_texts: The words in them that can be evaluated as names.
+        computes_names: Whether it looks up variables or modules by names that are only known when it runs.
         names: All names of variables and attributes that are not local.
     """
 
     variables: dict[str, tuple[Path, ...]]
     assigned: frozenset[str]
     imports: tuple[tuple[int, str, tuple[str, ...]], ...]
+    texts: tuple[str, ...]
     in_texts: tuple[str, ...]
-    evaluated: frozenset[str]
-    evaluates: bool
     computes_names: bool
     names: frozenset[str]
 
@@ -73,32 +71,29 @@ def mentions(code: CodeType) -> Mentions:
                 if not operation.startswith("LOAD"):
                     assigned.add(value)
                 computes_names |= value in _BY_TEXT and not _takes_constant(after)
+                if value in _IMPORT and not _takes_constant(after):
+                    computes_names = True
+            elif operation in _ATTRIBUTE and value in _IMPORT:
+                computes_names |= not _takes_constant(found[place + 1 : place + 20])
+    computes_names |= "modules" in names and ("__name__" in variables or "__main__" in texts)
+    if not names.isdisjoint(_IMPORT):
+        imports += [(0, text, ()) for text in texts if all(map(str.isidentifier, text.split(".")))]
+    is_code = not variables.keys().isdisjoint(_BY_TEXT)
     evaluates = not _EVALUATE.isdisjoint(names)
-    in_texts = dict.fromkeys(name for text in texts for name in identifiers(text))
+    in_texts = [
+        name
+        for text in texts
+        for name in (words_in(text) if is_code or (evaluates and text.isidentifier()) else names_in(text))
+    ]
     return Mentions(
         {name: tuple(paths) for name, paths in variables.items()},
         frozenset(assigned),
         tuple(dict.fromkeys(imports)),
-        tuple([name for name in in_texts if name not in code.co_varnames]),
-        frozenset(
-            name
-            for text in texts
-            for name in (identifiers(text) if evaluates or is_formula(text) else _CALLED.findall(text))
-        ),
-        evaluates,
+        tuple(texts),
+        tuple(dict.fromkeys(name for name in in_texts if name not in code.co_varnames)),
         computes_names,
         frozenset(names),
     )
-
-
-def identifiers(text: str) -> list[str]:
-    """Return the words of a text that can be names of variables, except those that IPython defines."""
-    return [name for name in _IDENTIFIER.findall(text) if not _OF_IPYTHON.fullmatch(name)]
-
-
-def is_formula(text: str) -> bool:
-    """Whether a text has the signs of a model formula, `y ~ dose(x)`, or of a query of pandas, `price > @LIMIT`."""
-    return "~" in text or "@" in text
 
 
 def _with_inner(code: CodeType) -> Iterator[CodeType]:

@@ -28,7 +28,7 @@ def pack_result(result: Payload, references: Sequence[Any]) -> Packed:
     """
     found = result.fingerprint()
     numbers = {id(reference): number for number, reference in enumerate(references)}
-    if numbers.keys().isdisjoint(map(id, found.references)):
+    if not found.references:
         # A new payload, because the original would keep the bytes in memory until its run is forgotten.
         return Payload(result.value()).with_fingerprint(found).pack()
 

@@ -17,7 +17,7 @@ from typing import Any, ClassVar
 from weakref import WeakKeyDictionary
 
 from .bytecode import mentions
-from .libraries import is_library
+from .libraries import is_always_code, is_library, unimportable
 from .main_module import note_received
 from .parts import global_names
 from .reducers import reducer_of
@@ -135,10 +135,6 @@ def module_as_code(name: str | None) -> Iterator[None]:
         cloudpickle.unregister_pickle_by_value(module)
 
 
-unimportable = [b"__main__"]
-"""The names of the modules that other processes cannot import."""
-
-
 def always_as_code(module: str) -> None:
     """Pickle the functions and classes of a module as code from now on, because a node cannot import it."""
     import cloudpickle
@@ -148,15 +144,11 @@ def always_as_code(module: str) -> None:
         unimportable.append(module.encode())
 
 
-def is_always_code(module: str | None) -> bool:
-    """Return whether other processes receive the functions and classes of a module as code."""
-    return module is not None and module.encode() in unimportable
-
-
 _OWN = math.inf
 _class_versions: WeakKeyDictionary[type, float] = WeakKeyDictionary()
 """The versions of classes that were received as code. _OWN: the class was defined here, and was sent."""
 _sent_classes = count(1)
+_received_names: WeakKeyDictionary[type, set[str]] = WeakKeyDictionary()
 
 
 def _reduce_class(kind: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
@@ -220,6 +212,10 @@ def _set_class_state(kind: type, state: tuple[int, Callable[[type, Any], object]
     if version > _class_versions.get(kind, 0):
         set_state(kind, attributes)
         _class_versions[kind] = version
+        if not issubclass(kind, Enum):
+            for deleted in _received_names.get(kind, set()).difference(attributes[0]).intersection(vars(kind)):
+                type.__delattr__(kind, deleted)
+            _received_names[kind] = set(attributes[0])
     note_received(kind)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import copyreg
 import gc
+import operator
 import re
 import sys
 from collections.abc import Callable, Iterable
@@ -20,6 +21,7 @@ from pathlib import PurePath
 from pickle import PickleBuffer
 from types import (
     BuiltinFunctionType,
+    CellType,
     CodeType,
     EllipsisType,
     FunctionType,
@@ -341,11 +343,34 @@ def _rebuild(value: Any, memo: Memo) -> Any:
         made[_copy_item(memo, key)] = _copy_item(memo, item)
     if state is not None:
         state = _copy(state, memo) if type(state) not in IMMUTABLE else state
+        if type(state) is dict:
+            _bind_closures(state, value, made)
         (set_state or _set_state)(made, state)
     if isinstance(value, BaseException) and made is not value:
         causes = _copy_item(memo, value.__cause__), _copy_item(memo, value.__context__)
         set_chain(made, *causes, value.__suppress_context__, value.__traceback__)
     return made
+
+
+def _bind_closures(parts: Any, original: Any, made: Any, *, is_state: bool = True) -> None:
+    """Let functions in the attributes of a copy refer to it: `self.predict = lambda x: self.rate * x`."""
+    for key, item in parts.items() if type(parts) is dict else enumerate(parts):
+        if type(item) is FunctionType and item.__closure__:
+            cells = [CellType(made) if _holds(cell, original) else cell for cell in item.__closure__]
+            if any(map(operator.is_not, cells, item.__closure__)):
+                bound = FunctionType(item.__code__, item.__globals__, item.__name__, item.__defaults__, tuple(cells))
+                bound.__kwdefaults__, bound.__qualname__ = item.__kwdefaults__, item.__qualname__
+                vars(bound).update(vars(item))
+                parts[key] = bound
+        elif is_state and type(item) in (list, dict) and len(item) <= _FEW:
+            _bind_closures(item, original, made, is_state=False)
+
+
+def _holds(cell: CellType, value: Any) -> bool:
+    try:
+        return cell.cell_contents is value
+    except ValueError:  # It is empty.
+        return False
 
 
 def _set_state(made: Any, state: Any) -> None:

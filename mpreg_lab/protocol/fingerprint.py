@@ -13,6 +13,7 @@ from __future__ import annotations
 import copyreg
 import functools
 import gc
+import inspect
 import operator
 import pickle
 import sys
@@ -100,6 +101,15 @@ def only_references(value: Any) -> Fingerprint:
     if type(value) in (FunctionType, ModuleType):
         return fingerprint(value)
     return Fingerprint(b"") if type(value) in CONSTANTS else _Reader(reads_data=False).read(value)
+
+
+def modifiable_in(value: Any) -> set[int]:
+    """Return the addresses of a value and of its lists, dicts, sets and objects, if a function can modify them."""
+    reader = _Reader(reads_data=True)
+    reader.read(value)
+    kinds = {address: type(item) for address, (_, item) in reader._seen.items()}
+    found = {address for address, kind in kinds.items() if _is_mutable(kind) or is_container_of_library(kind)}
+    return found | reader._inner
 
 
 class ReadOnce:
@@ -240,6 +250,8 @@ class _Reader:
                 parts = [items, map(dict.values, items)] if kind is dict else [items]
                 flat = [self._of_items(list(chain.from_iterable(part))) for part in parts]
                 return _joined(b"many " + kind.__name__.encode(), self._of_plain(list(map(len, items))), *flat)
+            if kind in (set, frozenset) and set(map(type, chain.from_iterable(items))) in ({str}, {int}):
+                return _joined(b"many sets", self._of(kind), self._of_plain(list(map(sorted, items))))
             if (reduced := _reduced_items(items, kind)) is not None:
                 self._temporary.append(reduced)
                 return _joined(b"many objects", self._of(kind), self._of_group(reduced))
@@ -407,10 +419,23 @@ def _contents(value: Any, kind: type) -> Iterable[Any]:
         own = None if is_library(module_of(value) or module_of(kind)) else vars(value)
         return pickle.dumps(value, 5), own
     make, args, state, items, pairs = (*reduced, None, None, None)[:5]
+    if type(state) is dict and "_stop_words_id" in state:  # The vectorizers of scikit-learn keep an address there.
+        state = {key: item for key, item in state.items() if key != "_stop_words_id"}
     state = None if type(state) is dict and not state else state
     if loses_attributes(kind):
         state = state, lost_attributes(value)
     return make, args, state, items and list(items), pairs and list(pairs)
+
+
+def _of_method(method: MethodType) -> Iterable[Any]:
+    """Return the name of a method that its class has. A node can have several copies of its function."""
+    function, owner = method.__func__, method.__self__
+    if type(function) is FunctionType and {*function.__code__.co_freevars} <= {"__class__"}:
+        found = inspect.getattr_static(owner, function.__name__, None)
+        found = found.__func__ if type(found) is classmethod else found
+        if type(found) is FunctionType and found.__code__ == function.__code__:
+            return function.__name__, owner
+    return function, owner
 
 
 def _of_code(code: CodeType) -> Iterable[Any]:
@@ -423,7 +448,7 @@ def _of_code(code: CodeType) -> Iterable[Any]:
 _CONTENTS: dict[type, Callable[[Any], Iterable[Any]]] = {
     CodeType: _of_code,
     CellType: lambda cell: () if cell == CellType() else (cell.cell_contents,),
-    MethodType: lambda method: (method.__func__, method.__self__),
+    MethodType: _of_method,
     functools._lru_cache_wrapper: lambda cached: (cached.__wrapped__, cached.cache_parameters()),
     functools.cached_property: lambda attribute: (attribute.func,),
     property: lambda attribute: (attribute.fget, attribute.fset, attribute.fdel),

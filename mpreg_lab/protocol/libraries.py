@@ -13,6 +13,9 @@ from types import ModuleType
 from typing import Any
 
 _STANDARD_LIBRARY = sysconfig.get_path("stdlib") + os.sep
+unimportable = [b"__main__"]
+"""The names of the modules that other processes cannot import."""
+
 _PACKAGE = __name__.partition(".")[0]
 _HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8
 
@@ -32,6 +35,11 @@ def module_of(definition: Any) -> str:
     return module if type(module) is str else ""
 
 
+def is_always_code(module: str | None) -> bool:
+    """Return whether other processes cannot import a module, and receive its functions and classes as code."""
+    return module is not None and module.encode(errors="surrogatepass") in unimportable
+
+
 def would_be_library(module: str) -> bool:
     """Like `is_library`, also for a module that has not been imported."""
     package = module.partition(".")[0]
@@ -46,8 +54,8 @@ def is_of_library(value: Any) -> bool:
 
 
 def is_importable(value: Any) -> bool:
-    """Return whether the name of a function or class leads to it, in a module other than the main program."""
-    found: Any = None if module_of(value) == "__main__" else sys.modules.get(module_of(value))
+    """Return whether the name of a function or class leads to it, in a module that other processes can import."""
+    found: Any = None if is_always_code(module_of(value)) else sys.modules.get(module_of(value))
     for name in value.__qualname__.split(".") if found is not None else ():
         found = getattr(found, name, None)
     return found is value
@@ -55,18 +63,41 @@ def is_importable(value: Any) -> bool:
 
 def own_modules() -> dict[str, ModuleType]:
     """Return the modules that the user's program has imported from its own files."""
-    return {
-        name: module
-        for name, module in tuple(sys.modules.items())
+    try:
+        newest = next(reversed(sys.modules))
+    except RuntimeError:  # Another thread is importing one.
+        newest = ""
+    names = _own_names(len(sys.modules), newest, len(unimportable))
+    return {name: module for name in names if (module := sys.modules.get(name)) is not None}
+
+
+@functools.lru_cache(1)
+def _own_names(*_state: object) -> list[str]:
+    """Search all modules. That takes a millisecond, so it is repeated only after an import."""
+    modules = tuple(sys.modules.items())
+    return [
+        name
+        for name, module in modules
         if not is_library(name) and isinstance(module, ModuleType) and is_own_module(module)
-    }
+    ]
 
 
 def is_own_module(module: ModuleType) -> bool:
-    """Return whether a module was imported from a file of the user."""
+    """Return whether a module was imported from a file of the user, as other processes can do too."""
     name = vars(module).get("__name__", "__main__")
     has_file = bool(vars(module).get("__file__"))
-    return has_file and name != "__main__" and sys.modules.get(name) is module and not is_library(name)
+    return has_file and not is_always_code(name) and sys.modules.get(name) is module and not is_library(name)
+
+
+def own_variable(value: Any) -> tuple[str, str] | None:
+    """Return the module of the user and the name of a variable that has this object. None: there is none."""
+    found = (
+        (name, key)
+        for name, module in own_modules().items()
+        for key, item in tuple(vars(module).items())
+        if item is value
+    )
+    return next(found, None)
 
 
 def module_with(variables: dict[str, Any]) -> ModuleType | None:

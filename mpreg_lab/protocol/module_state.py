@@ -13,10 +13,10 @@ from collections.abc import Callable, Collection
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
-from .code_pickling import code_pickler, is_always_code
+from .code_pickling import code_pickler
 from .fingerprint import Fingerprint, combined, fingerprint
 from .libraries import is_importable, is_own_module, module_of, module_with
-from .parts import CODE, Parts, definition_of
+from .parts import CODE, NAMES, Parts, definition_of, members_of
 from .pickling import pack_by_value
 from .unpickling import Packed
 
@@ -26,7 +26,7 @@ class Place(NamedTuple):
 
     Attributes:
         kind: The qualified name of the class. Empty: it is a variable of the module.
-        attribute: Its name. CODE: the bases and annotations of the class.
+        attribute: Its name. CODE: the bases and annotations of the class. NAMES: the names of its attributes.
     """
 
     module: str
@@ -34,7 +34,7 @@ class Place(NamedTuple):
     attribute: str
 
     def __str__(self) -> str:
-        return ".".join(name for name in self if name and name != CODE)
+        return ".".join(name for name in self if name and name not in (CODE, NAMES))
 
     def owner(self) -> Any:
         """Return the module or class. Raises any exception that the import raises, or AttributeError."""
@@ -46,7 +46,9 @@ class Place(NamedTuple):
     def value(self) -> Any:
         """Return its value in this process. Raises the exceptions of `owner`, or KeyError."""
         owner = self.owner()
-        return definition_of(owner) if self.attribute == CODE else vars(owner)[self.attribute]
+        if self.attribute in (CODE, NAMES):
+            return definition_of(owner) if self.attribute == CODE else members_of(owner)
+        return vars(owner)[self.attribute]
 
 
 class Content(NamedTuple):
@@ -54,6 +56,8 @@ class Content(NamedTuple):
 
     digest: str
     addresses: tuple[int, ...]
+    classes: tuple[int, ...] = ()
+    """The addresses of the classes that are sent with it."""
     unknown: str = ""
 
 
@@ -78,6 +82,8 @@ def places_in(parts: Parts) -> list[Place]:
             found.append(Place(owner["__name__"], "", part.attribute))
         elif isinstance(owner, type) and _is_own(module_of(owner)) and is_importable(owner):
             found.append(Place(module_of(owner), owner.__qualname__, part.attribute))
+            if part.attribute == CODE:
+                found.append(found[-1]._replace(attribute=NAMES))
     return list(dict.fromkeys(found))
 
 
@@ -90,18 +96,19 @@ def content_at(place: Place, read: Callable[[Any], Fingerprint] = fingerprint) -
     else:
         parts.add("value", value)
     addresses = tuple([address for part in parts.found for address in part.fingerprint.addresses])
+    classes = tuple([id(each) for each in parts.references if isinstance(each, type) and not is_importable(each)])
     unknown = next((part.fingerprint.unknown for part in parts.found if part.fingerprint.unknown), "")
-    return Content(combined(*map(parts.digest, parts.found)).hex(), addresses, unknown)
+    return Content(combined(*map(parts.digest, parts.found)).hex(), addresses, classes, unknown)
 
 
-def pack_variable(place: Place, differing: Collection[Place]) -> Packed:
-    """Pickle the value at a place. Its functions will use the modules of the process that loads it.
+def pack_variables(places: Collection[Place], differing: Collection[Place]) -> Packed:
+    """Pickle a list of the values at some places. Their functions will use the modules of the process that loads it.
 
     Args:
         differing: The places where that process has other values. It must not look up functions there.
 
     Raises:
-        CannotTravelError: If a part of it cannot be pickled.
+        CannotTravelError: If a part of them cannot be pickled.
     """
     names = {(each.module, f"{each.kind}.{each.attribute}".removeprefix(".")) for each in differing}
 
@@ -117,12 +124,12 @@ def pack_variable(place: Place, differing: Collection[Place]) -> Packed:
         def _dynamic_function_reduce(self, func: FunctionType) -> Any:
             make, args, state, *rest = super()._dynamic_function_reduce(func)
             module = module_with(func.__globals__)
-            if module is not None and not is_always_code(module.__name__):
+            if module is not None:
                 state[1]["__globals__"].clear()
                 args = args[0], _Variables(module), *args[2:]
             return make, args, state, *rest
 
-    return pack_by_value(place.value(), VariablePickler)
+    return pack_by_value([place.value() for place in places], VariablePickler)
 
 
 def _defining(place: Place) -> list[Place]:

@@ -8,19 +8,20 @@ from __future__ import annotations
 
 import functools
 import importlib.util
-import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from types import CellType, CodeType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, NamedTuple
 
-from .bytecode import Mentions, Path, identifiers, is_formula, mentions
-from .fingerprint import CONSTANTS, Fingerprint, combined, fingerprint
+from .bytecode import Path, mentions
+from .fingerprint import Fingerprint, combined, fingerprint
 from .libraries import is_importable, is_library, module_of, module_with, would_be_library
+from .texts import names_in, texts_in
 
 CODE, DEFAULTS = "<code>", "<defaults>"
 """The `attribute` of the parts that are not variables. DEFAULTS includes the attributes of the function."""
-_LONGEST_FORMULA = 10_000
+NAMES = "<names>"
+_WITH_TEXTS = (str, list, tuple, dict)
 _DERIVED = frozenset(
     (
         *("__dict__", "__weakref__", "__module__", "__firstlineno__", "__static_attributes__", "__slotnames__"),
@@ -71,8 +72,7 @@ class Parts:
 
     Args:
         read: Returns the fingerprint of a value.
-        for_cache: Whether to include what is not sent with a function: all variables that its texts name, environment
-            variables, and modules that it will import. These modules are imported.
+        for_cache: Whether to include the modules and libraries that a function will import. The modules are imported.
         in_modules: Whether to follow the variables and the classes of modules that other processes can import.
 
     Attributes:
@@ -132,21 +132,18 @@ class Parts:
 
     def add(self, name: str, value: Any, known: Fingerprint | None = None) -> Parts:
         """Add a value that has no owner, such as a callable object or an argument, and all that it refers to."""
-        self._part(name, None, name, value, known)
+        self.add_part(name, None, name, value, known)
         return self.follow()
 
     def add_member(self, kind: type, name: str, value: Any) -> Parts:
         """Add an attribute of a class, without following it."""
         known = self._read(_OF_PYDANTIC[name](value)) if name in _OF_PYDANTIC else None
-        self._part(f"{kind.__qualname__}.{name}", kind, name, value, known)
+        self.add_part(f"{kind.__qualname__}.{name}", kind, name, value, known)
         return self
 
-    def add_named(self, texts: Iterable[str]) -> Parts:
-        """Add the variables that arguments name, if they are formulas or a function evaluates texts."""
-        for function in [each for each in self.references if type(each) is FunctionType and not _is_wrapper(each)]:
-            for name in _in_values(texts, mentions(function.__code__), function.__globals__):
-                self._variable(function.__globals__, name, ((),))
-        return self.follow()
+    def add_variable(self, known: dict[str, Any], name: str) -> None:
+        """Add a global variable, without following it."""
+        self._variable(known, name, ((),))
 
     def digest(self, part: Part, data: bytes | None = None) -> bytes:
         """Return the digest of a part, including which of the references it has.
@@ -180,9 +177,10 @@ class Parts:
             self._numbers[address] = len(self.references)
             self.references.append(reference)
 
-    def _part(
+    def add_part(
         self, name: str, owner: Any, attribute: str, value: Any, known: Fingerprint | None = None, *, read: bool = False
     ) -> None:
+        """Add a part unless it is known, without following it."""
         part = self._places.get((id(owner), attribute))
         if part is None:
             part = self._places[id(owner), attribute] = Part(name, owner, attribute, value, known or self._read(value))
@@ -194,15 +192,15 @@ class Parts:
 
     def _function(self, function: FunctionType) -> None:
         code, known, label = function.__code__, function.__globals__, function.__qualname__
-        self._part(label, function, CODE, code, _of_code(code))
+        self.add_part(label, function, CODE, code, _of_code(code))
         attributes = vars(function)
         if type(registry := attributes.get("registry")) is MappingProxyType and "dispatch" in attributes:
             # The rest of a function with `functools.singledispatch` is a cache.
-            self._part(f"the variants of {label}", function, DEFAULTS, registry)
+            self.add_part(f"the variants of {label}", function, DEFAULTS, registry)
             return
         if function.__defaults__ or function.__kwdefaults__ or attributes:
             defaults = function.__defaults__, function.__kwdefaults__, attributes
-            self._part(f"the defaults of {label}", function, DEFAULTS, defaults)
+            self.add_part(f"the defaults of {label}", function, DEFAULTS, defaults)
         names = mentions(code)
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
             if name in names.assigned:
@@ -215,24 +213,12 @@ class Parts:
         if not self._in_modules and module_with(known) is not None:
             return
         is_method = "." in code.co_qualname.rpartition("<locals>.")[2]
-        for name in global_names(function, all_texts=self._for_cache):
+        for name in global_names(function):
             paths = names.variables.get(name, ((),))
             self._variable(known, name, paths, read=not is_method and () not in paths)
         self.assigned.update((id(known), name) for name in names.assigned)
         for level, module, taken in names.imports:
             self._import(known, level, module, taken)
-        if self._for_cache:
-            self._outside(function, names)
-
-    def _outside(self, function: FunctionType, names: Mentions) -> None:
-        if not names.names.isdisjoint(("environ", "getenv")):
-            texts = [value for _, value in variables_of(function) if type(value) is str]
-            for name in (*names.in_texts, *texts):
-                if name.isidentifier() and name in os.environ:
-                    self._part(f"os.environ[{name!r}]", os.environ, name, os.environ[name])
-        if names.computes_names:
-            unknown = Fingerprint(b"", unknown="variables whose names are computed")
-            self._part(f"eval() or globals() in {function.__qualname__}", function, "<names>", None, unknown)
 
     def _variable(self, known: dict[str, Any], name: str, paths: Iterable[Path], *, read: bool = False) -> None:
         value = known.get(name, _MISSING)
@@ -245,9 +231,9 @@ class Parts:
     ) -> None:
         """Add a variable. Of a module whose attributes are only read by name, the others cannot be reached."""
         if not isinstance(value, ModuleType) or is_library(value.__name__):
-            self._part(name, owner, attribute, value, read=read)
+            self.add_part(name, owner, attribute, value, read=read)
             return
-        self._part(name, owner, attribute, value, Fingerprint(combined("module", value.__name__)))
+        self.add_part(name, owner, attribute, value, Fingerprint(combined("module", value.__name__)))
         self._attributes(value, paths)
 
     def _attributes(self, module: ModuleType, paths: Iterable[Path]) -> None:
@@ -277,7 +263,7 @@ class Parts:
     def _module(self, module: ModuleType) -> None:
         known = vars(module)
         if module.__name__ == "__main__":
-            self._part("__main__", known, "<names>", None, Fingerprint(b"", unknown="all variables of the program"))
+            self.add_part("__main__", known, NAMES, None, Fingerprint(b"", unknown="all variables of the program"))
             return
         for name in sorted(known):
             if not name.startswith("__") or name in ("__getattr__", "__version__"):
@@ -285,8 +271,8 @@ class Parts:
 
     def _class(self, kind: type) -> None:
         members = dict(vars(kind))
-        self._part(kind.__qualname__, kind, CODE, definition_of(kind))
-        for name in sorted(members.keys() - _DERIVED):
+        self.add_part(kind.__qualname__, kind, CODE, definition_of(kind))
+        for name in [name for name in members_of(kind) if name in members]:
             self.add_member(kind, name, members[name])
 
 
@@ -332,42 +318,40 @@ def parts_of(function: Any, read: Callable[[Any], Fingerprint] = fingerprint) ->
     return Parts(read).add("the function", function)
 
 
+def members_of(kind: type) -> list[str]:
+    """Return the names of the attributes that a class defines itself."""
+    return sorted(vars(kind).keys() - _DERIVED)
+
+
 def definition_of(kind: type) -> tuple[Any, ...]:
     """Return what a class consists of apart from its attributes."""
-    # The docstring of a dataclass is generated, and can contain addresses.
-    text = None if "__dataclass_fields__" in vars(kind) else vars(kind).get("__doc__")
+    # The docstring that is generated for a dataclass can contain addresses.
+    text = vars(kind).get("__doc__")
+    text = None if type(text) is str and text.startswith(f"{kind.__name__}(") else text
     return type(kind), kind.__bases__, _annotations(kind), text
 
 
-def global_names(function: FunctionType, *, all_texts: bool = False) -> list[str]:
-    """Return the names of the global variables that a function uses, including those that its texts name.
-
-    Args:
-        all_texts: Whether each word of each text counts. Otherwise, tables and other data only count in formulas and
-            queries: `print("loading data")` would send `data`, and a missing variable is not a silent error.
-    """
+def global_names(function: FunctionType) -> list[str]:
+    """Return the names of the global variables that a function uses, including those that its texts name."""
     names, known = mentions(function.__code__), function.__globals__
     used = [name for name in names.variables if name in known and name not in ("__builtins__", "__file__")]
-    in_texts = [
-        name
-        for name in names.in_texts
-        if (value := known.get(name, _MISSING)) is not _MISSING
-        and not module_of(type(value)).startswith("mpreg_lab.")
-        and (all_texts or name in names.evaluated or type(value) in CONSTANTS)
-    ]
-    in_values = _in_values([known[name] for name in used], names, known)
-    return list(dict.fromkeys((*used, *in_texts, *in_values))) if in_texts or in_values else used
+    values = [known[name] for name in used if type(known[name]) in _WITH_TEXTS]
+    if function.__defaults__ or function.__kwdefaults__:
+        values += function.__defaults__, function.__kwdefaults__
+    if not values and not names.in_texts:
+        return used
+    texts = [text for value in values for text in texts_in(value)]
+    return list(dict.fromkeys((*used, *_existing(names.in_texts, known), *named_in(texts, known))))
 
 
-def _in_values(values: Iterable[Any], names: Mentions, known: dict[str, Any]) -> list[str]:
-    """Return the global variables that are named in those values that are formulas or queries."""
-    return [
-        name
-        for text in values
-        if type(text) is str and len(text) < _LONGEST_FORMULA and (names.evaluates or is_formula(text))
-        for name in identifiers(text)
-        if name in known and not module_of(type(known[name])).startswith("mpreg_lab.")
-    ]
+def named_in(texts: Iterable[str], known: dict[str, Any]) -> list[str]:
+    """Return the variables that are named in those texts that are formulas or queries."""
+    return _existing([name for text in texts for name in names_in(text)], known)
+
+
+def _existing(names: Iterable[str], known: dict[str, Any]) -> list[str]:
+    # A column can be called "cluster" or "run".
+    return [name for name in names if name in known and not module_of(type(known[name])).startswith("mpreg_lab.")]
 
 
 def variables_of(function: FunctionType) -> Iterator[tuple[str, Any]]:

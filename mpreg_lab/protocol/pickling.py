@@ -7,8 +7,9 @@ import pickle
 from typing import Any
 
 from .blame import LEAVES, blame
-from .code_pickling import code_pickler, unimportable
+from .code_pickling import code_pickler
 from .error_pickling import reduce_contained_error
+from .libraries import unimportable
 from .reducers import reduce_exception, reducer_of
 from .unpickling import Packed
 

@@ -24,7 +24,7 @@ from types import FunctionType, MemberDescriptorType, MethodType
 from typing import Any
 from weakref import WeakKeyDictionary, finalize
 
-from .libraries import is_library
+from .libraries import is_library, own_variable
 from .resources import is_connection_class, is_resource_class, reduce_mapped, reduce_resource
 
 Reducer = Callable[[Any], Any]
@@ -169,6 +169,8 @@ _FEW_SENTINELS = 4096
 
 def _reduce_sentinel(value: object) -> Any:
     """Give an `object()` a name, so that each process has one object for it."""
+    if id(value) not in _tokens and (variable := own_variable(value)) is not None:
+        return _variable, variable  # Each process that imports the module creates one.
     token = _tokens.get(id(value)) or _tokens.setdefault(id(value), os.urandom(16))
     sentinel(token, value)
     return sentinel, (token,)

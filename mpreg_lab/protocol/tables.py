@@ -29,9 +29,8 @@ def is_table_of_data(value: Any, kind: type) -> bool:
         return package in _BY_PACKAGE
     if kind.__name__ not in ("DataFrame", "Series"):
         return False
-    return not value.attrs and all(
-        dtype.name != "object" for dtype in (value.dtypes if value.ndim > 1 else [value.dtype])
-    )
+    dtypes = [*value.dtypes, value.columns.dtype] if value.ndim > 1 else [value.dtype]
+    return not value.attrs and all(dtype.name != "object" for dtype in (*dtypes, value.index.dtype))
 
 
 def _of_pandas(pandas: Any, value: Any, kind: type) -> Contents:

@@ -85,6 +85,22 @@ EDITS = {
         "import pandas as pd\nQ, N = 'n > @N', 0\ndef answer(): return len(pd.DataFrame({'n': [1, 2]}).query(Q))",
         "N = 1",
     ),
+    "a name in a list of queries": (
+        "import pandas as pd\nQ, N = ['n > @N'], 0\ndef answer(): return len(pd.DataFrame({'n': [1, 2]}).query(Q[0]))",
+        "N = 1",
+    ),
+    "the environment through a helper": (
+        "import os\ndef setting(name): return os.getenv(name)\ndef answer(): return setting('MPREG_TEST')",
+        "os.environ['MPREG_TEST'] = 'c'",
+    ),
+    "a deleted class attribute": (
+        "class A: r = 1\nclass B(A):\n  r = 2\n  def f(s): return s.r\ndef answer(): return B().f()",
+        "del B.r",
+    ),
+    "an annotation": (
+        "import typing\ndef g(x: int): pass\ndef answer(): return repr(typing.get_type_hints(g)['x'](3))",
+        "def g(x: float): pass",
+    ),
     "a marker": ("A, B = object(), object()\nMODE = A\ndef answer(): return [MODE is A, MODE is B]", "MODE = B"),
     "the environment": ("import os\ndef answer(): return os.environ['MPREG_TEST']", "os.environ['MPREG_TEST'] = 'b'"),
 }
@@ -159,6 +175,22 @@ def test_a_variable_that_cannot_be_compared_is_named_and_the_step_runs(threads, 
 
     assert (first["a"], second["a"]) == (0, 1)
     assert "not cached: 'db' cannot be compared" in second.record.steps["a"].printed
+
+
+def test_on_threads_code_that_is_not_named_counts_too(threads, cell, monkeypatch):
+    monkeypatch.setattr("pandas.Series.own", None, raising=False)
+    edits = {
+        "import pandas as pd\nclass C: filters = ['n > @N']\nN = 0\n"
+        "def answer(): return len(pd.DataFrame({'n': [1, 2]}).query(C.filters[0]))": "N = 1",
+        "class Rule: pass\ndef answer(): return len(Rule.__subclasses__())": "class Late(Rule): pass",
+        "pd.Series.own = lambda s: 1\ndef answer(): return pd.Series([]).own()": "pd.Series.own = lambda s: 2",
+    }
+    for first, edit in edits.items():
+        cell(first)
+        before = threads.run(ANSWER)["a"]
+        expected = cell(edit)["answer"]()
+
+        assert before != threads.run(ANSWER)["a"] == expected, edit
 
 
 def test_variables_whose_names_are_computed_make_a_step_run(threads, cell):

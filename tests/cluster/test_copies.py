@@ -215,3 +215,19 @@ def test_threads_can_copy_one_polars_frame_at_the_same_time():
     )
 
     assert subprocess.check_output([sys.executable, "-c", script], text=True, timeout=30) == "True\n"
+
+
+@pytest.mark.parametrize("processes", [False, True])
+def test_a_lambda_in_an_attribute_refers_to_the_copy_of_its_object(processes):
+    class Model:
+        def __init__(self):
+            self.rate = 1
+            self.predict, self.hooks = (lambda x: self.rate * x), [lambda: self.rate]
+
+    def tune(model, rate):
+        model.rate = rate
+        return model.predict(10), model.hooks[0]()
+
+    model = Model()
+    with LocalCluster(1, processes=processes) as cluster:
+        assert (cluster.submit(tune, model, 5).result(), model.predict(10)) == ((50, 5), 10)

@@ -22,7 +22,7 @@ from sklearn.linear_model import LinearRegression
 
 from mpreg_lab import Client, DaskCluster, LocalCluster, Ref, Step, Workflow
 from mpreg_lab.client.debug import call_of
-from mpreg_lab.cluster import shared_state
+from mpreg_lab.cluster import module_files
 from mpreg_lab.cluster.versions import FunctionVersions
 from mpreg_lab.errors import UnknownFunctionError
 from mpreg_lab.types import FunctionName, StepName
@@ -547,7 +547,7 @@ def test_nodes_use_edited_classes_and_modules_that_import_them(
     way: str, tmp_path: Path, module: tuple[Path, ModuleType], monkeypatch: pytest.MonkeyPatch
 ):
     path, loaded = module
-    monkeypatch.setattr(shared_state, "_FILES_S", 0)
+    monkeypatch.setattr(module_files, "_FILES_S", 0)
     text = "class Model:\n    def predict(self): return {!r}\n"
     path.write_text(text.format("old"))
     importlib.reload(loaded)

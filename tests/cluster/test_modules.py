@@ -97,9 +97,10 @@ def test_a_bound_method_keeps_its_function(cluster, write):
 def test_a_module_that_was_edited_but_not_reloaded_runs_as_the_notebook_has_it(cluster, write, tmp_path):
     tariff = write()
     edited = TARIFF.replace("return RATE", "return -1").replace("return 1", "return -1").replace("* price()", "- 9")
-    (tmp_path / f"{tariff.__name__}.py").write_text(edited)
+    (tmp_path / f"{tariff.__name__}.py").write_text(f"{edited}    def __bool__(self): return False\n")
 
     assert [cluster.submit(call).result() for call in (tariff.price, tariff.fee, tariff.Shop().total)] == [1, 1, 1]
+    assert cluster.submit(bool, tariff.Shop()).result() is True
 
 
 def test_an_edit_that_cannot_be_undone_on_the_nodes_is_a_warning(cluster, write, tmp_path):
@@ -140,6 +141,25 @@ def test_calls_in_a_loop_use_the_values_that_modules_and_classes_had_when_they_w
         calls.append(cluster.submit(names["trial"]))
 
     assert [call.result() for call in calls] == [(rate, rate) for rate in range(4)]
+
+
+def test_calls_in_a_loop_keep_the_variables_of_all_functions_that_they_reach(cluster):
+    names = notebook(
+        "import functools, time\nP = {}\nclass Model:\n    def get(self): return K\n"
+        "@functools.lru_cache\ndef cached(): return K\nTABLE = {'get': lambda: K}\n"
+        "def call(get, *_):\n    time.sleep(0.01)\n    return get()\n"
+        "def helpers(p=P):\n    time.sleep(0.01)\n    return max(cached(), TABLE['get'](), p['k'])\n"
+        "ways = [lambda: (call, lambda: K), lambda: (call, Model().get), lambda: (helpers,),\n"
+        "        lambda: (call, lambda: K, cluster.submit(time.sleep, 0.01))]",
+        cluster=cluster,
+    )
+    for way in names["ways"]:
+        calls = []
+        for k in range(5):
+            names["K"] = names["P"]["k"] = k
+            calls.append(cluster.submit(*way()))
+
+        assert [call.result() for call in calls] == [0, 1, 2, 3, 4]
 
 
 def test_a_change_that_cannot_wait_for_earlier_calls_is_a_warning(cluster, write, tmp_path, monkeypatch):
@@ -203,6 +223,43 @@ def test_a_connection_of_a_module_is_one_warning(cluster, write):
 
     assert (first.result(), cluster.submit(shop.get).result()) == (True, True)
     shop.db.close()
+
+
+def test_variables_that_share_an_object_still_do_after_it_was_sent(cluster, write):
+    shop = write(
+        "import time, types\nMISSING = object()\nconfig = {'k': 1, 'loaded': time.time()}\n"
+        "user = types.SimpleNamespace(config=config)\n"
+        "def tried(k, marker=None):\n    old, config['k'] = config['k'], k\n"
+        "    seen, config['k'] = user.config['k'], old\n    return seen, marker is MISSING"
+    )
+    seen = [cluster.submit(shop.tried, 5).result()]
+    shop.config["k"] = 2
+
+    assert [*seen, cluster.submit(shop.tried, 6, shop.MISSING).result()] == [(5, False), (6, True)]
+
+
+def test_what_the_notebook_deletes_or_resets_in_a_module_is_gone_on_the_nodes(cluster, write):
+    shop = write("K, _memo = 1, {}\ndef memoised(): return _memo.setdefault('k', K)")
+    name = shop.__name__
+    read = notebook(f"import importlib\ndef read(): return getattr(importlib.import_module({name!r}), 'EXTRA', 0)")[
+        "read"
+    ]
+    shop.EXTRA = 4
+    seen = [cluster.submit(function).result() for function in (read, shop.memoised)]
+    del shop.EXTRA
+    shop.K = 2
+
+    assert seen + [cluster.submit(function).result() for function in (read, shop.memoised)] == [4, 1, 0, 2]
+
+
+def test_a_connection_that_a_module_opens_on_first_use_is_no_warning(cluster, write):
+    shop = write(
+        "import sqlite3\n_db = None\ndef one():\n    global _db\n"
+        "    _db = _db or sqlite3.connect(':memory:')\n    return 1"
+    )
+
+    assert (cluster.submit(shop.one).result(), shop.one(), cluster.submit(shop.one).result()) == (1, 1, 1)
+    shop._db.close()
 
 
 def test_a_restarted_node_has_the_variables_of_modules(write):

@@ -53,6 +53,10 @@ SAME = {
     "equal settings": (made(G, g={"rate": 1, "names": ["a"]}), made(G, g={"rate": 1, "names": ["a"]})),
     "a lock": (made(G, g=threading.Lock()), made(G, g=threading.Lock())),
     "a variable that only its docstring names": (made("def f():\n 'Use g.'", g=1), made("def f():\n 'Use g.'", g=2)),
+    "words of messages, paths and columns": tuple(
+        made("def f(t): return t['g'], '%.2g' % 1, 'reading g', '~/g/data.g', 'g/a.csv', 'me@g.org'", g=g)
+        for g in (1, 2)
+    ),
     "a variable with the name of an attribute": (made("def f(x): return x.g", g=1), made("def f(x): return x.g", g=2)),
     "built in": (sum, sum),
     "a set among the constants": (
@@ -69,7 +73,10 @@ OTHER = {
         made("n = 0\ndef f():\n global n\n n += 1"),
         made("n = 7\ndef f():\n global n\n n += 1"),
     ),
-    "a variable that a query names": (made("def f(): return 'from g'", g=[1]), made("def f(): return 'from g'", g=[2])),
+    "a variable that a query names": (
+        made("def f(): return 'select * from g'", g=[1]),
+        made("def f(): return 'select * from g'", g=[2]),
+    ),
     "a variable that is compared": (made("def f(x): return 0 < g < x", g=1), made("def f(x): return 0 < g < x", g=9)),
     "a method of another object": (
         made(f"{M}\nf = M(1).get"),

@@ -176,7 +176,11 @@ class Writer:
         # Every kind of cluster checks that arguments and results can be sent.
         is_sent = choice.cluster.sends_values or choice.place.argument
         error_words = choice.value.refusal if is_sent else ()
-        return Cell(source, source if plain is None else plain, error_words, self.warning_words)
+        warning_words = self.warning_words
+        if choice.value.refusal and choice.cluster.has_processes and not warning_words:
+            # Nodes have their own locks and connections in the modules that they import.
+            warning_words = (rf"(lib|shelf)_{self.seed}\.\w", "cannot be sent")
+        return Cell(source, source if plain is None else plain, error_words, warning_words)
 
     # --- definitions ---
 
