@@ -431,7 +431,8 @@ class Run(SavedRun):
         Args:
             from_failed: Whether to reuse the results of all steps that succeeded, and run only the others.
             from_step: The name of a step or fan-out that runs again, even with `cache`, together with all steps that
-                depend on it. Results of other steps are reused. Without `from_step` and `from_failed`, all steps run.
+                depend on it. Results of other steps are reused. Without `from_step` and `from_failed`, all steps run
+                that are not cached.
             timeout: Seconds after which the new run is cancelled. None: the timeout of this run.
             check: Whether to raise an exception if the new run fails. Otherwise, see its `exception`.
             wait: Whether to wait until the new run has ended. An interrupt then cancels it.

@@ -9,7 +9,6 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Protocol
 
@@ -57,7 +56,7 @@ class Location(msgspec.Struct, frozen=True, tag="location"):
     @classmethod
     def here(cls) -> Location:
         try:
-            directory = str(Path.cwd())
+            directory = os.getcwd()  # noqa: PTH109  # `Path.cwd` takes five times as long
         except FileNotFoundError:
             directory = "/"  # It was deleted.
         # Reading `os.environ` takes 60 µs, which is too long for each call.

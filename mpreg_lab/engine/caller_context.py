@@ -57,7 +57,7 @@ class CallerContext:
         """Give the current thread the settings that libraries keep for each thread."""
         if (sklearn := _sklearn()) is not None:
             config = self._sklearn or sklearn._global_config
-            if sklearn.get_config() != config:
+            if getattr(sklearn._threadlocal, "global_config", None) != config:  # `get_config` would copy it.
                 sklearn.set_config(**config)
 
     def enter(self) -> Context:

@@ -107,7 +107,7 @@ STEP_OPTIONS: dict[str, StepOption] = {
         _seconds("timeout_s"),
     ),
     "wait_for": StepOption(
-        "Wait up to s seconds for a node that can run the step. Without this option, the step fails at once if there "
+        "Wait up to s seconds for a node that can run the step. Without this option, a run is refused if there "
         "is none.",
         _seconds("wait_for_s"),
     ),

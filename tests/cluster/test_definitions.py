@@ -572,7 +572,10 @@ def test_nodes_use_edited_classes_and_modules_that_import_them(
             else:
                 importlib.reload(loaded)
 
-            assert (before, answers()) == (["old", ("old", True)], ["the new one", ("the new one", True)])
+            # Only %autoreload updates the class that the other module has imported.
+            plain = sys.modules["my_checks"].check(vars(loaded)["Model"]())
+            assert plain == ("the new one", way == "%autoreload")
+            assert (before, answers()) == (["old", ("old", True)], ["the new one", plain])
     finally:
         del sys.modules["my_checks"]
 
