@@ -123,13 +123,13 @@ class Update:
 
     def _groups(self, places: Collection[Place]) -> list[list[Place]]:
         """Group places with all others that have an object in common with them. It must stay one object."""
-        groups: list[tuple[list[Place], set[int]]] = []
+        groups: list[tuple[list[Place], dict[int, object]]] = []
         for place in dict.fromkeys((*places, *self._places, *self._before)) if places else ():
             if place in self._deleted or place.module not in sys.modules or is_always_code(place.module):
                 continue
             with suppress(AttributeError, KeyError):
                 members, objects = [place], modifiable_in(place.value())
-                for other in [other for other in groups if not objects.isdisjoint(other[1])]:
+                for other in [other for other in groups if not objects.keys().isdisjoint(other[1])]:
                     groups.remove(other)
                     members, objects = other[0] + members, objects | other[1]
                 groups.append((members, objects))

@@ -10,7 +10,6 @@ This module pickles values but never unpickles them.
 
 from __future__ import annotations
 
-import copyreg
 import functools
 import gc
 import inspect
@@ -39,7 +38,7 @@ from typing import Any, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
 from xxhash import xxh3_128, xxh3_128_digest
 
 from .libraries import is_library, is_of_library, module_of
-from .reducers import library_generators, loses_attributes, lost_attributes
+from .reducers import exception_parts, library_generators, loses_attributes, lost_attributes, registered_reducer
 from .tables import contents_of_table, is_container_of_library, is_table_of_data
 
 CONSTANTS = frozenset((type(None), bool, int, float, complex, str, bytes))
@@ -103,13 +102,16 @@ def only_references(value: Any) -> Fingerprint:
     return Fingerprint(b"") if type(value) in CONSTANTS else _Reader(reads_data=False).read(value)
 
 
-def modifiable_in(value: Any) -> set[int]:
-    """Return the addresses of a value and of its lists, dicts, sets and objects, if a function can modify them."""
+def modifiable_in(value: Any) -> dict[int, object]:
+    """Return the addresses of a value and of its lists, dicts, sets and objects, if a function can modify them.
+
+    The values of the dict keep these objects alive, so that no others get their addresses.
+    """
     reader = _Reader(reads_data=True)
     reader.read(value)
     kinds = {address: type(item) for address, (_, item) in reader._seen.items()}
     found = {address for address, kind in kinds.items() if _is_mutable(kind) or is_container_of_library(kind)}
-    return found | reader._inner
+    return dict.fromkeys(found | reader._inner, reader)
 
 
 class ReadOnce:
@@ -377,6 +379,10 @@ def _is_mutable(kind: type) -> bool:
     return kind in _MUTABLE or not (issubclass(kind, (Enum, tuple, type)) or is_library(module_of(kind)))
 
 
+def _reducer_of(kind: type) -> Callable[[Any], Any] | None:
+    return registered_reducer(kind) or (exception_parts if issubclass(kind, BaseException) else None)
+
+
 def _reduced_items(items: list[Any], kind: type) -> list[Any] | None:
     """Take objects apart as pickle does. None if they need more than a function, its arguments and a state."""
     is_special = kind in _CONTENTS or kind in (FunctionType, object, bytearray) or module_of(kind).startswith(_OUTSIDE)
@@ -385,7 +391,7 @@ def _reduced_items(items: list[Any], kind: type) -> list[Any] | None:
     if loses_attributes(kind):
         return None
     try:
-        reducer = copyreg.dispatch_table.get(kind)
+        reducer = _reducer_of(kind)
         reduced = list(map(kind.__reduce_ex__, items, repeat(5)) if reducer is None else map(reducer, items))
     except Exception:  # noqa: BLE001 - runs code of the class; `_contents` then finds the culprit
         return None
@@ -412,7 +418,7 @@ def _contents(value: Any, kind: type) -> Iterable[Any]:
         return ("shared by the process",)
     if (table := contents_of_table(value, kind)) is not None:
         return table
-    reducer = copyreg.dispatch_table.get(kind)
+    reducer = _reducer_of(kind)
     reduced = reducer(value) if reducer is not None else kind.__reduce_ex__(value, 5)
     if isinstance(reduced, str):
         # Pickling fails unless the name leads to the object.

@@ -82,8 +82,14 @@ _GENERATORS = frozenset(
 _PICKLING = ("__reduce_ex__", "__reduce__", "__getnewargs_ex__", "__getnewargs__", "__getstate__", "__setstate__")
 
 
+def registered_reducer(kind: type) -> Reducer | None:
+    """Return the function in `copyreg` for a class, except that of tblib, which Dask registers for all exceptions."""
+    found = copyreg.dispatch_table.get(kind)
+    return None if found is None or getattr(found, "__module__", "") == "tblib.pickling_support" else found
+
+
 def _find_reducer(kind: type) -> Reducer | None:
-    if kind in copyreg.dispatch_table or issubclass(kind, type):
+    if registered_reducer(kind) is not None or issubclass(kind, type):
         return None
     if is_connection_class(kind):
         return _refuse_connection

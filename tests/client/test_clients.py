@@ -219,7 +219,8 @@ def test_runs_end_with_the_cluster_that_they_run_on():
         cluster.stop()
         with pytest.raises((RunCancelledError, ConnectionLostError)):
             run.wait(PATIENCE_S)
-        with pytest.raises(ConnectError):
+        # The cancellation can arrive before the connection ends, and the call is then sent over it.
+        with pytest.raises((ConnectError, ConnectionLostError), match="cannot connect"):
             client.call("echo", 1)
 
 

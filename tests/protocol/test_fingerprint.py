@@ -1,5 +1,6 @@
 """Equal values have equal digests, however they were made, and different values have different ones."""
 
+import copyreg
 import dataclasses
 import datetime
 import enum
@@ -20,8 +21,10 @@ import pandas as pd
 import polars as pl
 import pyarrow as pa
 import scipy.sparse
+import tblib.pickling_support
 from sklearn.tree import DecisionTreeRegressor
 
+from mpreg_lab.protocol import reducers
 from mpreg_lab.protocol.copying import copied
 from mpreg_lab.protocol.fingerprint import fingerprint, only_references
 from mpreg_lab.protocol.payload import Payload
@@ -216,3 +219,20 @@ def test_a_packed_result_keeps_its_fingerprint_and_is_still_a_pickle():
 
     assert (damaged.fingerprint().digest, damaged.fingerprint().libraries) == (made.digest, made.libraries)
     assert pickle.loads(head) == result.value()
+
+
+class SlottedError(Exception):
+    __slots__ = ("code",)
+
+    def __init__(self, code):
+        super().__init__(f"code {code > 0}")
+        self.code = code
+
+
+def test_exceptions_are_compared_and_copied_alike_after_dask_has_registered_them_for_pickle(monkeypatch):
+    before = fingerprint(SlottedError(1)).digest
+    monkeypatch.setitem(copyreg.dispatch_table, SlottedError, tblib.pickling_support.pickle_exception)
+    reducers._reducers.pop(SlottedError, None)
+
+    assert before == fingerprint(SlottedError(1)).digest != fingerprint(SlottedError(2)).digest
+    assert (copied([SlottedError(1)])[0].code, str(copied([SlottedError(1)])[0])) == (1, "code True")
