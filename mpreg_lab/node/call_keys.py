@@ -6,6 +6,7 @@ counts as unchanged if it is as the function found it, or as its run left it.
 
 from __future__ import annotations
 
+import functools
 import inspect
 import sys
 from collections import OrderedDict
@@ -208,12 +209,24 @@ def key_of(
             found[name] = result.fingerprint()
             value = result.value() if result.packed_bytes < _LONGEST_TEXT_BYTES else None
         else:
+            libraries: set[str] = set()
             if call.refers:
-                value = substitute(value, lambda ref: follow(results[ref.step].value(), ref))
-            found[name] = fingerprint(value)
+                value = substitute(value, functools.partial(_stand_in, results, libraries, shared=shared))
+            known = fingerprint(value)
+            found[name] = known._replace(libraries=known.libraries | libraries)
         values.append(value)
     resources = () if call.caching is None else call.caching.resources
     return CallKey(run, function, found, values, (settings, *resources))
+
+
+def _stand_in(results: Mapping[StepName, Payload], libraries: set[str], ref: Ref, *, shared: bool) -> Any:
+    """Return what represents a result within an argument: its digest if it has one, otherwise its value."""
+    result = results[ref.step]
+    found = None if ref.path or shared else result.fingerprint()
+    if found is None or found.unknown:
+        return follow(result.value(), ref)
+    libraries |= found.libraries
+    return Ref, found.digest, *found.references
 
 
 def forget_run(run: RunId) -> None:

@@ -52,6 +52,7 @@ from .call_keys import CallKey, NotComparableError, key_of
 from .changed_variables import ChangedVariables
 from .dispatcher import TICK_S, Batch, Dispatcher
 from .functions import Function
+from .module_copies import modules
 from .process_state import ProcessState
 from .state_lock import StateLock
 
@@ -603,6 +604,7 @@ class Executor:
         """Give a step the settings of its caller. Return its context variables, which no other step has."""
         context = context_of(job.run, job.settings)
         if self.process_state is not None:
+            modules.use_settings(job.settings)
             self.process_state.begin((job.run, call.step, call.attempt), context.pandas)
         variables = context.enter()
         variables.run(enter_step, job.run, call.step, call.attempt, self._node, printed)

@@ -17,6 +17,7 @@ import msgspec
 from mpreg_lab import runtime
 from mpreg_lab.errors import ClusterError
 from mpreg_lab.protocol.bytecode import mentions
+from mpreg_lab.protocol.code_pickling import received_caches
 from mpreg_lab.protocol.fingerprint import LARGE, fingerprint, is_plain, only_references
 from mpreg_lab.protocol.libraries import own_modules
 from mpreg_lab.protocol.main_module import is_stand_in, stand_in_for
@@ -57,6 +58,7 @@ class ModuleCopies:
         """The digests before any step has run. What a module keeps for itself, such as a cache, is no difference."""
         self._live: dict[Place, str] = {}
         """The digests that this process computed then. A copy can have another one than its original."""
+        self._library_settings = ""
         self._unset: set[Place] = set()
         self._settings: dict[Place, _Setting] = {}
         self._loaded_s: dict[str, float] = {}
@@ -151,14 +153,22 @@ class ModuleCopies:
             items = copy.deepcopy(value) if is_unused else None
             self._settings[place] = _Setting(variables, place.attribute, value, items)
 
-    def _clear_caches(self, changed: Collection[Place]) -> None:
-        """Empty the functions with `functools.cache` that use one of these places."""
-        for place in self._digests:
+    def use_settings(self, settings: str) -> None:
+        """Empty the functions with `functools.cache` if steps have other settings of libraries than the last one."""
+        if settings != self._library_settings:
+            self._library_settings = settings
+            self._clear_caches(None)
+            for function in tuple(received_caches):
+                function.cache_clear()
+
+    def _clear_caches(self, changed: Collection[Place] | None) -> None:
+        """Empty the functions with `functools.cache` that use one of these places. None: all."""
+        for place in tuple(self._digests):
             with suppress(AttributeError, KeyError):
                 value = place.value()
                 value = value.__func__ if type(value) in (staticmethod, classmethod) else value
                 is_cached = type(value) is functools._lru_cache_wrapper
-                if is_cached and not set(changed).isdisjoint(places_in(parts_of(value, only_references))):
+                if is_cached and (changed is None or {*changed} & {*places_in(parts_of(value, only_references))}):
                     value.cache_clear()
 
     def _changed(self, modules: Mapping[str, ModuleType]) -> list[str]:

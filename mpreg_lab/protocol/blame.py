@@ -174,6 +174,8 @@ def _children(value: Any) -> Iterator[tuple[str, Any]]:
             yield f"'s variable {name!r}", item
         for item in (*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values()):
             yield "'s default value", item
+    elif isinstance(value, (staticmethod, classmethod)):
+        yield "", value.__func__
     elif isinstance(value, partial):
         yield from ((f".{name}", getattr(value, name)) for name in ("func", "args", "keywords"))
     elif isinstance(value, type):

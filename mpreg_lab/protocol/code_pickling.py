@@ -14,7 +14,7 @@ from enum import Enum
 from itertools import count
 from types import CodeType, FunctionType, MappingProxyType, SimpleNamespace
 from typing import Any, ClassVar
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from .bytecode import mentions
 from .libraries import is_always_code, is_library, unimportable
@@ -225,4 +225,10 @@ def _made_code(make: Callable[..., CodeType], args: tuple[Any, ...], name: str, 
 
 
 def _cached(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
-    return functools.lru_cache(**parameters)(function)
+    cached = functools.lru_cache(**parameters)(function)
+    received_caches.add(cached)
+    return cached
+
+
+received_caches: WeakSet[Any] = WeakSet()
+"""The functions with `functools.cache` that this process has received as code."""

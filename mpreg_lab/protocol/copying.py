@@ -37,11 +37,10 @@ from typing import Any
 from uuid import UUID
 from weakref import WeakKeyDictionary, WeakValueDictionary, getweakrefcount
 
-from xxhash import xxh3_128_digest
-
 from mpreg_lab.workflow.model import Ref
 
 from .frames import copy_frame
+from .hashing import digest_of
 from .reducers import library_generators, reducer_of, restore_figure, set_chain
 from .resources import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
 
@@ -450,7 +449,7 @@ def _copy_polars(value: Any, memo: Memo) -> Any:
     if type(memo) is not SubmittedMemo or value.estimated_size() < _LARGE:
         return _copy_object(value, memo)
     # The key contains the content, and all calls get the same copy of it.
-    key = type(value), xxh3_128_digest(value.clone().__getstate__())
+    key = type(value), digest_of(value.clone().__getstate__())
     known = _submitted.get(key)
     if known is None:
         known = _submitted[key] = _copy_object(value, memo)

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import functools
 import gc
-import inspect
 import operator
 import pickle
 import sys
@@ -35,8 +34,7 @@ from types import (
 )
 from typing import Any, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
 
-from xxhash import xxh3_128, xxh3_128_digest
-
+from .hashing import digest_of, new_hash
 from .libraries import is_library, is_of_library, module_of
 from .reducers import exception_parts, library_generators, loses_attributes, lost_attributes, registered_reducer
 from .tables import contents_of_table, is_container_of_library, is_table_of_data
@@ -135,11 +133,11 @@ class ReadOnce:
 
 def combined(*digests: bytes | str) -> bytes:
     """Return one digest for a sequence of digests and words."""
-    found = xxh3_128()
+    found = new_hash()
     for item in digests:
         data = item if isinstance(item, bytes) else item.encode(errors="surrogatepass")
         found.update(b"%d:%b" % (len(data), data))
-    return found.digest()
+    return bytes(found.digest())
 
 
 def trailer_of(found: Fingerprint) -> bytes:
@@ -161,11 +159,11 @@ def from_trailer(head: bytes | memoryview) -> Fingerprint | None:
 
 def _joined(*digests: bytes) -> bytes:
     """Like `combined`, for a label and digests."""
-    return xxh3_128_digest(b"".join(digests))
+    return digest_of(b"".join(digests))
 
 
 def _of_constant(value: Any) -> bytes:
-    return xxh3_128_digest(pickle.dumps(value, 5))
+    return digest_of(pickle.dumps(value, 5))
 
 
 class _Reader:
@@ -216,7 +214,7 @@ class _Reader:
         return _joined(type(value).__name__.encode(), self._of_items(items))
 
     def _of_plain(self, value: Any) -> bytes:
-        found = xxh3_128(b"plain")
+        found = new_hash(b"plain")
 
         def write(data: bytes) -> None:
             found.update(data)
@@ -227,7 +225,7 @@ class _Reader:
             pickler = pickle.Pickler(SimpleNamespace(write=write), 5)
             pickler.fast = True  # Without the memo, it does not matter which objects occur twice.
             pickler.dump(value)
-        return found.digest()
+        return bytes(found.digest())
 
     def _of_items(self, items: Sequence[Any]) -> bytes:
         """Return one digest for a sequence. The items of a long one are read type by type, which is much faster."""
@@ -310,7 +308,7 @@ class _Reader:
 
     def _of_bytes(self, view: memoryview) -> bytes:
         self._size_bytes += view.nbytes
-        return xxh3_128_digest(view if view.c_contiguous else view.tobytes()) if self._reads_data else b""
+        return digest_of(view if view.c_contiguous else view.tobytes()) if self._reads_data else b""
 
     def _of_array(self, numpy: Any, array: Any) -> bytes:
         dtype = array.dtype
@@ -320,7 +318,7 @@ class _Reader:
         if dtype.hasobject or dtype.kind not in "biufcmMSUV":
             return combined(described, self._of(array.ravel().tolist()))
         self._size_bytes += array.nbytes
-        found = xxh3_128()
+        found = new_hash()
         if self._reads_data and array.nbytes:
             rows = len(array) if array.ndim else 1
             step = rows if array.flags.c_contiguous else max(1, _CHUNK_BYTES * rows // array.nbytes)
@@ -437,10 +435,11 @@ def _of_method(method: MethodType) -> Iterable[Any]:
     """Return the name of a method that its class has. A node can have several copies of its function."""
     function, owner = method.__func__, method.__self__
     if type(function) is FunctionType and {*function.__code__.co_freevars} <= {"__class__"}:
-        found = inspect.getattr_static(owner, function.__name__, None)
-        found = found.__func__ if type(found) is classmethod else found
-        if type(found) is FunctionType and found.__code__ == function.__code__:
-            return function.__name__, owner
+        kinds = owner.__mro__ if isinstance(owner, type) else type(owner).__mro__
+        for kind, name, found in [(each, *member) for each in kinds for member in tuple(vars(each).items())]:
+            found = found.__func__ if type(found) is classmethod else found
+            if type(found) is FunctionType and found.__code__ == function.__code__:
+                return kind, name, owner
     return function, owner
 
 

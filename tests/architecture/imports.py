@@ -84,7 +84,7 @@ LIBRARIES = {
     "tornado": ("notebook.waiting",),
     "traitlets": ("notebook",),
     "websockets": ("transport.websocket",),
-    "xxhash": ("protocol.copying", "protocol.fingerprint"),
+    "xxhash": ("protocol.hashing",),
     "zmq": ("notebook.waiting",),
 }
 """The parts of the package that may import a library. Other third-party libraries must not be imported."""

@@ -173,8 +173,8 @@ class Writer:
     def cell(self, source: str, plain: str | None = None) -> Cell:
         """Return a cell from translated text."""
         choice = self.choice
-        # Every kind of cluster checks that arguments and results can be sent.
-        is_sent = choice.cluster.sends_values or choice.place.argument
+        # Every kind of cluster checks that arguments and results can be sent. An instance takes its class along.
+        is_sent = choice.cluster.sends_values or choice.place.argument or choice.callable.name == "class"
         error_words = choice.value.refusal if is_sent else ()
         warning_words = self.warning_words
         if choice.value.refusal and choice.cluster.has_processes and not warning_words:

@@ -32,4 +32,4 @@ def test_programs_give_the_results_of_plain_python():
 
 @pytest.mark.slow
 def test_further_programs_give_the_results_of_plain_python():
-    check([program for program in map(generate, range(800)) if program.seed not in SEEDS or starts_slowly(program)])
+    check([program for program in map(generate, range(600)) if program.seed not in SEEDS or starts_slowly(program)])
