@@ -378,6 +378,8 @@ def _modify_argument(writer: Writer) -> list[Cell]:
     source = f"def spoil$(x, value):\n    v = {place.read}\n    $alter(v, 3 + x)\n    return describe(v)"
     call = replace(writer.step_call(), function="spoil$", is_async=False)
     cells = [writer.statement(source, 0), writer.call(call, replace(call, value="$build(1)"))]
+    if writer.choice.way.name == "joblib":  # As with joblib's own processes, arrays of 1 MB are read-only.
+        cells[1] = replace(cells[1], error_words=cells[1].error_words or ("read-only",))
     return [*cells, writer.statement(f"observe({place.target})", 0)] if place.target else cells
 
 
