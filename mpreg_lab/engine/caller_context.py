@@ -58,7 +58,8 @@ class CallerContext:
         if (sklearn := _sklearn()) is not None:
             config = self._sklearn or sklearn._global_config
             if getattr(sklearn._threadlocal, "global_config", None) != config:  # `get_config` would copy it.
-                sklearn.set_config(**config)
+                # `set_config` imports a module, which fails while another step is importing scikit-learn.
+                sklearn._threadlocal.global_config = {**sklearn._global_config, **config}
 
     def enter(self) -> Context:
         """Prepare the current thread for a step. Return context variables that only this step has."""

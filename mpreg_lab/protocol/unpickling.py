@@ -14,13 +14,5 @@ Packed = tuple[bytes | memoryview, tuple[bytes | memoryview, ...]]
 def loads(packed: Packed) -> Any:
     """Unpickle a value. Its buffers are not modified, and can be used again."""
     head, buffers = packed
-    tries = 3
-    while True:
-        try:
-            # Arrays become views of the buffers, which are shared with other users of the value.
-            return pickle.loads(head, buffers=buffers and writable(buffers))  # noqa: S301 - the sender has the token
-        except RuntimeError as error:
-            # Two threads have begun to import a package at different modules. The other one can now finish.
-            tries -= 1
-            if not tries or type(error).__name__ != "_DeadlockError":
-                raise
+    # Arrays become views of the buffers, which are shared with other users of the value.
+    return pickle.loads(head, buffers=buffers and writable(buffers))  # noqa: S301 - the sender has the token

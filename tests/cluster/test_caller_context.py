@@ -8,6 +8,7 @@ import decimal
 import gc
 import pickle
 import random
+import sys
 import threading
 import warnings
 import weakref
@@ -221,3 +222,15 @@ async def test_a_guest_cannot_send_settings():
         await peer.close()
 
     assert "`settings` needs the token" in str(done.refused.value())
+
+
+def test_a_step_gets_the_configuration_of_scikit_learn_without_an_import(monkeypatch):
+    """Another step may be in the middle of importing scikit-learn."""
+    import sklearn
+
+    with sklearn.config_context(assume_finite=True), LocalCluster(1) as cluster:
+        monkeypatch.setitem(sys.modules, "sklearn.utils._array_api", None)
+        config = cluster.submit(sklearn.get_config).result()
+        monkeypatch.undo()
+
+    assert config["assume_finite"] is True
