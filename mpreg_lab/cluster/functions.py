@@ -58,7 +58,7 @@ class FunctionRegistry:
         self._versions = FunctionVersions(by_code=by_code)
         self.clients = clients = weakref.WeakSet[AsyncClient]()
         self._is_busy: Callable[[FunctionName], bool] = lambda name: any(client.uses(name) for client in tuple(clients))
-        self._shared = SharedState(launcher, self._is_busy) if by_code else None
+        self._shared = SharedState(launcher, self._is_busy, self._versions.outdate) if by_code else None
         self._late = LateVariables()
 
     def offered(self, function: Function, *, waits: bool) -> FunctionName | Function:
@@ -242,6 +242,8 @@ class FunctionRegistry:
             such as `model.predict`. They are not registered: nodes would keep them, and functions may change them.
         """
         await self._relocate()
+        if self._shared is not None:
+            await self._shared.update(())  # A reload changes which functions must be sent.
         names = {step.function for step in workflow.steps}
         if missing := self._versions.missing(names):
             known_names = {info.name for member in await client.members() for info in member.functions}

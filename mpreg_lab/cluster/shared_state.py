@@ -45,10 +45,13 @@ class SharedState:
 
     Args:
         is_busy: Returns whether steps with a function have been submitted and have not ended.
+        on_reload: Called when nodes have reloaded modules. Their registered functions are then earlier objects.
     """
 
-    def __init__(self, launcher: Launcher, is_busy: Callable[[FunctionName], bool]) -> None:
-        self._launcher, self._is_busy = launcher, is_busy
+    def __init__(
+        self, launcher: Launcher, is_busy: Callable[[FunctionName], bool], on_reload: Callable[[], object]
+    ) -> None:
+        self._launcher, self._is_busy, self._on_reload = launcher, is_busy, on_reload
         self._places: dict[Place, Content] = {}
         self._classes = weakref.WeakKeyDictionary[type, State | None]()
         """The classes of the notebook as nodes have them. None: they may have any version."""
@@ -136,6 +139,7 @@ class SharedState:
         await self._wait_for({place: f"module {place.module}" for place in self._places if place.module in modules})
         await self._launcher.on_each({handle: handle.reload_modules() for handle in self._launcher.alive})
         self._files.note(modules)
+        self._on_reload()
         self._places.clear()
         self._current.clear()
 

@@ -66,6 +66,11 @@ class FunctionVersions:
         known = self._known.get(name)
         return None if known is None else known.number
 
+    def outdate(self) -> None:
+        """Let all functions count as changed, if they are sent as code."""
+        for known in tuple(self._known.values()):
+            known.state = ()
+
     def forget(self, name: str) -> None:
         self._known.pop(name, None)
 

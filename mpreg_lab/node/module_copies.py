@@ -17,7 +17,7 @@ import msgspec
 from mpreg_lab import runtime
 from mpreg_lab.errors import ClusterError
 from mpreg_lab.protocol.bytecode import mentions
-from mpreg_lab.protocol.code_pickling import received_caches
+from mpreg_lab.protocol.code_pickling import always_as_code, received_caches
 from mpreg_lab.protocol.fingerprint import LARGE, fingerprint, is_plain, only_references
 from mpreg_lab.protocol.libraries import own_modules
 from mpreg_lab.protocol.main_module import is_stand_in, stand_in_for
@@ -253,6 +253,7 @@ def _imports(module: str) -> bool:
         return not is_stand_in(importlib.import_module(module))
     except (Exception, SystemExit):  # noqa: BLE001 - runs code of the user; the module is then sent as code
         stand_in_for(module)
+        always_as_code(module)  # Other nodes may not have received what its name leads to here.
         return False
 
 

@@ -3,6 +3,7 @@
 import importlib
 import importlib.util
 import itertools
+import os
 import sys
 import time
 import warnings
@@ -10,7 +11,7 @@ import warnings
 import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow
-from mpreg_lab.cluster import shared_state
+from mpreg_lab.cluster import module_files, shared_state
 
 _numbers = itertools.count()
 
@@ -260,6 +261,20 @@ def test_a_connection_that_a_module_opens_on_first_use_is_no_warning(cluster, wr
 
     assert (cluster.submit(shop.one).result(), shop.one(), cluster.submit(shop.one).result()) == (1, 1, 1)
     shop._db.close()
+
+
+def test_a_registered_class_stays_that_of_its_module_when_nodes_load_an_edited_file(write, tmp_path, monkeypatch):
+    monkeypatch.setattr(module_files, "_FILES_S", 0)
+    tariff = write()
+    path = tmp_path / f"{tariff.__name__}.py"
+    with LocalCluster(1, processes=True) as cluster:
+        cluster.register(tariff.Shop, name="shop")
+        cluster.call("shop")
+        path.write_text(f"{TARIFF}# edited\n")
+        os.utime(path, (time.time() + 5,) * 2)
+        tariff.UNUSED = 2
+
+        assert type(cluster.call("shop")) is tariff.Shop
 
 
 def test_a_restarted_node_has_the_variables_of_modules(write):
