@@ -181,6 +181,7 @@ def _children(value: Any) -> Iterator[tuple[str, Any]]:
     elif isinstance(value, type):
         # Python's own attributes, such as `_abc_impl`, are not pickled.
         yield from ((f".{name}", item) for name, item in vars(value).items() if name[0] != "_" or callable(item))
+        yield from ((f"'s base class {base.__name__}", base) for base in value.__bases__)
     elif isinstance(getattr(value, "__dict__", None), dict):
         for name, item in vars(value).items():
             yield f".{name}", item

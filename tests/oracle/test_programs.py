@@ -31,5 +31,10 @@ def test_programs_give_the_results_of_plain_python():
 
 
 @pytest.mark.slow
+def test_programs_that_have_found_rare_faults_give_the_results_of_plain_python():
+    check([generate(seed) for seed in (1222, 101449, 102583, 103248, 104991, 302320, 302700, 400338)])
+
+
+@pytest.mark.slow
 def test_further_programs_give_the_results_of_plain_python():
     check([program for program in map(generate, range(600)) if program.seed not in SEEDS or starts_slowly(program)])
