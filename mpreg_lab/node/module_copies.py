@@ -92,8 +92,15 @@ class ModuleCopies:
 
     def assign(self, digests: Mapping[Place, str], packed: Packed) -> None:
         """Give places the values that they have in the notebook. If that fails, `compare` finds them again."""
-        with self._lock, suppress(Exception):  # Loading runs code of the user.
-            assigned = [place for place, value in zip(digests, loads(packed), strict=True) if _assign_at(place, value)]
+        with self._lock:
+            try:
+                values = loads(packed)
+                assigned = [place for place, value in zip(digests, values, strict=True) if _assign_at(place, value)]
+            except Exception:  # noqa: BLE001 - loading runs code of the user; the notebook warns of the difference
+                # The earlier value can have the same digest, such as an instance of a class that was defined again.
+                for place in digests:
+                    self._digests[place] = self._live[place] = ""
+                return
             for place in assigned:
                 self._note(place, digests[place])
                 self._live[place] = content_at(place).digest

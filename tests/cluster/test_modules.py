@@ -277,6 +277,22 @@ def test_a_registered_class_stays_that_of_its_module_when_nodes_load_an_edited_f
         assert type(cluster.call("shop")) is tariff.Shop
 
 
+def test_a_replaced_value_that_a_node_cannot_load_is_a_warning(cluster, write):
+    shelf = write("value = None\ndef get(): return value is not None")
+    text = (
+        "import os\nclass Box:\n    def __init__(self): self.x = 1\n"
+        "    def __setstate__(self, state):\n        assert not os.getenv('MPREG_TEST')\n        self.x = 1"
+    )
+    shelf.value = notebook(text)["Box"]()
+    cluster.submit(shelf.get).result()
+    shelf.value = notebook(text)["Box"]()
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("MPREG_TEST", "refuse")
+        with pytest.warns(RuntimeWarning, match=r"\.value differs between the notebook and the nodes"):
+            cluster.submit(shelf.get).result()
+
+
 def test_a_restarted_node_has_the_variables_of_modules(write):
     tariff = write()
     tariff.RATE = 7
