@@ -98,7 +98,7 @@ async def _live(orders: int, answers: int) -> None:
     measure_process()
     handle = await launcher.start(setup.spec)
     handle.node.loading_s = loading_s
-    handle.node.calls.executor.process_state = state
+    handle.node.calls.executor.caller.process_state = state
     os.write(answers, encode(Answer(handle.member)))
     answering: asyncio.Future[None] | None = None
     while not isinstance(order := await given.get(), Leave):

@@ -6,18 +6,16 @@ It is used for tests, for debugging a workflow step by step, and as the baseline
 from __future__ import annotations
 
 import asyncio
-import inspect
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import partial
 from typing import Any, Self
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import UnknownFunctionError
-from mpreg_lab.protocol.copying import Memo, copied, copied_arguments, copied_result
-from mpreg_lab.protocol.differences import check_arguments, received
 from mpreg_lab.step_context import enter_step, leave_step
 from mpreg_lab.types import NodeName, RunId, StepName
-from mpreg_lab.workflow.model import Step, Workflow, follow, substitute
+from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import did_you_mean, validate
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.scheduler import (
@@ -33,6 +31,7 @@ from mpreg_lab.workflow.scheduler import (
 )
 
 from .driver import Driver
+from .invoke import Arguments, arguments_of, invoke_async
 
 HERE = NodeName("here")
 """The name of the only node."""
@@ -113,15 +112,8 @@ class InlineRun:
         enter_step(self._id, step.name, piece.attempt, HERE)
         try:
             function = self._functions[step.function]
-            args, kwargs = received(self._arguments, piece)
-            try:
-                value = function(*args, **kwargs)
-                if inspect.isawaitable(value):
-                    value = await (value if step.timeout_s is None else self._until_aborted(piece, value))
-            finally:
-                check_arguments(function, self._id, step.name)
-            del args, kwargs  # Otherwise, `copied_result` would see further references to the result and copy it.
-            value = copied_result(value)
+            wait = None if step.timeout_s is None else partial(self._until_aborted, piece)
+            value = await invoke_async(function, self._arguments(piece), self._id, step.name, wait=wait)
         except asyncio.CancelledError:
             if (piece.key, piece.attempt) in self._aborted:
                 return False
@@ -146,12 +138,12 @@ class InlineRun:
         finally:
             del self._awaited[attempt]
 
-    def _arguments(self, memo: Memo, piece: Execute) -> Any:
-        plan, values = self._scheduler.plan, self._scheduler.values
-        arguments = copied_arguments(piece.step.args, piece.step.kwargs, memo)
-        if not plan.needs[piece.key]:
-            return arguments
-        return substitute(arguments, lambda ref: copied(follow(values[plan.keys[ref.step]], ref), memo))
+    def _arguments(self, piece: Execute) -> Arguments:
+        refers = self._scheduler.plan.needs[piece.key]
+        return arguments_of(piece.step.args, piece.step.kwargs, self._result_of if refers else None)
+
+    def _result_of(self, step: StepName) -> object:
+        return self._scheduler.values[self._scheduler.plan.keys[step]]
 
     def _take(self, todo: list[Execute | Abort]) -> None:
         for item in todo:

@@ -39,8 +39,9 @@ from . import executor
 from .cache import Cache
 from .call_keys import forget_run
 from .dispatcher import Dispatcher
-from .executor import Executor, Job
+from .executor import Executor
 from .functions import FunctionTable
+from .jobs import Job
 
 if TYPE_CHECKING:
     from .node import Node

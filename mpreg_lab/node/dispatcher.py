@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.output import Printed
@@ -19,10 +18,8 @@ from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.step_context import leave_step, lend_while_waiting
 from mpreg_lab.types import FunctionName
 
+from .jobs import Job, Slots
 from .state_lock import StateLock
-
-if TYPE_CHECKING:
-    from .executor import Executor, Job
 
 BRIEF_S = 0.0002
 """Calls that take less time are brief."""
@@ -50,7 +47,7 @@ class Dispatcher:
         """The brief jobs. None: there are none."""
         self._long: dict[FunctionName, float] = {}
         """The share of the recent calls of each function that were not brief."""
-        self._busy: dict[Executor, int] = {}
+        self._busy: dict[Slots, int] = {}
         """The nodes with jobs, and for how many ticks they are still observed."""
         self._ticking = False
         self._local = runtime.local()
@@ -84,11 +81,11 @@ class Dispatcher:
         """Record that a call takes longer than expected. Others of its function probably do, too."""
         self._long[function] = 1.0
 
-    def start(self, executor: Executor, job: Job) -> None:
+    def start(self, executor: Slots, job: Job) -> None:
         """Execute a job on a thread of its own, which uses a slot of the node."""
         self.workers.put(Batch(self, executor, job))
 
-    def add_brief(self, executor: Executor) -> bool:
+    def add_brief(self, executor: Slots) -> bool:
         """Execute the waiting brief jobs of a node. Return whether the caller must use a slot of the node for this."""
         if self.brief is None:
             self.brief = Batch(self, executor)
@@ -99,14 +96,14 @@ class Dispatcher:
             self.brief.slots.append(executor)
         return True
 
-    def observe(self, executor: Executor) -> None:
+    def observe(self, executor: Slots) -> None:
         """Report the running calls of a node regularly, until it has had no jobs for some time."""
         self._busy[executor] = _LAST_TICKS
         if not self._ticking:
             self._ticking = True
             self.lock.send(self._tick_later)
 
-    def forget(self, executor: Executor) -> None:
+    def forget(self, executor: Slots) -> None:
         """Stop observing a node, because it was stopped."""
         self._busy.pop(executor, None)
         self.brief = None  # This batch may never start, because the threads end when the last node stops.
@@ -139,7 +136,7 @@ class Batch:
         job: The current job.
     """
 
-    def __init__(self, dispatcher: Dispatcher, executor: Executor, job: Job | None = None) -> None:
+    def __init__(self, dispatcher: Dispatcher, executor: Slots, job: Job | None = None) -> None:
         self.slots = [executor]
         self.job = job
         self._dispatcher = dispatcher
@@ -148,7 +145,7 @@ class Batch:
         """Held while the current job or the slots change."""
         self._position = 0
         """The first of the slots whose node may have waiting jobs."""
-        self._used: list[Executor] = []
+        self._used: list[Slots] = []
         """The nodes with outcomes that have not been reported."""
 
     def execute(self, printed: Printed) -> Callable[[], object]:
@@ -191,7 +188,7 @@ class Batch:
             self._position += 1
         return None
 
-    def free_slots(self, kept: Executor | None = None) -> None:
+    def free_slots(self, kept: Slots | None = None) -> None:
         """Let other threads use the slots, except for one of this node. The caller has the lock."""
         if self._dispatcher.brief is self:
             self._dispatcher.brief = None

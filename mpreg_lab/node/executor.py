@@ -1,36 +1,22 @@
 """Executes the calls of a node: sync functions in worker threads, async functions on the loop.
 
 The calls of a chain run in sequence on one thread, and each result is available to the next call. Outcomes are reported
-in batches, at the end of a chain and every 20 ms while calls are running.
+in batches, at the end of a chain and every 20 ms while calls are running. `caller.py` makes each single call.
 """
 
 from __future__ import annotations
 
 import asyncio
-import inspect
-import os
-import reprlib
-import sys
-import traceback
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
-from contextvars import Context
 from functools import partial
-from typing import Any, NoReturn
 
-import msgspec
 from msgspec.structs import force_setattr
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.caller_context import awaited_in, context_of
-from mpreg_lab.engine.interrupt import interrupt, interruptible
-from mpreg_lab.engine.output import Printed, capture, capture_with, failure, install, uninstall
-from mpreg_lab.engine.seeds import seeding
-from mpreg_lab.engine.usage import Meter
+from mpreg_lab.engine.interrupt import interrupt
+from mpreg_lab.engine.output import Printed, capture, install, uninstall
 from mpreg_lab.engine.workers import WorkerThreads
-from mpreg_lab.errors import NodeLostError, RemoteError, UnknownFunctionError, UnserialisableResultError
-from mpreg_lab.protocol.copying import copied_result
-from mpreg_lab.protocol.differences import check_arguments
 from mpreg_lab.protocol.messages import (
     Call,
     CallFailed,
@@ -41,20 +27,17 @@ from mpreg_lab.protocol.messages import (
     CallWaiting,
     Outcome,
 )
-from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
 from mpreg_lab.step_context import cancel_started, enter_step
-from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
-from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
-from mpreg_lab.workflow.record import MEASURED_S, Usage
+from mpreg_lab.types import FunctionName, NodeName, RunId
 
 from .cache import Cache
-from .call_keys import CallKey, NotComparableError, key_of
-from .changed_variables import ChangedVariables
-from .dispatcher import TICK_S, Batch, Dispatcher
+from .caller import INLINE_BYTES, INTERNAL, Caller, attempt_of
+from .dispatcher import TICK_S, Dispatcher
 from .functions import Function
-from .module_copies import modules
-from .process_state import ProcessState
+from .jobs import Job, JobsByRun, Report
 from .state_lock import StateLock
+
+__all__ = ["INLINE_BYTES", "INTERNAL", "MAX_CHAINS", "Executor", "FindFunction"]
 
 MAX_CHAINS = 100_000
 """The maximum number of chains on a node. It suffices for the largest workflows, and takes some hundred megabytes."""
@@ -63,104 +46,10 @@ _IDLE_TICKS = 2
 _REPORT_TICKS = 5
 """The output and progress of running calls is part of every fifth report."""
 _INTERRUPT_AGAIN_S = 0.01
-INLINE_BYTES = 64 * 1024
-"""Packed results up to this size are sent with their outcome. Larger ones stay on the node until they are fetched."""
-_PLAIN = frozenset((int, float, str, bool, type(None)))
 _ENDS = (CallReturned, CallFailed)
-_SET_LATER: Any = None
 
-Report = Callable[[RunId, list[Outcome]], None]
 FindFunction = Callable[[str], tuple[Function, bool] | None]
 """Returns a function by its name, and whether it is async. None if there is no function of this name."""
-
-
-def _call_sent_function(function: Function, /, *args: Any, **kwargs: Any) -> Any:
-    result = function(*args, **kwargs)
-    return asyncio.run(result) if inspect.iscoroutine(result) else result
-
-
-def _get_earlier_result(step: str) -> None:
-    raise NodeLostError(
-        f"the result of step {step!r} of an earlier run was lost or discarded. Run that workflow again: run.rerun()",
-        step=step,
-    )
-
-
-INTERNAL: dict[str, Function] = {SENT_FUNCTION: _call_sent_function, EARLIER_RESULT: _get_earlier_result}
-"""See INTERNAL_FUNCTIONS."""
-
-
-class Job(msgspec.Struct, eq=False):
-    """A chain that this node executes.
-
-    Attributes:
-        values: The results of the run that are on this node, by step. All chains of a run share this dictionary.
-        pack: Whether the results will leave this process. They are then encoded as soon as the function returns.
-        origin: The node that sent the chain. None: the chain cannot be handed back.
-        number: The number of the message that contained the chain.
-        direct: Returns whether outcomes reach that node without the event loop.
-        report: Receives the outcomes. None: the `report` of the executor.
-        settings: See `Calls.settings`.
-    """
-
-    run: RunId
-    calls: tuple[Call, ...]
-    values: dict[StepName, Payload]
-    pack: bool
-    origin: NodeName | None = None
-    number: int = 0
-    direct: Callable[[], bool] = lambda: False
-    report: Report | None = None
-    settings: str = ""
-    position: int = 0
-    since_s: float | None = None  # when the current call started
-    told: bool = False  # whether the start of the current call was reported
-    dropped: frozenset[int] = frozenset()  # keys of cancelled calls
-    unfetched: CallFailed | None = None  # the outcome of the first call whose input could not be fetched
-    task: asyncio.Task[None] | None = None
-    meter: Meter | None = None
-    arrived_s: float = _SET_LATER
-    executor: Executor = _SET_LATER
-    batch: Batch = _SET_LATER
-    printed: Printed = _SET_LATER
-
-    @property
-    def current(self) -> tuple[Call, float] | None:
-        """The current call, and when it started. None: it is between two calls. Other threads can read it."""
-        since_s, position = self.since_s, self.position
-        if since_s is None or since_s != self.since_s or position == len(self.calls):
-            return None  # The job has continued in the meantime.
-        return self.calls[position], since_s
-
-    @property
-    def function(self) -> FunctionName:
-        """The function of the current or the next call."""
-        return self.calls[self.position].function
-
-
-class _JobsByRun:
-    """A set of any number of jobs, in which those of one run can be found without visiting the others."""
-
-    def __init__(self) -> None:
-        self.count = 0
-        self._jobs: dict[RunId, dict[Job, None]] = {}
-
-    def add(self, job: Job) -> None:
-        self._jobs.setdefault(job.run, {})[job] = None
-        self.count += 1
-
-    def remove(self, job: Job) -> None:
-        del self._jobs[job.run][job]
-        if not self._jobs[job.run]:
-            del self._jobs[job.run]
-        self.count -= 1
-
-    def of(self, run: RunId) -> Iterable[Job]:
-        return self._jobs.get(run, ())
-
-    def all(self) -> list[Job]:
-        # Iterate over copies, because other threads may add jobs.
-        return [job for jobs in list(self._jobs.values()) for job in list(jobs)]
 
 
 class Executor:
@@ -175,11 +64,9 @@ class Executor:
         dispatcher: Gives sync functions to threads. None: the node has its own.
 
     Attributes:
-        process: The id of its process. A function can fork it.
+        caller: Makes each call.
         ended: The number of calls that have ended, successfully or not.
         late: The number of ended calls whose result was discarded, because they had been cancelled.
-        interrupts: Whether cancelled sync functions are interrupted with a KeyboardInterrupt.
-        process_state: None: the process belongs to the user, and keeps the changes that steps make to it.
         find: See FindFunction.
     """
 
@@ -195,16 +82,10 @@ class Executor:
         share_values: bool = False,
         dispatcher: Dispatcher | None = None,
     ) -> None:
-        self.process = os.getpid()
         self.ended = 0
         self.late = 0
-        self.interrupts = False
-        self.process_state: ProcessState | None = None
-        self._changed_variables = ChangedVariables()
         self._busy = busy
         self._node = node
-        self._cache = cache
-        self._share_values = share_values
         self.find = find
         self._slots = slots
         self._report = report
@@ -212,10 +93,11 @@ class Executor:
         self._dispatcher = Dispatcher(WorkerThreads(), StateLock()) if dispatcher is None else dispatcher
         self._dispatcher.workers.open()
         self._lock = self._dispatcher.lock
+        self.caller = Caller(node, self._lock, self._was_alone, cache=cache, share_values=share_values)
         self._jobs: dict[Job, None] = {}  # jobs that have a thread
         self._waiting: deque[Job] = deque()  # jobs that wait for a slot
         self._taking = runtime.Lock()  # held while a thread moves a job from `_waiting` to `_jobs`
-        self._without_slot = _JobsByRun()  # jobs that have a task, or whose inputs are being fetched
+        self._without_slot = JobsByRun()  # jobs that have a task, or whose inputs are being fetched
         self._used = 0  # slots in use; can briefly exceed `_slots` when a waiting step resumes
         self._shared_s = 0.0  # when several slots were last in use
         self._outbox: deque[tuple[Job, Outcome, float]] = deque()
@@ -287,8 +169,8 @@ class Executor:
                 self._lock.send(job.task.cancel)
             else:
                 job.batch.free_slots()
-                if self.interrupts:
-                    interrupting = partial(self._interrupt, _attempt(job.run, running[0]))
+                if self.caller.interrupts:
+                    interrupting = partial(self._interrupt, attempt_of(job.run, running[0]))
                     self._lock.send(partial(self._loop.call_soon_threadsafe, interrupting))
 
     def _interrupt(self, call: tuple[RunId, int, int], tries: int = 10) -> None:
@@ -436,7 +318,7 @@ class Executor:
             if began_s >= meter.due_s:
                 meter.read(began_s, alone=self._used == 1)
             # Not in a variable: an exception refers to this frame, and would keep itself and all arguments alive.
-            if not self._put(job, self._call(job, call, function, began_s, printed)):
+            if not self._put(job, self.caller.call(job, call, function, began_s, printed)):
                 break
         job.meter = None
         if not is_async:
@@ -521,176 +403,16 @@ class Executor:
             enter_step(job.run, call.step, call.attempt, self._node, printed)
             try:
                 # Not in a variable, as in `make_calls`.
-                if not self._put(job, await self._call_async(job, call, function, began_s, printed)):
+                if not self._put(job, await self.caller.call_async(job, call, function, began_s, printed)):
                     break
             except asyncio.CancelledError:
                 job.since_s = None
                 break
         return True
 
-    def _call(
-        self, job: Job, call: Call, function: Function | None, began_s: float, printed: Printed
-    ) -> CallReturned | CallFailed:
-        """Make a call on this thread, and return its outcome."""
-        if job.unfetched is not None and job.unfetched.key == call.key:
-            return job.unfetched
-        key = None
-        try:
-            if function is None:
-                raise _missing_function(call)
-            enter_step(job.run, call.step, call.attempt, self._node, printed)
-            run = self._enter(job, call, printed).run
-            if call.caching is not None and self._cache is not None:
-                key = self._key(job, call, function, printed)
-                if key is not None and (found := self._cache.find_now(key, call.caching)) is not None:
-                    return self._cached(job, call, found, began_s)
-            args, kwargs = self._arguments(job, call)
-            observed = None if key is None and self.process_state is None else self._observe(call, function, args, key)
-            try:
-                if self.interrupts:
-                    value = interruptible(_attempt(job.run, call), run, function, *args, **kwargs)
-                else:
-                    value = run(function, *args, **kwargs)
-            finally:
-                check_arguments(args[0] if call.function == SENT_FUNCTION else function, job.run, call.step)
-            del args, kwargs  # Otherwise, `copied_result` would copy a result that is an argument.
-            if observed is not None:
-                run(observed)
-            kept = value if type(value) in _PLAIN or self._share_values else copied_result(value)
-            return self._returned(job, call, kept, began_s, printed, key)
-        except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
-            return _raised(job, call, error, began_s, printed)
-        finally:
-            if key is not None:
-                key.end()
-            if seeding or self.process_state is not None:
-                self._leave(job, call)
-
-    async def _call_async(
-        self, job: Job, call: Call, function: Function, began_s: float, printed: Printed
-    ) -> CallReturned | CallFailed:
-        if job.unfetched is not None and job.unfetched.key == call.key:
-            return job.unfetched
-        key = None
-        try:
-            variables = self._enter(job, call, printed)
-            if call.caching is not None and self._cache is not None:
-                key = self._key(job, call, function, printed)
-                if key is not None and (found := await self._cache.find(key, call.caching)) is not None:
-                    return self._cached(job, call, found, began_s)
-            args, kwargs = self._arguments(job, call)
-            observed = self._observe(call, function, args, key)
-            try:
-                value = await awaited_in(variables, function(*args, **kwargs))
-            finally:
-                check_arguments(function, job.run, call.step)
-            del args, kwargs
-            if observed is not None:
-                variables.run(observed)
-            kept = value if self._share_values else copied_result(value)
-            return self._returned(job, call, kept, began_s, printed, key)
-        except asyncio.CancelledError as error:
-            if call.key in job.dropped:
-                raise
-            return _raised(job, call, error, began_s, printed)  # the function cancelled itself
-        except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the loop
-            return _raised(job, call, error, began_s, printed)
-        finally:
-            if key is not None:
-                key.end()
-            self._leave(job, call)
-
-    def _enter(self, job: Job, call: Call, printed: Printed) -> Context:
-        """Give a step the settings of its caller. Return its context variables, which no other step has."""
-        context = context_of(job.run, job.settings)
-        if self.process_state is not None:
-            modules.use_settings(job.settings)
-            self.process_state.begin((job.run, call.step, call.attempt), context.pandas)
-        variables = context.enter()
-        variables.run(enter_step, job.run, call.step, call.attempt, self._node, printed)
-        variables.run(capture_with, printed)
-        return variables
-
-    def _leave(self, job: Job, call: Call) -> None:
-        step = job.run, call.step, call.attempt
-        seeding.pop(step, None)
-        if self.process_state is not None:
-            self.process_state.end(step)
-
-    def _key(self, job: Job, call: Call, function: Function, printed: Printed) -> CallKey | None:
-        """Return the cache key of a call. None if it has none; the output of the step then says why."""
-        settings = context_of(job.run, job.settings).settings
-        try:
-            return key_of(job.run, call, function, job.values, settings, shared=self._share_values)
-        except NotComparableError as error:
-            printed.write(f"not cached: {error}\n")
-            return None
-
-    def _cached(self, job: Job, call: Call, found: Payload, began_s: float) -> CallReturned:
-        self._discard_inputs(job, call)
-        job.values[call.step] = found
-        large = job.pack and found.size_bytes > INLINE_BYTES
-        value, usage = (None, Usage(out_bytes=found.size_bytes)) if large else (found, None)
-        waited_s, found_s = began_s - job.arrived_s, runtime.monotonic() - began_s
-        return CallReturned(call.key, call.attempt, waited_s, found_s, 0.0, value, cached=True, usage=usage)
-
-    def _observe(self, call: Call, function: Function, args: Any, key: CallKey | None) -> Callable[[], None] | None:
-        """Begin to observe the variables of a function. Return what must be called when it has returned."""
-        if key is not None:
-            key.begin()
-        if self.process_state is None:
-            return None
-        return self._changed_variables.before(args[0] if call.function == SENT_FUNCTION else function)
-
-    def _arguments(self, job: Job, call: Call) -> tuple[Any, dict[str, Any]]:
-        arguments = call.arguments.arguments(job.values if call.refers else None, self._share_values)
-        if call.discards:
-            self._discard_inputs(job, call)
-        return arguments
-
-    def _discard_inputs(self, job: Job, call: Call) -> None:
-        for step in call.discards:
-            with self._lock:
-                if call.key not in job.dropped:  # Otherwise, the next attempt may have arrived, and needs the result.
-                    job.values.pop(step, None)
-
-    def _returned(
-        self, job: Job, call: Call, value: Any, began_s: float, printed: Printed, key: CallKey | None
-    ) -> CallReturned:
-        if os.getpid() != self.process:
-            _end_child(None)
-        ran_s = runtime.monotonic() - began_s
-        usage = None if ran_s < MEASURED_S else self.usage(job, began_s, ran_s)
-        payload: Payload | None = Payload(value)
-        assert payload is not None
-        try:
-            if type(value) not in _PLAIN:
-                check_serialisable(value, "its result")
-            if key is not None:
-                payload.fingerprint()  # Now, so that it travels with the result.
-            if job.pack:
-                payload.pack()
-        except CannotTravelError as exc:
-            raise UnserialisableResultError(
-                f"step {call.step!r}: {call.function} returned a value that cannot be sent to another node: "
-                f"{exc.path} is {exc.culprit}. Return plain data",
-                step=call.step,
-            ) from None
-        job.values[call.step] = payload
-        if key is not None and self._cache is not None and (why := key.end() or self._cache.keep(key, payload)):
-            printed.write(f"not cached: {why}\n")
-        if job.pack and (usage is not None or payload.size_bytes > INLINE_BYTES):
-            usage = usage or Usage()
-            usage.out_bytes = payload.size_bytes
-            if usage.out_bytes > INLINE_BYTES:
-                payload = None
-        waited_s = began_s - job.arrived_s
-        return CallReturned(call.key, call.attempt, waited_s, ran_s, 0.0, payload, printed.take(), False, usage)
-
-    def usage(self, job: Job, began_s: float, ran_s: float) -> Usage:
-        """Return the processor time and the memory of a step that has just ended, if its function is not async."""
-        alone = self._used == 1 and self._shared_s <= began_s
-        return Usage() if job.meter is None else job.meter.usage(ran_s, alone=alone)
+    def _was_alone(self, since_s: float) -> bool:
+        """Whether only one slot has been in use since this time."""
+        return self._used == 1 and self._shared_s <= since_s
 
     def _put(self, job: Job, outcome: CallReturned | CallFailed) -> bool:
         """Store an outcome for the next report. Return whether the chain continues."""
@@ -746,65 +468,3 @@ class Executor:
 
 def _started(job: Job, call: Call, at_s: float) -> CallStarted:
     return CallStarted(call.key, call.attempt, at_s - job.arrived_s)
-
-
-def _raised(job: Job, call: Call, error: BaseException, began_s: float, printed: Printed) -> CallFailed:
-    if os.getpid() != job.executor.process:
-        _end_child(error)
-    ran_s = runtime.monotonic() - began_s
-    _strip_internal_frames(error)
-    description = failure(error)
-    exception = error if isinstance(error, Exception) else _replacement(error)
-    return CallFailed(
-        call.key,
-        call.attempt,
-        began_s - job.arrived_s,
-        ran_s,
-        0.0,
-        Payload(exception),
-        description,
-        printed.take(),
-        None if ran_s < MEASURED_S else job.executor.usage(job, began_s, ran_s),
-    )
-
-
-_INTERNAL_FILES = (__file__, interruptible.__code__.co_filename, awaited_in.__code__.co_filename)
-
-
-def _strip_internal_frames(error: BaseException) -> None:
-    frames = error.__traceback__
-    while frames is not None and frames.tb_frame.f_code.co_filename in _INTERNAL_FILES:
-        frames = frames.tb_next
-    # `error.__setattr__` would fail for a frozen dataclass.
-    BaseException.__setattr__(error, "__traceback__", frames)
-
-
-def _end_child(error: BaseException | None) -> NoReturn:
-    """End a process that the function has forked, as Python ends a program. Only its parent reports the outcome."""
-    code = 0 if error is None else 1
-    if isinstance(error, SystemExit) and (error.code is None or isinstance(error.code, int)):
-        code = error.code or 0
-    elif error is not None:
-        traceback.print_exception(error)
-    sys.stdout.flush()
-    sys.stderr.flush()
-    os._exit(code)
-
-
-def _replacement(error: BaseException) -> RemoteError:
-    """Return the replacement for a SystemExit or KeyboardInterrupt, which must not end the process of the caller."""
-    name = type(error).__name__
-    arguments = ", ".join(map(reprlib.repr, error.args))
-    stand_in = RemoteError(f"the function raised {name}({arguments})", type_name=name)
-    return stand_in.with_traceback(error.__traceback__)
-
-
-def _attempt(run: RunId, call: Call) -> tuple[RunId, int, int]:
-    """Identify an attempt of a call. A late interrupt of one attempt must not reach the next."""
-    return run, call.key, call.attempt
-
-
-def _missing_function(call: Call) -> UnknownFunctionError:
-    return UnknownFunctionError(
-        f"step {call.step!r}: the node no longer has a function {call.function!r}", step=call.step
-    )

@@ -61,8 +61,9 @@ from mpreg_lab.workflow.scheduler import retry_advice
 
 from .calls import Report
 from .dispatcher import Dispatcher
-from .executor import Executor, Job
+from .executor import Executor
 from .functions import Function
+from .jobs import Job
 from .state_lock import StateLock
 
 if TYPE_CHECKING:

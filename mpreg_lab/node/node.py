@@ -55,11 +55,11 @@ from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, RunId, 
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 
 from .cache import Cache
+from .caller import INTERNAL
 from .calls import NodeCalls, Origin, Report, failed_calls
 from .client_runs import ClientRuns, RunObserver
 from .cluster_peers import ClusterPeers, Dial, IsBusy
 from .dispatcher import Dispatcher
-from .executor import INTERNAL
 from .functions import BUILTINS, Function, FunctionTable, function_name
 from .mpreg_peers import MpregPeers
 from .router import Router
@@ -624,7 +624,7 @@ class Node:
             for name, function in functions.items():
                 self.register(function, name=name, resources=message.resources.get(name, ()))
             self.loading_s += took_s
-            self.calls.executor.interrupts = self.loading_s > _QUICK_START_S
+            self.calls.executor.caller.interrupts = self.loading_s > _QUICK_START_S
             return Done(message.u)
 
         self.background.reply(peer, message.u, registered())

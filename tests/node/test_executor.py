@@ -14,8 +14,10 @@ import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.errors import RemoteError, UnknownFunctionError, UnserialisableResultError
-from mpreg_lab.node.executor import INLINE_BYTES, Executor, Job
+from mpreg_lab.node.caller import INLINE_BYTES
+from mpreg_lab.node.executor import Executor
 from mpreg_lab.node.functions import FunctionTable
+from mpreg_lab.node.jobs import Job
 from mpreg_lab.protocol.messages import Call, CallFailed, CallHandedBack, CallReturned, CallStarted
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
@@ -234,7 +236,7 @@ def fail() -> None:
 
 @pytest.mark.parametrize("interrupts", [False, True])
 async def test_a_failure_has_the_exception_and_its_text(bench, interrupts):
-    bench.executor.interrupts = interrupts
+    bench.executor.caller.interrupts = interrupts
     bench.submit(bench.call(fail))
     (outcome,) = await bench.ended()
     error = outcome.error.value()
@@ -394,7 +396,7 @@ async def test_the_interrupt_of_a_cancelled_call_does_not_reach_its_next_attempt
             pass
         return "done"
 
-    bench.executor.interrupts = True
+    bench.executor.caller.interrupts = True
     first = bench.call(work, 0)
     bench.submit(first)
     assert begun[0].wait(30)

@@ -1,0 +1,153 @@
+"""Calls the function of a step: its arguments, the call, the copy of its result, and its failure.
+
+All engines use these functions, so that a step behaves the same everywhere.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+import reprlib
+import sys
+import traceback
+from collections.abc import Awaitable, Callable, Collection
+from contextvars import Context
+from typing import Any, NoReturn
+
+from mpreg_lab.errors import RemoteError
+from mpreg_lab.protocol.copying import IMMUTABLE, Memo, copied, copied_arguments, copied_result
+from mpreg_lab.protocol.differences import check_arguments, received
+from mpreg_lab.types import RunId, StepName
+from mpreg_lab.workflow.model import follow, substitute
+from mpreg_lab.workflow.record import Failure
+
+from .caller_context import awaited_in
+from .interrupt import interruptible
+from .output import failure
+
+Arguments = tuple[Any, dict[str, Any]]
+"""The positional and keyword arguments, from `arguments_of` or `Payload.arguments`."""
+Observe = Callable[[Any], Callable[[], object] | None]
+"""Receives the function just before its call. May return a function that is called when it has returned."""
+
+
+def arguments_of(args: tuple[Any, ...], kwargs: Any, result_of: Callable[[StepName], Any] | None) -> Arguments:
+    """Return copies of the arguments of a step, with copies of results in place of references.
+
+    Args:
+        result_of: Returns the result of a step. None: there are no references.
+    """
+    return received(_copies, args, kwargs, result_of)
+
+
+def _copies(memo: Memo, args: tuple[Any, ...], kwargs: Any, result_of: Callable[[StepName], Any] | None) -> Any:
+    arguments = copied_arguments(args, kwargs, memo)
+    if result_of is None:
+        return arguments
+    return substitute(arguments, lambda ref: copied(follow(result_of(ref.step), ref), memo))
+
+
+def invoke(  # each step pays for keywords
+    function: Callable[..., Any],
+    arguments: Arguments,
+    run: RunId,
+    step: StepName,
+    variables: Context,
+    is_sent: bool = False,
+    share: bool = False,
+    observe: Observe | None = None,
+    interrupt_key: object = None,
+) -> Any:
+    """Call a function on this thread. Return its result in a form that the function can no longer modify.
+
+    Args:
+        arguments: Do not keep them in a variable. Otherwise, a result that is an argument is copied once more.
+        variables: The context variables of the function.
+        is_sent: Whether the function only calls its first argument, which is the function of the user.
+        share: Whether the result is returned without a copy.
+        interrupt_key: The key with which `interrupt` ends the call. None: it cannot be interrupted.
+    """
+    args, kwargs = arguments
+    observed = None if observe is None else observe(args[0] if is_sent else function)
+    try:
+        if interrupt_key is None:
+            value = variables.run(function, *args, **kwargs)
+        else:
+            value = interruptible(interrupt_key, variables.run, function, *args, **kwargs)
+    finally:
+        check_arguments(args[0] if is_sent else function, run, step)
+    del arguments, args, kwargs  # Otherwise, `copied_result` would copy a result that is an argument.
+    if observed is not None:
+        variables.run(observed)
+    return value if share or type(value) in IMMUTABLE else copied_result(value)
+
+
+async def invoke_async(
+    function: Callable[..., Any],
+    arguments: Arguments,
+    run: RunId,
+    step: StepName,
+    *,
+    variables: Context | None = None,
+    share: bool = False,
+    observe: Observe | None = None,
+    wait: Callable[[Awaitable[Any]], Awaitable[Any]] | None = None,
+) -> Any:
+    """Like `invoke`, but await the result of the function if it is awaitable.
+
+    Args:
+        variables: The context variables while the result is awaited. None: those of the current task.
+        wait: Wraps the awaitable, for example to cancel it.
+    """
+    args, kwargs = arguments
+    observed = None if observe is None else observe(function)
+    try:
+        value = function(*args, **kwargs)
+        if inspect.isawaitable(value):
+            if variables is not None:
+                value = awaited_in(variables, value)
+            value = await (value if wait is None else wait(value))
+    finally:
+        check_arguments(function, run, step)
+    del arguments, args, kwargs  # as in `invoke`
+    if observed is not None:
+        observed() if variables is None else variables.run(observed)
+    return value if share else copied_result(value)
+
+
+_INTERNAL_FILES = (__file__, interruptible.__code__.co_filename, awaited_in.__code__.co_filename)
+
+
+def reportable(error: BaseException, files: Collection[str]) -> tuple[Exception, Failure]:
+    """Return the exception that the caller of a failed step receives, and its description.
+
+    Args:
+        files: The files of the engine. The traceback begins after their frames and those of this module.
+    """
+    frames = error.__traceback__
+    while frames is not None and ((file := frames.tb_frame.f_code.co_filename) in files or file in _INTERNAL_FILES):
+        frames = frames.tb_next
+    # `error.__setattr__` would fail for a frozen dataclass.
+    BaseException.__setattr__(error, "__traceback__", frames)
+    description = failure(error)
+    return error if isinstance(error, Exception) else _replacement(error), description
+
+
+def _replacement(error: BaseException) -> RemoteError:
+    """Return the replacement for a SystemExit or KeyboardInterrupt, which must not end the process of the caller."""
+    name = type(error).__name__
+    arguments = ", ".join(map(reprlib.repr, error.args))
+    stand_in = RemoteError(f"the function raised {name}({arguments})", type_name=name)
+    return stand_in.with_traceback(error.__traceback__)
+
+
+def end_child(error: BaseException | None) -> NoReturn:
+    """End a process that the function has forked, as Python ends a program. Only its parent reports the outcome."""
+    code = 0 if error is None else 1
+    if isinstance(error, SystemExit) and (error.code is None or isinstance(error.code, int)):
+        code = error.code or 0
+    elif error is not None:
+        traceback.print_exception(error)
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(code)

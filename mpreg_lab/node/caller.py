@@ -1,0 +1,283 @@
+"""Makes one call on a node: gives it its context, looks in the cache, invokes the function, and keeps its result."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+from collections.abc import Callable
+from contextvars import Context
+from typing import Any
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.caller_context import context_of
+from mpreg_lab.engine.invoke import Arguments, Observe, end_child, invoke, invoke_async, reportable
+from mpreg_lab.engine.output import Printed, capture_with
+from mpreg_lab.engine.seeds import seeding
+from mpreg_lab.errors import NodeLostError, UnknownFunctionError, UnserialisableResultError
+from mpreg_lab.protocol.messages import (
+    Call,
+    CallFailed,
+    CallReturned,
+)
+from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.step_context import enter_step
+from mpreg_lab.types import NodeName, RunId
+from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
+from mpreg_lab.workflow.record import MEASURED_S, Usage
+
+from .cache import Cache
+from .call_keys import CallKey, NotComparableError, key_of
+from .changed_variables import ChangedVariables
+from .functions import Function
+from .jobs import Job
+from .module_copies import modules
+from .process_state import ProcessState
+from .state_lock import StateLock
+
+INLINE_BYTES = 64 * 1024
+"""Packed results up to this size are sent with their outcome. Larger ones stay on the node until they are fetched."""
+_PLAIN = frozenset((int, float, str, bool, type(None)))
+
+
+def _call_sent_function(function: Function, /, *args: Any, **kwargs: Any) -> Any:
+    result = function(*args, **kwargs)
+    return asyncio.run(result) if inspect.iscoroutine(result) else result
+
+
+def _get_earlier_result(step: str) -> None:
+    raise NodeLostError(
+        f"the result of step {step!r} of an earlier run was lost or discarded. Run that workflow again: run.rerun()",
+        step=step,
+    )
+
+
+INTERNAL: dict[str, Function] = {SENT_FUNCTION: _call_sent_function, EARLIER_RESULT: _get_earlier_result}
+"""See INTERNAL_FUNCTIONS."""
+
+
+class Caller:
+    """Makes the calls of one node, on any thread, and returns their outcomes.
+
+    Args:
+        node: The name of the node, for `current_step()`.
+        was_alone: Returns whether only one slot of the node has been in use since a time.
+        cache: The cache for results of equal calls. None: nothing is cached.
+        share_values: Whether functions receive the original values instead of copies.
+
+    Attributes:
+        interrupts: Whether cancelled sync functions are interrupted with a KeyboardInterrupt.
+        process_state: None: the process belongs to the user, and keeps the changes that steps make to it.
+    """
+
+    def __init__(
+        self,
+        node: NodeName,
+        lock: StateLock,
+        was_alone: Callable[[float], bool],
+        *,
+        cache: Cache | None,
+        share_values: bool,
+    ) -> None:
+        self.interrupts = False
+        self.process_state: ProcessState | None = None
+        self._process = os.getpid()  # A function can fork it.
+        self._changed_variables = ChangedVariables()
+        self._node = node
+        self._lock = lock
+        self._was_alone = was_alone
+        self._cache = cache
+        self._share_values = share_values
+
+    def call(
+        self, job: Job, call: Call, function: Function | None, began_s: float, printed: Printed
+    ) -> CallReturned | CallFailed:
+        """Make a call on this thread, and return its outcome."""
+        if job.unfetched is not None and job.unfetched.key == call.key:
+            return job.unfetched
+        key = None
+        try:
+            if function is None:
+                raise _missing_function(call)
+            enter_step(job.run, call.step, call.attempt, self._node, printed)
+            variables = self._enter(job, call, printed)
+            if call.caching is not None and self._cache is not None:
+                key = self._key(job, call, function, printed)
+                if key is not None and (found := self._cache.find_now(key, call.caching)) is not None:
+                    return self._cached(job, call, found, began_s)
+            value = invoke(
+                function,
+                self._arguments(job, call),
+                job.run,
+                call.step,
+                variables,
+                call.function == SENT_FUNCTION,
+                self._share_values,
+                None if key is None and self.process_state is None else self._observer(key),
+                attempt_of(job.run, call) if self.interrupts else None,
+            )
+            return self._returned(job, call, value, began_s, printed, key)
+        except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
+            return self._raised(job, call, error, began_s, printed)
+        finally:
+            if key is not None:
+                key.end()
+            if seeding or self.process_state is not None:
+                self._leave(job, call)
+
+    async def call_async(
+        self, job: Job, call: Call, function: Function, began_s: float, printed: Printed
+    ) -> CallReturned | CallFailed:
+        """Await a call of an async function, and return its outcome."""
+        if job.unfetched is not None and job.unfetched.key == call.key:
+            return job.unfetched
+        key = None
+        try:
+            variables = self._enter(job, call, printed)
+            if call.caching is not None and self._cache is not None:
+                key = self._key(job, call, function, printed)
+                if key is not None and (found := await self._cache.find(key, call.caching)) is not None:
+                    return self._cached(job, call, found, began_s)
+            value = await invoke_async(
+                function,
+                self._arguments(job, call),
+                job.run,
+                call.step,
+                variables=variables,
+                share=self._share_values,
+                observe=self._observer(key),
+            )
+            return self._returned(job, call, value, began_s, printed, key)
+        except asyncio.CancelledError as error:
+            if call.key in job.dropped:
+                raise
+            return self._raised(job, call, error, began_s, printed)  # the function cancelled itself
+        except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the loop
+            return self._raised(job, call, error, began_s, printed)
+        finally:
+            if key is not None:
+                key.end()
+            self._leave(job, call)
+
+    def _enter(self, job: Job, call: Call, printed: Printed) -> Context:
+        """Give a step the settings of its caller. Return its context variables, which no other step has."""
+        context = context_of(job.run, job.settings)
+        if self.process_state is not None:
+            modules.use_settings(job.settings)
+            self.process_state.begin((job.run, call.step, call.attempt), context.pandas)
+        variables = context.enter()
+        variables.run(enter_step, job.run, call.step, call.attempt, self._node, printed)
+        variables.run(capture_with, printed)
+        return variables
+
+    def _leave(self, job: Job, call: Call) -> None:
+        step = job.run, call.step, call.attempt
+        seeding.pop(step, None)
+        if self.process_state is not None:
+            self.process_state.end(step)
+
+    def _key(self, job: Job, call: Call, function: Function, printed: Printed) -> CallKey | None:
+        """Return the cache key of a call. None if it has none; the output of the step then says why."""
+        settings = context_of(job.run, job.settings).settings
+        try:
+            return key_of(job.run, call, function, job.values, settings, shared=self._share_values)
+        except NotComparableError as error:
+            printed.write(f"not cached: {error}\n")
+            return None
+
+    def _cached(self, job: Job, call: Call, found: Payload, began_s: float) -> CallReturned:
+        self._discard_inputs(job, call)
+        job.values[call.step] = found
+        large = job.pack and found.size_bytes > INLINE_BYTES
+        value, usage = (None, Usage(out_bytes=found.size_bytes)) if large else (found, None)
+        waited_s, found_s = began_s - job.arrived_s, runtime.monotonic() - began_s
+        return CallReturned(call.key, call.attempt, waited_s, found_s, 0.0, value, cached=True, usage=usage)
+
+    def _observer(self, key: CallKey | None) -> Observe | None:
+        """Return what observes the variables of a function during its call. None: they need not be observed."""
+        observe = None if self.process_state is None else self._changed_variables.before
+        if key is None:
+            return observe
+
+        def observe_for_key(function: Function) -> Callable[[], object] | None:
+            key.begin()
+            return None if observe is None else observe(function)
+
+        return observe_for_key
+
+    def _arguments(self, job: Job, call: Call) -> Arguments:
+        arguments = call.arguments.arguments(job.values if call.refers else None, self._share_values)
+        if call.discards:
+            self._discard_inputs(job, call)
+        return arguments
+
+    def _discard_inputs(self, job: Job, call: Call) -> None:
+        for step in call.discards:
+            with self._lock:
+                if call.key not in job.dropped:  # Otherwise, the next attempt may have arrived, and needs the result.
+                    job.values.pop(step, None)
+
+    def _returned(
+        self, job: Job, call: Call, value: Any, began_s: float, printed: Printed, key: CallKey | None
+    ) -> CallReturned:
+        if os.getpid() != self._process:
+            end_child(None)
+        ran_s = runtime.monotonic() - began_s
+        usage = None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s)
+        payload: Payload | None = Payload(value)
+        assert payload is not None
+        try:
+            if type(value) not in _PLAIN:
+                check_serialisable(value, "its result")
+            if key is not None:
+                payload.fingerprint()  # Now, so that it travels with the result.
+            if job.pack:
+                payload.pack()
+        except CannotTravelError as exc:
+            raise UnserialisableResultError(
+                f"step {call.step!r}: {call.function} returned a value that cannot be sent to another node: "
+                f"{exc.path} is {exc.culprit}. Return plain data",
+                step=call.step,
+            ) from None
+        job.values[call.step] = payload
+        if key is not None and self._cache is not None and (why := key.end() or self._cache.keep(key, payload)):
+            printed.write(f"not cached: {why}\n")
+        if job.pack and (usage is not None or payload.size_bytes > INLINE_BYTES):
+            usage = usage or Usage()
+            usage.out_bytes = payload.size_bytes
+            if usage.out_bytes > INLINE_BYTES:
+                payload = None
+        waited_s = began_s - job.arrived_s
+        return CallReturned(call.key, call.attempt, waited_s, ran_s, 0.0, payload, printed.take(), False, usage)
+
+    def _raised(self, job: Job, call: Call, error: BaseException, began_s: float, printed: Printed) -> CallFailed:
+        if os.getpid() != self._process:
+            end_child(error)
+        ran_s = runtime.monotonic() - began_s
+        exception, description = reportable(error, (__file__,))
+        return CallFailed(
+            call.key,
+            call.attempt,
+            began_s - job.arrived_s,
+            ran_s,
+            0.0,
+            Payload(exception),
+            description,
+            printed.take(),
+            None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s),
+        )
+
+    def _usage(self, job: Job, began_s: float, ran_s: float) -> Usage:
+        """Return the processor time and the memory of a step that has just ended, if its function is not async."""
+        return Usage() if job.meter is None else job.meter.usage(ran_s, alone=self._was_alone(began_s))
+
+
+def attempt_of(run: RunId, call: Call) -> tuple[RunId, int, int]:
+    """Identify an attempt of a call. A late interrupt of one attempt must not reach the next."""
+    return run, call.key, call.attempt
+
+
+def _missing_function(call: Call) -> UnknownFunctionError:
+    return UnknownFunctionError(
+        f"step {call.step!r}: the node no longer has a function {call.function!r}", step=call.step
+    )
