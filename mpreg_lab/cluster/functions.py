@@ -6,9 +6,9 @@ import functools
 import sys
 import weakref
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from types import ModuleType
 from typing import Any
 
@@ -19,16 +19,16 @@ from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import BUILTINS, Function, describe
 from mpreg_lab.protocol.fingerprint import CONSTANTS, only_references
 from mpreg_lab.protocol.parts import Parts, parts_of
-from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable, is_plain
-from mpreg_lab.types import FunctionName, Resource
+from mpreg_lab.protocol.payload import CannotTravelError, Payload, is_plain
+from mpreg_lab.types import FunctionName
 from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 
 from .late_variables import LateVariables
 from .launcher import Handle, Launcher, Location
+from .sent_functions import Registration, SentFunctions
 from .shared_state import SharedState, Use, has_shared, shared_state_of, warn_of_change
-from .spec import NodeSpec
 from .variables import FUNCTIONS, namesake, with_current_variables
 from .versions import FunctionVersions, functions_of_program
 
@@ -305,65 +305,3 @@ class FunctionRegistry:
 def _is_object(function: Function) -> bool:
     """Whether a function is an object that can be called, or a method of an object."""
     return not attribute_of(function, "__name__") or not isinstance(attribute_of(function, "__self__", sys), ModuleType)
-
-
-@dataclass(frozen=True)
-class Registration:
-    """A function and the nodes that offer it."""
-
-    function: Function
-    resources: frozenset[Resource]
-    nodes: frozenset[str] | None
-    """None: all nodes that hold the resources."""
-    as_sent: Function | None = None
-    """A snapshot of the function and its variables as last sent, for nodes that start later. None: use `function`."""
-
-    def belongs_on(self, node: NodeSpec) -> bool:
-        return self.resources <= node.resources and (self.nodes is None or node.name in self.nodes)
-
-
-class SentFunctions:
-    """Functions that are sent to nodes. They are packed together, and only once for all nodes in other processes."""
-
-    def __init__(self, registrations: Mapping[FunctionName, Registration]) -> None:
-        self.registrations = registrations
-        self.functions = {
-            name: placed.function if placed.as_sent is None else placed.as_sent
-            for name, placed in registrations.items()
-        }
-        self.resources = {name: tuple(sorted(placed.resources)) for name, placed in registrations.items()}
-
-    def payloads(self) -> Iterator[Payload]:
-        """Yield the packed functions, followed by other forms for nodes that cannot load them.
-
-        Raises:
-            FunctionError: If they refer to an object that cannot be sent.
-        """
-        yield self._by_name
-        if len(self.functions) == 1:  # Several functions are retried one by one, as only some may need this.
-            yield self._as_code
-
-    @functools.cached_property
-    def _by_name(self) -> Payload:
-        payload = Payload(self.functions)
-        try:
-            payload.pack()
-        except CannotTravelError as exc:
-            for name, function in self.functions.items():
-                try:
-                    check_serialisable(function, name)
-                except CannotTravelError as found:
-                    raise FunctionError(
-                        f"function {name!r} cannot be sent to the process of a node: {found.path} is {found.culprit}. "
-                        "Create such objects inside the function"
-                    ) from None
-            raise FunctionError(f"a function cannot be sent to the process of a node: {exc}") from exc
-        return payload
-
-    @functools.cached_property
-    def _as_code(self) -> Payload:
-        """The functions for nodes that cannot import their module, such as a script."""
-        try:
-            return Payload.as_code(self.functions, *{function.__module__ for function in self.functions.values()})
-        except CannotTravelError as exc:
-            raise FunctionError(f"a function cannot be sent to the process of a node as code: {exc}") from exc

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping, Sequenc
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import msgspec
 
@@ -30,10 +30,8 @@ from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import FunctionName, NodeName, Secret
 from mpreg_lab.workflow.record import FaultNote
 
+from .sent_functions import SentFunctions
 from .spec import NodeSpec
-
-if TYPE_CHECKING:
-    from .functions import SentFunctions
 
 CLIENT = "client"
 """The name of the client in the cluster object, as the end of a link."""

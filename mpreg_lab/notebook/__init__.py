@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING
+
+from .shell import notebook_shell as notebook_shell
 
 if TYPE_CHECKING:
     import threading
     from collections.abc import Callable
     from pdb import Pdb
-
-    from IPython.core.interactiveshell import InteractiveShell
 
     from mpreg_lab.client.frontend import Waitable, Watchable
     from mpreg_lab.client.history import OtherRun
@@ -20,16 +19,6 @@ if TYPE_CHECKING:
 
     from .cluster_display import ClusterDisplay
     from .widgets.run_view import RunView
-
-
-def notebook_shell() -> InteractiveShell | None:
-    """Return the shell of a notebook, whose outputs can be updated. None in a terminal or a script."""
-    if "IPython" not in sys.modules:
-        return None
-    from IPython.core.getipython import get_ipython
-
-    shell = get_ipython()
-    return None if getattr(shell, "kernel", None) is None else shell
 
 
 class NotebookFrontend:

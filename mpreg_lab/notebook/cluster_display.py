@@ -17,7 +17,7 @@ from mpreg_lab.view.cluster import ActionProgress, ActionRequest, cluster_html, 
 from mpreg_lab.view.cluster_status import ClusterStatus, NodeState
 from mpreg_lab.view.style import line
 
-from . import notebook_shell
+from .shell import notebook_shell
 
 if TYPE_CHECKING:
     from .widgets.cluster_view import ClusterView

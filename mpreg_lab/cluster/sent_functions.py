@@ -1,0 +1,76 @@
+"""The registered functions of a cluster, in the form in which launchers pass them to nodes."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+from mpreg_lab.errors import FunctionError
+from mpreg_lab.node.functions import Function
+from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.types import FunctionName, Resource
+
+from .spec import NodeSpec
+
+
+@dataclass(frozen=True)
+class Registration:
+    """A function and the nodes that offer it."""
+
+    function: Function
+    resources: frozenset[Resource]
+    nodes: frozenset[str] | None
+    """None: all nodes that hold the resources."""
+    as_sent: Function | None = None
+    """A snapshot of the function and its variables as last sent, for nodes that start later. None: use `function`."""
+
+    def belongs_on(self, node: NodeSpec) -> bool:
+        return self.resources <= node.resources and (self.nodes is None or node.name in self.nodes)
+
+
+class SentFunctions:
+    """Functions that are sent to nodes. They are packed together, and only once for all nodes in other processes."""
+
+    def __init__(self, registrations: Mapping[FunctionName, Registration]) -> None:
+        self.registrations = registrations
+        self.functions = {
+            name: placed.function if placed.as_sent is None else placed.as_sent
+            for name, placed in registrations.items()
+        }
+        self.resources = {name: tuple(sorted(placed.resources)) for name, placed in registrations.items()}
+
+    def payloads(self) -> Iterator[Payload]:
+        """Yield the packed functions, followed by other forms for nodes that cannot load them.
+
+        Raises:
+            FunctionError: If they refer to an object that cannot be sent.
+        """
+        yield self._by_name
+        if len(self.functions) == 1:  # Several functions are retried one by one, as only some may need this.
+            yield self._as_code
+
+    @functools.cached_property
+    def _by_name(self) -> Payload:
+        payload = Payload(self.functions)
+        try:
+            payload.pack()
+        except CannotTravelError as exc:
+            for name, function in self.functions.items():
+                try:
+                    check_serialisable(function, name)
+                except CannotTravelError as found:
+                    raise FunctionError(
+                        f"function {name!r} cannot be sent to the process of a node: {found.path} is {found.culprit}. "
+                        "Create such objects inside the function"
+                    ) from None
+            raise FunctionError(f"a function cannot be sent to the process of a node: {exc}") from exc
+        return payload
+
+    @functools.cached_property
+    def _as_code(self) -> Payload:
+        """The functions for nodes that cannot import their module, such as a script."""
+        try:
+            return Payload.as_code(self.functions, *{function.__module__ for function in self.functions.values()})
+        except CannotTravelError as exc:
+            raise FunctionError(f"a function cannot be sent to the process of a node as code: {exc}") from exc
