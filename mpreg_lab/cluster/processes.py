@@ -21,7 +21,7 @@ import msgspec
 from mpreg_lab import runtime
 from mpreg_lab.engine.output import MATPLOTLIB_BACKEND
 from mpreg_lab.errors import ClusterError, ClusterSpecError, ConnectError, FunctionError
-from mpreg_lab.node.cluster_peers import Dial
+from mpreg_lab.node.connections import Dial
 from mpreg_lab.node.module_copies import Differences
 from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import (
@@ -502,7 +502,7 @@ class ProcessLauncher(Launcher):
     async def open(self) -> None:
         entry = await self._here.start(NodeSpec(NodeName(CLIENT), slots=0))
         self.entries, self._coordinator = (entry,), entry.node
-        entry.node.restart_to_cancel, entry.node.losing = self._restart_to_cancel, self._losing
+        entry.node.sender.restart_to_cancel, entry.node.losing = self._restart_to_cancel, self._losing
 
     async def start(self, spec: NodeSpec) -> ProcessHandle:
         spare = self._spare

@@ -20,11 +20,13 @@ from mpreg_lab.protocol.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName
 
+from .background import Background
+from .cluster_peers import ClusterPeers
+
 if TYPE_CHECKING:
     from mpreg_lab.store import CacheFolder
 
     from .call_keys import CallKey
-    from .node import Node
 
 CACHE_BYTES = 256 << 20
 """The maximum size of the cache of one node. The least recently used results are removed first."""
@@ -107,8 +109,12 @@ class Cache:
         folder: Keeps all results, even after the cluster has stopped. None: there is no such folder.
     """
 
-    def __init__(self, node: Node, folder: CacheFolder | None = None) -> None:
-        self._node = node
+    def __init__(
+        self, name: NodeName, peers: ClusterPeers, background: Background, folder: CacheFolder | None = None
+    ) -> None:
+        self._name = name
+        self._peers = peers
+        self._background = background
         self._folder = folder
         self._loop = asyncio.get_running_loop()
         self._results = KeptResults()
@@ -130,12 +136,12 @@ class Cache:
 
     async def _find(self, key: str, ttl_s: float | None) -> Payload | None:
         node = self._keeper(key)
-        if node == self._node.name:
+        if node == self._name:
             packed = self._results.get(key, runtime.monotonic(), ttl_s)
             return None if packed is None else Payload.packed(*packed)
         try:
             async with asyncio.timeout(ANSWER_S):
-                reply = await self._node.peers.ask(node, Recall(runtime.token_hex(8), key, ttl_s))
+                reply = await self._peers.ask(node, Recall(runtime.token_hex(8), key, ttl_s))
         except (MpregError, TimeoutError):
             return None
         return reply.value if isinstance(reply, Recalled) else None
@@ -186,22 +192,22 @@ class Cache:
     async def clear(self) -> None:
         """Remove all results on all nodes."""
         self._clear()
-        others = [member.name for member in self._node.own_members if member.name != self._node.name]
-        asked = (self._node.peers.ask(node, ClearCache(runtime.token_hex(8), everywhere=False)) for node in others)
+        others = [member.name for member in self._peers.own_members if member.name != self._name]
+        asked = (self._peers.ask(node, ClearCache(runtime.token_hex(8), everywhere=False)) for node in others)
         for reply in await asyncio.gather(*asked, return_exceptions=True):
             if isinstance(reply, BaseException) and not isinstance(reply, ConnectionError):
                 raise reply
 
     def _put(self, key: str, packed: Packed) -> None:
         node = self._keeper(key)
-        if node == self._node.name:
+        if node == self._name:
             self._results.put(key, packed, runtime.monotonic())
         else:
-            self._node.peers.tell(node, Keep(key, Payload.packed(*packed)))
+            self._peers.tell(node, Keep(key, Payload.packed(*packed)))
 
     def _keeper(self, key: str) -> NodeName:
         # A node that has left the cluster has no members, not even itself.
-        return keeper(key, [member.name for member in self._node.own_members] or [self._node.name])
+        return keeper(key, [member.name for member in self._peers.own_members] or [self._name])
 
     # --- messages ---
 
@@ -213,7 +219,7 @@ class Cache:
         self._results.put(message.key, message.value.pack(), runtime.monotonic())
 
     def _on_clear_cache(self, peer: Peer, message: ClearCache) -> None:
-        self._node.background.reply(peer, message.u, self._cleared(message))
+        self._background.reply(peer, message.u, self._cleared(message))
 
     async def _cleared(self, message: ClearCache) -> Done:
         if message.everywhere:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.output import failure
@@ -36,25 +36,24 @@ from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName, RunId, StepName
 
 from . import executor
+from .background import Background
 from .cache import Cache
 from .call_keys import forget_run
+from .cluster_peers import ClusterPeers
 from .dispatcher import Dispatcher
 from .executor import Executor
 from .functions import FunctionTable
 from .jobs import Job
 
-if TYPE_CHECKING:
-    from .node import Node
-
 NOT_SENT = -1
 """The message number of calls that were passed on without a message."""
-_LOOK_AGAIN_S = 1.0
-"""How long an outcome waits if the link to its node is cut."""
 _TRIM_S = 2.0
 """The interval at which the memory of discarded results is returned to the system."""
 
 Report = Callable[[list[Outcome]], None]
 """Sends the outcomes of calls to the node that coordinates their run."""
+FetchResult = Callable[[NodeName, RunId, StepName, tuple[int, ...]], Awaitable[Payload]]
+"""See `Sender.fetch`."""
 
 
 class Origin(NamedTuple):
@@ -89,26 +88,40 @@ class NodeCalls:
     """The calls that one node executes, and their results.
 
     Messages can arrive on any thread. All other methods are called on the loop or by the holder of the lock.
+
+    Args:
+        coordinates: Returns whether this node coordinates a run.
+        busy: Called when the node starts working after being idle.
+        neighbours: The running nodes of this process that can pass on steps without messages.
     """
 
     def __init__(
         self,
-        node: Node,
         functions: FunctionTable,
-        slots: int,
+        peers: ClusterPeers,
         cache: Cache,
         *,
         dispatcher: Dispatcher,
+        background: Background,
+        fetch: FetchResult,
+        coordinates: Callable[[RunId], bool],
+        busy: Callable[[], object],
+        neighbours: Container[NodeName] = (),
         share_values: bool = False,
     ) -> None:
-        self._node = node
+        self._name = peers.itself.name
+        self._peers = peers
+        self._background = background
+        self._fetch_result = fetch
+        self._coordinates = coordinates
+        self._neighbours = neighbours
         self._lock = dispatcher.lock
         self.executor = Executor(
             functions.get,
-            slots,
+            peers.itself.slots,
             self._report,
-            node.got_busy,
-            node=node.name,
+            busy,
+            node=self._name,
             cache=cache,
             share_values=share_values,
             dispatcher=dispatcher,
@@ -156,33 +169,15 @@ class NodeCalls:
         """Submit the jobs of a message to an executor, each one as soon as the results that it needs are here."""
         if calls.held and jobs and (missing := _missing(calls, jobs[0].values)):
             to.expect(jobs)
-            self._lock.send(lambda: self._node.background.spawn(self._fetch_and_submit(calls, missing, jobs, to)))
+            self._lock.send(lambda: self._background.spawn(self._fetch_and_submit(calls, missing, jobs, to)))
         else:
             to.submit(*jobs)
 
     def take_directly(
-        self, entry: Node, run: RunId, chains: Iterable[tuple[Call, ...]], values: dict[StepName, Payload]
+        self, entry: Any, run: RunId, chains: Iterable[tuple[Call, ...]], values: dict[StepName, Payload]
     ) -> None:
-        """Execute brief calls for a node of this process, without messages.
-
-        Args:
-            entry: The node that coordinates the run.
-            values: The results and shared arguments of the run. New results are added.
-        """
-        report, direct = partial(self._report_directly, entry), partial(entry.runs.is_direct, run)
-        self.executor.submit(
-            *[Job(run, calls, values, False, entry.name, NOT_SENT, direct, report) for calls in chains]
-        )
-
-    def _report_directly(self, entry: Node, run: RunId, outcomes: Sequence[Outcome]) -> None:
-        """Report calls to a node of this process, as soon as the link to it is not cut."""
-        if self._node.can_reach(entry):
-            entry.runs.take_outcomes(run, self._node.name, outcomes)
-        elif not (self._node.stopped or entry.stopped):
-            # The other node then notices that it cannot reach this one.
-            self._lock.send(partial(entry.peers.connect, self._node.name))
-            again = partial(self._report_directly, entry, run, outcomes)
-            self._lock.send(partial(self._lock.loop.call_later, _LOOK_AGAIN_S, again))
+        """See `Sender.pass_directly`."""
+        entry.sender.pass_directly(entry.sender._neighbours[0][self._name], run, chains, values)
 
     def values(self, run: RunId) -> dict[StepName, Payload]:
         """Return the results of a run that are on this node. The dictionary is not a copy."""
@@ -205,7 +200,7 @@ class NodeCalls:
         value = self._values.get(run, {}).get(step)
         if value is None:
             raise StepNotFinishedError(
-                f"node {self._node.name!r} no longer has the result of step {step!r}. "
+                f"node {self._name!r} no longer has the result of step {step!r}. "
                 f"Compute it again: run.rerun(from_step={step!r})",
                 step=step,
             )
@@ -219,7 +214,7 @@ class NodeCalls:
         """
         if self.executor.full:
             raise OverloadedError(
-                f"node {self._node.name!r} accepts no more calls: it has {self.executor.unfinished}, and the limit is "
+                f"node {self._name!r} accepts no more calls: it has {self.executor.unfinished}, and the limit is "
                 f"{executor.MAX_CHAINS}. Call again later, use retry(n), or add nodes with the function"
             )
 
@@ -249,7 +244,7 @@ class NodeCalls:
         with self._lock:
             # Calls that came without a message continue if their entry node is alive after all. No connection ends, so
             # it would never learn that they were cancelled.
-            is_alive = self._node.has_neighbour(name)
+            is_alive = name in self._neighbours
             self.executor.cancel_jobs(lambda job: job.origin == name and not (is_alive and job.number == NOT_SENT))
             for run in [run for run, origin in self._origins.items() if origin.name == name]:
                 self.forget(run)
@@ -271,13 +266,13 @@ class NodeCalls:
             done = CallsDone(run, tuple(outcomes))
             self._lock.send(partial(_report_to, peer, done), partial(peer.deliver, done))
 
-        if run in self._node.runs:
+        if self._coordinates(run):
             raise ProtocolError(f"run {run!r} is coordinated by this node, so another node cannot send its steps")
         if not all(chain.calls for chain in calls.chains):
             raise ProtocolError("a chain must contain at least one call")
         with self._lock:
             if not self._is_duplicate(calls):
-                origin = Origin(self._node.peers.name_of(peer), report, lambda: peer.direct, peer)
+                origin = Origin(self._peers.name_of(peer), report, lambda: peer.direct, peer)
                 self.take(calls, origin, pack=not peer.connection.carries_objects)
 
     def _on_cancel_calls(self, _: Peer, message: CancelCalls) -> None:
@@ -288,7 +283,7 @@ class NodeCalls:
             await self.executor.ended_calls(message.run, frozenset(message.keys))
             return Done(message.u)
 
-        self._node.background.reply(peer, message.u, ended())
+        self._background.reply(peer, message.u, ended())
 
     def _is_duplicate(self, calls: Calls) -> bool:
         """Whether this message is a duplicate. A faulty network can deliver it twice, but a step must start once."""
@@ -340,7 +335,7 @@ class NodeCalls:
         if not isinstance(error, ConnectionError):
             return error
         return NodeLostError(
-            f"step {call.step!r} cannot run, because node {self._node.name!r} could not fetch the result of step "
+            f"step {call.step!r} cannot run, because node {self._name!r} could not fetch the result of step "
             f"{held.step!r} from node {held.node!r}: {error}. Run it again: run.rerun(from_failed=True)",
             step=call.step,
         )
@@ -354,12 +349,14 @@ class NodeCalls:
         here = self._values.get(held.run, {}).get(held.step)
         if here is not None and type(here) is not SomeItems:
             return here
-        if items and held.node != self._node.name:
+        if items and held.node != self._name:
             with suppress(ReferenceValueError):  # The call that refers to a missing item fails, but not the others.
-                return SomeItems((await self._node.fetch(held.node, held.run, held.step, items)).value())
+                return SomeItems((await self._fetch_result(held.node, held.run, held.step, items)).value())
         fetching = self._fetching.get(held)
         if fetching is None:
-            fetching = self._fetching[held] = asyncio.ensure_future(self._node.fetch(held.node, held.run, held.step))
+            fetching = self._fetching[held] = asyncio.ensure_future(
+                self._fetch_result(held.node, held.run, held.step, ())
+            )
             fetching.add_done_callback(lambda _: self._fetching.pop(held))
         return await fetching
 

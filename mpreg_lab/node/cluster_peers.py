@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -34,16 +34,30 @@ from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName
 from mpreg_lab.workflow.record import FaultKind, FaultNote
 
+from .background import Background
+from .connections import Connections
 from .gossip import HEARTBEATS, GossipTransport
 from .membership import Back, Event, Lost, Membership, Suspected
+from .router import Router
 
-if TYPE_CHECKING:
-    from .node import Node
-
-Dial = Callable[[Member], Awaitable[Connection]]
-"""Opens a connection to a member. Raises ConnectError if that fails."""
 IsBusy = Callable[[Member, float], bool]
 """Called as `is_busy(member, now_s)`, in loop time. Whether a member that does not reply is known to be working."""
+
+
+class PeerEvents(NamedTuple):
+    """The functions that ClusterPeers calls when something happens to another node."""
+
+    changed: Callable[[], None]
+    """A node has joined, left or changed. This includes the node itself."""
+    connections_changed: Callable[[], None]
+    losing: Callable[[NodeName], str]
+    """Called before a node, or the connection to it, is given up. Returns the reason."""
+    calls_lost: Callable[[NodeName, list[Calls], str, bool], None]
+    """Receives the node, the calls that it never received, the reason, and whether it is still a member."""
+    member_lost: Callable[[NodeName], None]
+    fault: Callable[[FaultNote], None]
+    calls_refused: Callable[[NodeName, Calls, MpregError], None]
+    """A value in the calls cannot be encoded."""
 
 
 class ClusterPeers:
@@ -53,12 +67,22 @@ class ClusterPeers:
         is_busy: See IsBusy. None: this is never known.
     """
 
-    def __init__(self, node: Node, itself: Member, is_busy: IsBusy | None = None) -> None:
-        self._node = node
-        self._router = node.router
+    def __init__(
+        self,
+        itself: Member,
+        connections: Connections,
+        router: Router,
+        background: Background,
+        events: PeerEvents,
+        *,
+        is_busy: IsBusy | None = None,
+    ) -> None:
+        self._connections = connections
+        self._router = router
+        self.events = events
         self._is_busy: IsBusy = is_busy or (lambda _, __: False)
         self._membership = Membership(itself, rng=runtime.Random())
-        self._gossip = GossipTransport(node, self._membership)
+        self._gossip = GossipTransport(self._membership, connections, background, self, events.connections_changed)
         self._link_monitor = LinkMonitor()
         self._loop = asyncio.get_running_loop()
         self._next_check: asyncio.TimerHandle | None = None
@@ -93,6 +117,11 @@ class ClusterPeers:
         return self._membership.members
 
     @property
+    def own_members(self) -> tuple[Member, ...]:
+        """The nodes of the cluster that execute steps, except MPREG nodes."""
+        return tuple(member for member in self.members if member.slots)
+
+    @property
     def beliefs(self) -> tuple[Belief, ...]:
         """The state of each other known node, as this node sees it."""
         return self._membership.beliefs
@@ -119,7 +148,7 @@ class ClusterPeers:
         changed = msgspec.structs.replace(self.itself, version=self.itself.version + 1, **changes)
         self._membership.update(changed)
         self._router.update(changed)
-        self._node.peers_changed()
+        self.events.changed()
 
     def learn(self, members: Sequence[Member], left: Iterable[Member] = ()) -> None:
         """Add or update members, and list them in this order. Those that are considered lost are probed.
@@ -134,7 +163,7 @@ class ClusterPeers:
         self._router.order(tuple(member.name for member in self._membership.members))
         if left:
             # There is no event if the loss of their connections was noticed first.
-            self._node.peers_changed()
+            self.events.changed()
 
     def process_ended(self, member: Member) -> None:
         """Mark a node as lost immediately, because its process has ended."""
@@ -215,7 +244,7 @@ class ClusterPeers:
             if link.peer is peer:
                 link.peer = None
                 self.link_lost(link)
-        self._node.watchers.changed()
+        self.events.connections_changed()
 
     def say_goodbye(self) -> None:
         """Tell all other nodes that this node is leaving."""
@@ -236,8 +265,8 @@ class ClusterPeers:
     # --- messages ---
 
     def _on_hello(self, peer: Peer, hello: Hello) -> None:
-        if hello.cluster_id != self._node.cluster_id:
-            error = ClusterError(f"this is cluster {self._node.cluster_id!r}, not {hello.cluster_id!r}")
+        if hello.cluster_id != self._connections.cluster_id:
+            error = ClusterError(f"this is cluster {self._connections.cluster_id!r}, not {hello.cluster_id!r}")
             peer.post(Refused(hello.u, Payload(error)))
             return
         if hello.member.name == self.itself.name:
@@ -253,7 +282,7 @@ class ClusterPeers:
 
     def _on_goodbye(self, _: Peer, message: Goodbye) -> None:
         self._gossip.ended(message.node, message.generation)
-        self._node.peers_changed()
+        self.events.changed()
 
     # --- membership ---
 
@@ -270,7 +299,7 @@ class ClusterPeers:
         """Handle changes of the membership."""
         for event in events:
             self._on_event(event)
-        self._node.peers_changed()
+        self.events.changed()
 
     def _on_event(self, event: Event) -> None:
         if isinstance(event, Lost):
@@ -290,11 +319,11 @@ class ClusterPeers:
     def _lose(self, name: NodeName) -> None:
         if self._stopped:
             return
-        reason = self._node.losing(name)
+        reason = self.events.losing(name)
         self._router.remove(name)
         self._link_monitor.forget(name)
         self._drop_node(name, reason, is_member=False)
-        self._node.calls.forget_for(name)
+        self.events.member_lost(name)
 
     def _drop_node(self, name: NodeName, reason: str, *, is_member: bool) -> None:
         """Close all connections to a node immediately, and treat its calls as lost. A live node cancels them."""
@@ -309,7 +338,7 @@ class ClusterPeers:
         # Record the fault before the runs handle the loss, because they may end then.
         self._record_loss(name)
         unsent = [] if link is None else [message for message in link.unsent if isinstance(message, Calls)]
-        self._node.runs.lost(name, unsent, reason, is_member=is_member)
+        self.events.calls_lost(name, unsent, reason, is_member)
 
     def _record_loss(self, name: NodeName) -> None:
         if name not in self._recorded_lost:
@@ -323,7 +352,7 @@ class ClusterPeers:
 
     def _record_fault(self, kind: FaultKind, text: str, name: NodeName, over: bool = False) -> None:
         if name not in self._replaced:
-            self._node.runs.record_fault(FaultNote(self._loop.time(), kind, text, (name,), over))
+            self.events.fault(FaultNote(self._loop.time(), kind, text, (name,), over))
 
     @contextmanager
     def replacing(self, name: NodeName) -> Iterator[None]:
@@ -388,7 +417,7 @@ class ClusterPeers:
         if (protocol := peer.connection.protocol) != PROTOCOL:
             peer.abort()
             raise ConnectError(mismatch(f"the node at {peer.name}", protocol, f"node {self.itself.name!r}"))
-        reply = await peer.request(Hello(_unique(), self._node.cluster_id, self.itself))
+        reply = await peer.request(Hello(_unique(), self._connections.cluster_id, self.itself))
         assert isinstance(reply, Welcome), reply
         return reply
 
@@ -398,13 +427,13 @@ class ClusterPeers:
             return
         self._names[peer] = name
         if name not in self._links:
-            self._links[name] = Link(self._node, name, peer)
-            self._node.watchers.changed()
+            self._links[name] = Link(self, name, peer)
+            self.events.connections_changed()
 
     def _link(self, name: NodeName) -> Link:
         link = self._links.get(name)
         if link is None:
-            link = self._links[name] = Link(self._node, name)
+            link = self._links[name] = Link(self, name)
         return link
 
     async def open_peer(self, name: NodeName) -> Peer:
@@ -416,18 +445,18 @@ class ClusterPeers:
         if self._stopped:
             connection.abort()
             raise ConnectionLostError(f"node {self.itself.name!r} has ended")
-        peer = self._node.meet_at(connection)
+        peer = self._connections.meet_at(connection)
         self._names[peer] = name
         await self._say_hello(peer)
         self.on_spoken(name)
         self._record_return(name, "reaches {} again")
-        self._node.watchers.changed()
+        self.events.connections_changed()
         return peer
 
     async def _dial_patiently(self, member: Member) -> Connection:
         while True:
             try:
-                return await self._node.dial(member)
+                return await self._connections.dial(member)
             except ConnectError as error:
                 # A busy node accepts the connection later. `_check_links` detects one that cannot be reached.
                 if not isinstance(error.__cause__, TimeoutError):
@@ -439,7 +468,7 @@ class ClusterPeers:
         if self._stopped or self._links.get(name) is not link:
             return
         del self._links[name]
-        reason = self._node.losing(name)
+        reason = self.events.losing(name)
         self._record_loss(name)
         # First, so that the lost calls are not sent to the same node again.
         if link.refused and self.knows(name):
@@ -461,10 +490,10 @@ class Link:
 
     refused = False
 
-    def __init__(self, node: Node, name: NodeName, peer: Peer | None = None) -> None:
+    def __init__(self, peers: ClusterPeers, name: NodeName, peer: Peer | None = None) -> None:
         self.name = name
         self.peer = peer
-        self._node = node
+        self._peers = peers
         self._queue: deque[Message] = deque()
         self.open_since_s = -math.inf
         """When this node opened the connection, in loop time."""
@@ -496,7 +525,7 @@ class Link:
         except MpregError as error:
             if not isinstance(message, Calls):
                 raise
-            self._node.refuse_calls(self.name, message, error)
+            self._peers.events.calls_refused(self.name, message, error)
 
     async def request(self, message: Message) -> Message:
         """Send a request and wait for the reply.
@@ -533,13 +562,13 @@ class Link:
 
     async def _open(self) -> Peer:
         try:
-            peer = await self._node.peers.open_peer(self.name)
+            peer = await self._peers.open_peer(self.name)
             if peer.closed:
                 # The connection ended before `self.peer` was set, so `ClusterPeers.closed` did not find this link.
                 raise ConnectionLostError("the connection was closed immediately")
         except (MpregError, OSError) as exc:
             self._opening, self.refused = None, True
-            self._node.peers.link_lost(self)
+            self._peers.link_lost(self)
             raise ConnectError(f"node {self.name!r} cannot be reached: {exc}") from exc
         self.open_since_s = asyncio.get_running_loop().time()
         while self._queue:

@@ -7,17 +7,17 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import TYPE_CHECKING, get_args
+from collections.abc import Callable
+from typing import Protocol, get_args
 
 from mpreg_lab.errors import ConnectError, ProtocolError
 from mpreg_lab.protocol.messages import Beat, Member, Message, NodeState
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName
 
-from .membership import Heartbeat, Lost, Membership, Send, Suspected
-
-if TYPE_CHECKING:
-    from .node import Node
+from .background import Background
+from .connections import Connections
+from .membership import Event, Heartbeat, Lost, Membership, Send, Suspected
 
 HEARTBEATS: tuple[type, ...] = get_args(Heartbeat)
 
@@ -26,11 +26,33 @@ _MOST_OPEN = 32
 """The maximum number of connections that this node keeps open. The least recently used one is closed first."""
 
 
-class GossipTransport:
-    """Exchanges heartbeats for one node, on the loop that creates it."""
+class Listener(Protocol):
+    """Learns what the heartbeats show. `ClusterPeers` implements and documents these methods."""
 
-    def __init__(self, node: Node, membership: Membership) -> None:
-        self._node = node
+    def on_spoken(self, name: NodeName) -> None: ...
+    def on_events(self, events: list[Event]) -> None: ...
+    def alive_s(self, name: NodeName) -> float: ...
+
+
+class GossipTransport:
+    """Exchanges heartbeats for one node, on the loop that creates it.
+
+    Args:
+        changed: Called when a heartbeat connection has begun or ended.
+    """
+
+    def __init__(
+        self,
+        membership: Membership,
+        connections: Connections,
+        background: Background,
+        listener: Listener,
+        changed: Callable[[], None],
+    ) -> None:
+        self._connections = connections
+        self._background = background
+        self._listener = listener
+        self._changed = changed
         self._membership = membership
         self._loop = asyncio.get_running_loop()
         self._alarm: asyncio.TimerHandle | None = None
@@ -88,13 +110,13 @@ class GossipTransport:
         Raises:
             ProtocolError: If the node belongs to another cluster.
         """
-        ours = self._node.cluster_id
+        ours = self._connections.cluster_id
         if beat.cluster_id != ours:
             raise ProtocolError(f"this connection is for cluster {beat.cluster_id!r}, but the node belongs to {ours!r}")
         if not self._stopped:
             self._nodes[peer] = beat.node
             self._peers.setdefault(beat.node, peer)
-            self._node.watchers.changed()
+            self._changed()
 
     def take_message(self, peer: Peer, message: Heartbeat) -> None:
         """Handle a message on a heartbeat connection.
@@ -106,7 +128,7 @@ class GossipTransport:
             return
         if peer not in self._nodes:
             raise ProtocolError(f"{type(message).__name__} is not allowed on this connection")
-        self._node.peers.on_spoken(self._nodes[peer])
+        self._listener.on_spoken(self._nodes[peer])
         self._carry_out(self._membership.handle(message, self._loop.time()))
 
     def drop(self, peer: Peer) -> None:
@@ -114,7 +136,7 @@ class GossipTransport:
         name = self._nodes.pop(peer, None)
         if name is None:
             return
-        self._node.watchers.changed()
+        self._changed()
         if self._peers.get(name) is peer:
             del self._peers[name]
         if peer.lost:
@@ -123,7 +145,7 @@ class GossipTransport:
     def _cut(self, name: NodeName) -> None:
         """Close the connections to a node immediately. A closing handshake would wait for a node that is silent."""
         self._peers.pop(name, None)
-        self._node.watchers.changed()
+        self._changed()
         for peer in [peer for peer, node in self._nodes.items() if node == name]:
             del self._nodes[peer]
             peer.abort()
@@ -134,7 +156,7 @@ class GossipTransport:
         try:
             if record is None:
                 return
-            connection = await self._node.dial(record.member)
+            connection = await self._connections.dial(record.member)
         except ConnectError as error:
             if _was_refused(error) and record is not None:
                 # Later, when this attempt has been removed, because the next heartbeat must start a new one.
@@ -145,11 +167,11 @@ class GossipTransport:
         if self._stopped:
             connection.abort()
             return
-        peer = self._node.meet_at(connection)
+        peer = self._connections.meet_at(connection)
         self._nodes[peer] = name
         self._peers[name] = peer
-        self._node.watchers.changed()
-        peer.post(Beat(self._node.cluster_id, self._node.name))
+        self._changed()
+        peer.post(Beat(self._connections.cluster_id, self._membership.itself.name))
         for message in waiting:
             peer.post(message)
         self._close_unused()
@@ -167,7 +189,7 @@ class GossipTransport:
         for name, peer in self._peers.items():
             if peer.dialled:
                 del self._peers[name], self._nodes[peer]
-                self._node.watchers.changed()
+                self._changed()
                 self._loop.create_task(peer.close())
                 return
 
@@ -184,7 +206,7 @@ class GossipTransport:
             self._send(name, message)
         self._set_alarm()
         if events:
-            self._node.peers.on_events(events)
+            self._listener.on_events(events)
 
     def _send(self, name: NodeName, message: Message) -> None:
         peer = self._peers.pop(name, None)
@@ -194,7 +216,7 @@ class GossipTransport:
             return
         if name not in self._dialling:
             self._dialling[name] = deque(maxlen=_MOST_WAITING)
-            self._node.background.spawn(self._open(name))
+            self._background.spawn(self._open(name))
         self._dialling[name].append(message)
 
     def _set_alarm(self) -> None:
@@ -210,7 +232,7 @@ class GossipTransport:
         now_s, sends = self._loop.time(), []
         # Queried only here, because recording it for each frame would be expensive.
         for name in self._membership.awaited:
-            sends += self._membership.spoke(name, self._node.peers.alive_s(name), now_s)
+            sends += self._membership.spoke(name, self._listener.alive_s(name), now_s)
         self._carry_out(sends + self._membership.tick(now_s))
 
 

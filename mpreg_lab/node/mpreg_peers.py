@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.workers import WorkerThreads
@@ -54,38 +54,55 @@ from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.step_context import current_step
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.peer import Peer
-from mpreg_lab.types import FunctionName, NodeName, Resource, RunId, StepName
+from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, RunId, StepName
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.names import known_name
 from mpreg_lab.workflow.scheduler import retry_advice
 
-from .calls import Report
+from .background import Background
+from .calls import NodeCalls, Report
+from .cluster_peers import ClusterPeers
 from .dispatcher import Dispatcher
 from .executor import Executor
 from .functions import Function
 from .jobs import Job
+from .mpreg_servers import LONGEST_PAUSE_S, MOST, PAUSE_S, TRIES, MpregServer, MpregServers, unique
+from .router import Router
 from .state_lock import StateLock
 
-if TYPE_CHECKING:
-    from .mpreg_servers import MpregServer, MpregServers
-    from .node import Node
-
-MOST = 256
-"""The maximum number of known MPREG nodes. It limits the connection attempts that false reports can cause."""
 SIGHTINGS_S = 10.0
 """The interval between reports about the known nodes. MPREG nodes remove a node after 30 s without a report."""
 MEET_S = 5.0
 _SCHEMES = ("ws://", "wss://")
-PAUSE_S, LONGEST_PAUSE_S = 0.1, 5.0
-TRIES = 120
-"""A node is forgotten after this many failed connection attempts in a row, which take about ten minutes."""
 
 
 class MpregPeers:
-    """The MPREG nodes that one node knows. Must be used on the loop of the node."""
+    """The MPREG nodes that one node knows. Must be used on the loop of the node.
 
-    def __init__(self, node: Node, servers: MpregServers | None) -> None:
-        self._node = node
+    Args:
+        begin_run: See `ClientRuns.begin`.
+        lost: Called with the name of a member that is no longer available.
+    """
+
+    def __init__(
+        self,
+        cluster_id: ClusterId,
+        peers: ClusterPeers,
+        calls: NodeCalls,
+        servers: MpregServers | None,
+        *,
+        router: Router,
+        background: Background,
+        begin_run: Callable[[Peer, Submit, Callable[[Message], None]], None],
+        lost: Callable[[NodeName], None],
+    ) -> None:
+        self._cluster_id = cluster_id
+        self._peers = peers
+        self._calls = calls
+        self._router = router
+        self._background = background
+        self._begin_run = begin_run
+        self._lost = lost
         self._known: dict[str, MpregNode] = {}
         self._available: dict[NodeName, MpregCalls] = {}
         self._servers = servers
@@ -118,7 +135,8 @@ class MpregPeers:
             case Gossip():
                 self._on_gossip(message)
             case ClusterQuery(command):
-                answer = cluster_answer(command, self._node.cluster_id, self._node.member.url, self._node.members)
+                members = self._peers.own_members + self.members
+                answer = cluster_answer(command, self._cluster_id, self._peers.itself.url, members)
                 peer.post(Response({command.name: answer}, None, message.u))
             case Response():
                 self._on_response(peer, message)
@@ -135,9 +153,9 @@ class MpregPeers:
                 known.offering.clear()
 
     def _on_hello(self, peer: Peer, u: str, hello: Hello) -> None:
-        if hello.cluster_id != self._node.cluster_id:
+        if hello.cluster_id != self._cluster_id:
             peer.post(Response(None, OTHER_CLUSTER, u))
-            self._node.background.spawn(peer.close())
+            self._background.spawn(peer.close())
             return
         # Without an address, the node cannot be given calls: requests are only sent over connections that this side
         # opened.
@@ -152,7 +170,7 @@ class MpregPeers:
         peer.post(Response("ADDED", None, u))
 
     def _on_gossip(self, message: Gossip) -> None:
-        if message.cluster_id == self._node.cluster_id:
+        if message.cluster_id == self._cluster_id:
             for node in message.peers:
                 wanted = node.cluster_id == message.cluster_id and node.url.startswith(_SCHEMES)
                 if wanted and not self._is_ours(node.url) and len(self._known) < MOST:
@@ -163,7 +181,7 @@ class MpregPeers:
             known.answered = True
             error = message.error
             if error is not None and error.code == OTHER_CLUSTER.code:
-                why = f"the node at {known.url} does not belong to {self._node.cluster_id!r}"
+                why = f"the node at {known.url} does not belong to {self._cluster_id!r}"
                 self._forget(known, ClusterError(why))
             elif known.met.done():
                 continue
@@ -178,17 +196,17 @@ class MpregPeers:
             if isinstance(message, RunDone):
                 _answer(peer, call, message)
 
-        having = [m.name for m in self._node.own_members if any(info.name == call.command for info in m.functions)]
+        having = [m.name for m in self._peers.own_members if any(info.name == call.command for info in m.functions)]
         if not having:
             # Never forwarded to another MPREG node, because two nodes could forward it to each other forever.
             error = UnknownFunctionError(f"no node of mpreg_lab has a function {call.command!r}")
             peer.post(InternalAnswer(failed(call.command, error), call.u))
             return
-        here = self._node.member.name
+        here = self._peers.itself.name
         step = Step(call.command, call.command, node=here if here in having else having[0])
         arguments = Payload((tuple(call.args), call.kwargs))
         run = RunId(f"foreign-{unique()}")
-        self._node.runs.begin(peer, Submit(run, Workflow((step,)), ((),), (arguments,)), send)
+        self._begin_run(peer, Submit(run, Workflow((step,)), ((),), (arguments,)), send)
 
     # --- messages to MPREG nodes ---
 
@@ -253,7 +271,7 @@ class MpregPeers:
         to = self._available[name]
         to.reports[calls.run] = report
         jobs = [Job(calls.run, chain.calls, values, pack=False) for chain in calls.chains]
-        self._node.calls.submit(calls, jobs, to.executor)
+        self._calls.submit(calls, jobs, to.executor)
 
     def cancel(self, message: CancelCalls) -> None:
         """Discard the results of these calls. An MPREG node cannot cancel them."""
@@ -274,16 +292,16 @@ class MpregPeers:
         if member.name not in self._available:
             self._available[member.name] = MpregCalls(member, call)
         self._available[member.name].member = member
-        self._node.router.update(member)
+        self._router.update(member)
         # Other nodes are preferred, because values lose their types when they are converted to JSON.
-        self._node.router.doubt(member.name)
+        self._router.doubt(member.name)
 
     def _remove_member(self, name: NodeName) -> None:
         calling = self._available.pop(name, None)
         if calling is not None:
             calling.executor.stop()
-            self._node.router.remove(name)
-            self._node.runs.lost(name)
+            self._router.remove(name)
+            self._lost(name)
 
     # --- connections ---
 
@@ -341,18 +359,18 @@ class MpregPeers:
 
     def _report_functions(self, known: MpregNode, link: Peer) -> None:
         """Report the functions that are new on this connection, with one message for each set of resources."""
-        for functions, resources in offers_of(self._node.member):
+        for functions, resources in offers_of(self._peers.itself):
             if (functions, resources) not in known.told:
                 known.told.add((functions, resources))
-                urls = (self._node.member.url,) if self._node.member.url else ()
-                link.post(AboutNode(Hello(functions, resources, self._node.cluster_id, urls), unique()))
+                urls = (self._peers.itself.url,) if self._peers.itself.url else ()
+                link.post(AboutNode(Hello(functions, resources, self._cluster_id, urls), unique()))
 
     def _gossip(self) -> Gossip:
         """Return a list of all live nodes."""
-        ours = (member for member in self._node.own_members if member.url)
+        ours = (member for member in self._peers.own_members if member.url)
         nodes = {member.url: (tuple(info.name for info in member.functions), member.resources) for member in ours}
         nodes |= {known.url: known.summary for known in self._known.values() if known.link is not None}
-        now_s, cluster_id = runtime.time(), self._node.cluster_id
+        now_s, cluster_id = runtime.time(), self._cluster_id
         peers = (
             PeerInfo(url, functions, resources, now_s, cluster_id, (url,))
             for url, (functions, resources) in nodes.items()
@@ -383,12 +401,12 @@ class MpregPeers:
         link = known.link
         self._make_unavailable(known)
         if link is not None:
-            self._node.background.spawn(link.close())
+            self._background.spawn(link.close())
         if known.keeper is not None and known.keeper is not asyncio.current_task():
             known.keeper.cancel()
 
     def _is_ours(self, url: str) -> bool:
-        return any(member.url == url for member in self._node.own_members)
+        return any(member.url == url for member in self._peers.own_members)
 
 
 def _answer(peer: Peer, call: InternalRpc, done: RunDone) -> None:
@@ -411,11 +429,6 @@ def _retrieve_exception(met: asyncio.Future[None]) -> None:
     """Retrieve the exception. Otherwise, asyncio logs it if no call of `meet` is waiting for the node."""
     if not met.cancelled():
         met.exception()
-
-
-def unique() -> str:
-    """Return a random id."""
-    return runtime.token_hex(8)
 
 
 _SLOTS = 16

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import (
@@ -35,7 +35,11 @@ from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.types import ClusterId, Frame, FunctionName, NodeName, Resource
 
-from .mpreg_peers import LONGEST_PAUSE_S, MOST, PAUSE_S, TRIES, MpregPeers, unique
+MOST = 256
+"""The maximum number of known MPREG nodes. It limits the connection attempts that false reports can cause."""
+PAUSE_S, LONGEST_PAUSE_S = 0.1, 5.0
+TRIES = 120
+"""A node is forgotten after this many failed connection attempts in a row, which take about ten minutes."""
 
 SLOTS = 8
 """The maximum number of connections for calls to one server, which executes the calls of a connection one by one."""
@@ -299,6 +303,13 @@ class MpregServer:
         return connection
 
 
+class ServerUser(Protocol):
+    """A node that uses servers. `MpregPeers` implements and documents these methods."""
+
+    def server_changed(self, server: MpregServer) -> None: ...
+    def server_lost(self, server: MpregServer) -> None: ...
+
+
 class MpregServers:
     """The servers that the nodes of this process use. Must be used on the loop of the nodes.
 
@@ -308,12 +319,12 @@ class MpregServers:
 
     def __init__(self) -> None:
         self._servers: dict[str, MpregServer] = {}
-        self._nodes: dict[MpregPeers, None] = {}
+        self._nodes: dict[ServerUser, None] = {}
         self._tasks: dict[MpregServer, asyncio.Task[None]] = {}
         self._describing: set[asyncio.Task[None]] = set()
         self.on_change: Callable[[], object] = lambda: None
 
-    def add_node(self, node: MpregPeers) -> None:
+    def add_node(self, node: ServerUser) -> None:
         """Make all servers available to a node, including those that are found later."""
         self._nodes[node] = None
         for server in self.available:
@@ -324,7 +335,7 @@ class MpregServers:
         """The servers that can be called, by name."""
         return [server for _, server in sorted(self._servers.items()) if server.available.is_set()]
 
-    def remove_node(self, node: MpregPeers) -> None:
+    def remove_node(self, node: ServerUser) -> None:
         """Forget a node that has ended."""
         self._nodes.pop(node, None)
 
@@ -511,6 +522,11 @@ async def _open(url: str, on_catalog: Callable[[Catalog], object]) -> ServerConn
         connection.abort()
         raise
     return connection
+
+
+def unique() -> str:
+    """Return a random id."""
+    return runtime.token_hex(8)
 
 
 def _ignore(_: Catalog) -> None:

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from mpreg_lab.node import cache
+from mpreg_lab.node.background import Background
 from mpreg_lab.node.call_keys import CallKey
 from mpreg_lab.protocol.messages import Caching
 from mpreg_lab.protocol.payload import Packed, Payload
@@ -98,8 +99,8 @@ def test_results_are_distributed_evenly_and_few_move_when_a_node_joins():
 
 async def test_a_node_that_has_left_the_cluster_uses_only_its_own_cache():
     """A step may return after its node has left the cluster. This must not raise an exception on the event loop."""
-    host: Any = SimpleNamespace(name="a", own_members=())
-    caching = cache.Cache(host)
+    peers: Any = SimpleNamespace(own_members=())
+    caching = cache.Cache("a", peers, Background())
     key = CallKey("run", len, {})
 
     caching.keep(key, Payload(5))

@@ -135,7 +135,7 @@ def test_a_result_is_requested_again_after_the_connection_was_lost():
             pair.b.calls.values(RUN)[STEP] = VALUE
             pair.on_frame = at_first(Fetch, breaks)
 
-            assert await pair.a.fetch(B, RUN, STEP) == VALUE
+            assert await pair.a.sender.fetch(B, RUN, STEP) == VALUE
 
     in_virtual_time(scenario())
 
@@ -147,7 +147,7 @@ def test_a_result_is_fetched_though_the_new_connection_closes_after_its_handshak
             faults = at_first(Fetch, breaks), at_first(Welcome, ends)
             pair.on_frame = lambda wire, message: any(on_frame(wire, message) for on_frame in faults)
 
-            assert await pair.a.fetch(B, RUN, STEP) == VALUE
+            assert await pair.a.sender.fetch(B, RUN, STEP) == VALUE
 
     in_virtual_time(scenario())
 
@@ -158,9 +158,9 @@ def test_a_result_is_not_requested_again_from_a_dead_node():
             pair.kill(B)
 
             with pytest.raises(ConnectionError):
-                await pair.a.fetch(B, RUN, STEP)
+                await pair.a.sender.fetch(B, RUN, STEP)
 
-            assert pair.a.own_members == (pair.a.member,)
+            assert pair.a.peers.own_members == (pair.a.member,)
 
     in_virtual_time(scenario())
 
@@ -172,10 +172,10 @@ def test_a_result_is_requested_for_a_limited_time_if_only_other_nodes_reach_its_
             began_s = asyncio.get_running_loop().time()
 
             with pytest.raises(ConnectionLostError):
-                await pair.a.fetch(B, RUN, STEP)
+                await pair.a.sender.fetch(B, RUN, STEP)
 
             assert 5.0 < asyncio.get_running_loop().time() - began_s < 10.0
-            assert pair.b.member in pair.a.own_members
+            assert pair.b.member in pair.a.peers.own_members
 
     in_virtual_time(scenario())
 
@@ -183,17 +183,17 @@ def test_a_result_is_requested_for_a_limited_time_if_only_other_nodes_reach_its_
 def test_results_are_kept_after_a_lost_connection_but_not_after_the_death_of_the_requesting_node():
     async def scenario() -> None:
         async with Pair() as pair:
-            pair.a.send_calls(B, Calls(RUN, ()))
+            pair.a.sender.send_calls(B, Calls(RUN, ()))
             pair.b.calls.values(RUN)[STEP] = VALUE
             await pair.a.peers.ask(B, Announce("1", pair.a.member))  # When the reply arrives, b has received the calls.
             for wire in pair.wires:
                 wire.abort()
 
-            assert await pair.a.fetch(B, RUN, STEP) == VALUE
+            assert await pair.a.sender.fetch(B, RUN, STEP) == VALUE
 
             pair.kill(A)
             await asyncio.sleep(10.0)  # In virtual time. Meanwhile, b detects that a is dead.
-            assert pair.b.own_members == (pair.b.member,)
+            assert pair.b.peers.own_members == (pair.b.member,)
             with pytest.raises(StepNotFinishedError):
                 pair.b.calls.held(RUN, STEP)
 
@@ -216,7 +216,7 @@ def test_a_node_that_sends_messages_is_not_suspected_though_its_heartbeats_are_l
                     node.peers.tell(other, Forget(RunId("another")))
 
             assert noticed == []
-            assert pair.b.member in pair.a.own_members
+            assert pair.b.member in pair.a.peers.own_members
             owed.cancel()
 
     in_virtual_time(scenario())

@@ -14,7 +14,8 @@ from mpreg_lab.cluster.inprocess import InProcessLauncher
 from mpreg_lab.cluster.launcher import ListenConfig
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import MpregError
-from mpreg_lab.node.node import Background, Node
+from mpreg_lab.node.background import Background
+from mpreg_lab.node.node import Node
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import (
     Announce,
