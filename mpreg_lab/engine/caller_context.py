@@ -20,8 +20,9 @@ from mpreg_lab.types import RunId
 
 Options = Mapping[str, Any]
 
-contexts: dict[RunId, CallerContext] = {}
-"""The contexts of the runs and calls that clients in this process have submitted, until they end."""
+contexts: dict[RunId, CallerContext | dict[int, CallerContext]] = {}
+"""The contexts of the runs and calls that clients in this process have submitted, until they end. An open run has one
+for each step, by its key."""
 
 _OWN_VARIABLES = "mpreg_"
 """The prefix of the context variables of this package. They describe the caller, such as its step or its open run."""
@@ -83,18 +84,20 @@ class CallerContext:
         return self._settings
 
 
-def context_of(run: RunId, settings: str) -> CallerContext:
-    """Return the context for the steps of a run.
+def context_of(run: RunId, settings: str, key: int = 0) -> CallerContext:
+    """Return the context for a step of a run.
 
     Args:
         settings: See `CallerContext.settings`. They are used if the run was submitted in another process.
     """
-    return contexts.get(run) or _received(settings)
+    found = contexts.get(run)
+    return (found.get(key) if isinstance(found, dict) else found) or _received(settings)
 
 
-def settings_of(run: RunId) -> str:
-    """Return the settings of a run for other processes. Empty if the run was not submitted in this process."""
-    context = contexts.get(run)
+def settings_of(run: RunId, key: int = 0) -> str:
+    """Return the settings of a step for other processes. Empty if the run was not submitted in this process."""
+    found = contexts.get(run)
+    context = found.get(key) if isinstance(found, dict) else found
     return "" if context is None else context.settings
 
 

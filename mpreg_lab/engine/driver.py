@@ -27,7 +27,7 @@ class Driver:
     Args:
         scheduler: The scheduler of the run.
         execute: Carries out instructions. It must not call `feed` before it returns.
-        publish: Called when the record has changed.
+        publish: Called when the record has changed. It must empty `RunScheduler.ended`.
         ended: Called once, after the last `publish`.
         waits: Called when steps wait for a free slot. The owner then passes a Freed event when a slot may be free.
         lock: Held by the caller of each method, if there are several threads. The timers of the driver acquire it.
@@ -123,6 +123,9 @@ class Driver:
         if self.scheduler.done:
             self._finish()
             return
+        if self.scheduler.ended:  # Futures wait for single steps.
+            self._published = self.scheduler.record.version
+            self._publish()
         if self.scheduler.demands:
             self._waits()
         if self._live and not self._reporting:

@@ -161,7 +161,7 @@ class Caller:
 
     def _enter(self, job: Job, call: Call, printed: Printed) -> Context:
         """Give a step the settings of its caller. Return its context variables, which no other step has."""
-        context = context_of(job.run, job.settings)
+        context = context_of(job.run, job.settings, call.key)
         if self.process_state is not None:
             modules.use_settings(job.settings)
             self.process_state.begin((job.run, call.step, call.attempt), context.pandas)
@@ -178,7 +178,7 @@ class Caller:
 
     def _key(self, job: Job, call: Call, function: Function, printed: Printed) -> CallKey | None:
         """Return the cache key of a call. None if it has none; the output of the step then says why."""
-        settings = context_of(job.run, job.settings).settings
+        settings = context_of(job.run, job.settings, call.key).settings
         try:
             return key_of(job.run, call, function, job.values, settings, shared=self._share_values)
         except NotComparableError as error:

@@ -8,7 +8,6 @@ from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
@@ -16,12 +15,12 @@ from mpreg_lab.errors import (
     ClusterError,
     MpregError,
     ProtocolError,
-    RoutingError,
     RunCancelledError,
     StepNotFinishedError,
 )
 from mpreg_lab.protocol.first_json import with_events
 from mpreg_lab.protocol.messages import (
+    Append,
     Attach,
     Attached,
     Calls,
@@ -34,6 +33,7 @@ from mpreg_lab.protocol.messages import (
     Message,
     Outcome,
     RunDone,
+    RunUpdate,
     Submit,
 )
 from mpreg_lab.protocol.payload import Payload
@@ -43,9 +43,11 @@ from mpreg_lab.types import NodeName, RunId
 from mpreg_lab.workflow.model import Ref, follow
 from mpreg_lab.workflow.plan import Plan, make_plan
 from mpreg_lab.workflow.record import FaultNote, RunRecord, lasting
+from mpreg_lab.workflow.rows import NO_STEPS
 from mpreg_lab.workflow.scheduler import Demand
 
-from .entry_run import EntryRun, PastRuns, RunReport
+from .appends import MOST_EARLY, problems
+from .entry_run import EntryRun, PastRuns
 from .router import Router
 from .single_calls import SingleCalls
 from .state_lock import StateLock
@@ -102,6 +104,8 @@ class ClientRuns:
         self._runs_by_peer: dict[Peer, set[RunId]] = {}
         self._disconnected: OrderedDict[RunId, asyncio.TimerHandle] = OrderedDict()
         self._past = PastRuns()
+        self._early: dict[Peer, list[Append]] = {}
+        """Messages that have overtaken the Submit of their run."""
         self._outcomes: dict[RunId, list[tuple[NodeName, Sequence[Outcome]]]] = {}
         """Outcomes that are processed before the lock is released, with their nodes."""
         self._waiting: dict[Demand, dict[RunId, EntryRun]] = {}
@@ -118,6 +122,7 @@ class ClientRuns:
         """The handler of each message type."""
         return {
             Submit: self._on_submit,
+            Append: self._on_append,
             SingleCall: self._on_single_call,
             Attach: self._on_attach,
             Cancel: self._on_cancel,
@@ -143,6 +148,9 @@ class ClientRuns:
             plan = self._plan(submit)
             with self._lock:
                 self._admit(peer, submit, plan, send).start(self._faults)
+                if submit.open and peer in self._early:
+                    for message in self._early.pop(peer):
+                        self._on_append(peer, message)
         except Exception as error:
             refused = RunDone(submit.u, refused=Payload(error))
             self._lock.send(partial(send or peer.post, refused), partial(peer.deliver, refused) if not send else None)
@@ -213,6 +221,7 @@ class ClientRuns:
     def closed(self, peer: Peer) -> None:
         """Handle the end of a connection. If it was lost, kept runs wait for their client. Others are cancelled."""
         with self._lock:
+            self._early.pop(peer, None)
             for run_id in self._runs_by_peer.pop(peer, set()):
                 served = self._served.get(run_id)
                 if served is None:
@@ -269,28 +278,41 @@ class ClientRuns:
         with self._lock:
             return self._served[submit.u].run.is_of(submit) and self._attach(peer, submit.u) is not None
 
+    def _on_append(self, peer: Peer, message: Append) -> None:
+        with self._lock:
+            served = self._of(peer, message.run)
+            if served is None:
+                early = self._early.setdefault(peer, [])
+                if message.run not in self._past and len(early) < MOST_EARLY:
+                    early.append(message)
+                return
+            try:
+                for ready in served.run.appends.take(message):
+                    self._change(peer, served.run, ready)
+            except MpregError as error:
+                served.run.cancel(error)
+
     def _on_single_call(self, _: Peer, call: SingleCall) -> None:
         # Runs that wait for a slot come first.
         if self._stopped or self._waiting or not self._single.start(call):
             call.end(None)
 
     def _on_attach(self, peer: Peer, message: Attach) -> None:
-        logs: list[tuple[RunReport, int]] = []
+        missed: list[tuple[Message, RunRecord]] = []
         unknown: list[RunId] = []
         past: list[RunId] = []
         with self._lock:
             for run_id, seen in message.runs.items():
                 log = self._attach(peer, run_id) or self._past.log(run_id)
                 if log is not None:
-                    logs.append((log, seen))
+                    missed += [(each, log.record) for each in log.since(seen)]
                 else:
                     (past if run_id in self._past else unknown).append(run_id)
             for run_id in message.kept:
                 self._attach(peer, run_id)
             self._lock.send(partial(peer.post, Attached(message.u, self._life, tuple(unknown), tuple(past))))
-            for log, seen in logs:
-                for missed in log.since(seen):
-                    self._lock.send(partial(_answer, peer, missed, log.record))
+            for each, record in missed:
+                self._lock.send(partial(_answer, peer, each, record))
 
     def _on_cancel(self, peer: Peer, message: Cancel) -> None:
         with self._lock:
@@ -346,8 +368,7 @@ class ClientRuns:
                 f"a run with `keep` needs a name that is hard to guess: `u` has {len(submit.u)} characters, and must "
                 f"have at least {_SECRET_CHARACTERS}"
             )
-        if submit.settings and not peer.connection.trusted:
-            raise ProtocolError("a run with `settings` needs the token, because they can affect the steps of others")
+        _check_settings(peer, submit.settings)
         self._node.calls.check_room()
 
         observers: list[Callable[[Message], object]] = []
@@ -384,27 +405,44 @@ class ClientRuns:
         return run
 
     def _plan(self, submit: Submit) -> Plan:
-        plan = submit.local.plan if isinstance(submit.local, LocalRun) else make_plan(submit.workflow, submit.needs)
-        if len(submit.arguments) != len(plan.needs):
-            raise ProtocolError("`arguments` must have one entry for each step of the workflow")
-        earlier = set(chain(submit.results, *submit.earlier.values()))
-        if not plan.keys.keys() >= earlier:
-            raise ProtocolError("`earlier` and `results` must only name steps of the workflow")
-        if submit.shapes and len(submit.shapes) != len(plan.needs):
-            raise ProtocolError("`shapes` must be empty or have one entry for each step of the workflow")
-        shapes = submit.shapes or [(None, ())] * len(plan.needs)
-        checked: set[object] = set()
-        for step, shape in zip(submit.workflow.steps, shapes, strict=True):
-            kind = step.function, step.resources, step.node, shape
-            if kind in checked or step.name in earlier:  # A step in `earlier` only runs if its result is lost.
-                continue
-            try:
-                self._router.check(step, *shape)
-                checked.add(kind)
-            except RoutingError:
-                if step.wait_for_s is None:
-                    raise
+        if submit.open and submit.workflow.steps:
+            raise ProtocolError("an `open` run begins without steps. Send them in an Append message")
+        if isinstance(submit.local, LocalRun):
+            plan = submit.local.plan
+        else:
+            plan = NO_STEPS if submit.open else make_plan(submit.workflow, submit.needs)
+        for _, error in problems(submit, submit.workflow.steps, self._router.check):
+            raise error
         return plan
+
+    def _change(self, peer: Peer, run: EntryRun, message: Append) -> None:
+        """Apply an Append message whose turn it is."""
+        borrowed = run.sources
+        try:
+            for new in message.added:
+                _check_settings(peer, new.settings)
+                first = run.count
+                failed: dict[int, Exception] = {
+                    first + position: error for position, error in problems(new, new.steps, self._router.check)
+                }
+                if not all(first <= key < first + len(new.steps) for key in (*new.wanted, *new.awaited)):
+                    raise ProtocolError("`wanted` and `awaited` must only name steps of the same message")
+                refused = next(iter(failed.values()), None) if new.together else None
+                sources = {name: known.run for name in new.earlier if (known := self._of(peer, name)) is not None}
+                run.add(new, sources, failed, refused)
+            for supply in message.supplied:
+                source = None if supply.source is None else self._of(peer, supply.source[0])
+                run.supply(supply, None if source is None else source.run)
+        finally:
+            self._ref_counts.acquire(run.sources - borrowed)
+        if message.cancelled:
+            run.drop(message.cancelled, unless_started=False)
+        if message.withdrawn:
+            run.drop(message.withdrawn, unless_started=True)
+        if message.released:
+            run.release(message.released)
+        if message.close:
+            run.close()
 
     def _keep_ended(self, served: _Served) -> None:
         if self._served.get(served.run.id) is not served:
@@ -489,8 +527,8 @@ class ClientRuns:
             if served is not None and served.peer is None:
                 self._end(run_id, served.run, f"the client did not reconnect within {KEEP_S:g} s")
 
-    def _attach(self, peer: Peer, run_id: RunId) -> RunReport | None:
-        """Send the messages of a run to this connection from now on. Return its report, or None if there is none."""
+    def _attach(self, peer: Peer, run_id: RunId) -> EntryRun | None:
+        """Send the messages of a run to this connection from now on. Return the run, or None if there is none."""
         served = self._served.get(run_id)
         if served is None or not served.run.report.kept:
             return None
@@ -500,7 +538,7 @@ class ClientRuns:
             self._stop_waiting(run_id)
             served.peer = peer
             self._runs_by_peer.setdefault(peer, set()).add(run_id)
-        return served.run.report
+        return served.run
 
     def _stop_waiting(self, run_id: RunId) -> None:
         timer = self._disconnected.pop(run_id, None)
@@ -510,6 +548,11 @@ class ClientRuns:
     def _stop_all_waiting(self) -> None:
         for run_id in list(self._disconnected):
             self._stop_waiting(run_id)
+
+
+def _check_settings(peer: Peer, settings: str) -> None:
+    if settings and not peer.connection.trusted:
+        raise ProtocolError("a run with `settings` needs the token, because they can affect the steps of others")
 
 
 def _answer(peer: Peer, message: Message, record: RunRecord) -> None:
@@ -527,6 +570,9 @@ def _post(peer: Peer, message: Message) -> None:
         # The results cannot be encoded for the client, but it must still learn that the run has ended.
         if isinstance(message, RunDone):
             peer.post(RunDone(message.u, refused=Payload(error), version=message.version))
+        elif isinstance(message, RunUpdate) and any(message.ended.values()):
+            # The client fetches the results one by one, and then receives the error.
+            peer.post(RunUpdate(message.u, message.changes, dict.fromkeys(message.ended), message.appended))
 
 
 class ResultRefCounts:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from functools import partial
 from itertools import count
 from types import MappingProxyType
@@ -29,6 +30,7 @@ from mpreg_lab.protocol.messages import (
     Chain,
     LocalRun,
     Message,
+    NewSteps,
     Outcome,
     RemoteResult,
     RunDone,
@@ -36,16 +38,20 @@ from mpreg_lab.protocol.messages import (
     SharedArgument,
     StepError,
     Submit,
+    Supply,
 )
 from mpreg_lab.protocol.payload import Payload
-from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 from mpreg_lab.workflow.model import Step, references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse
 from mpreg_lab.workflow.record import FaultNote, RunRecord, StepStatus
 from mpreg_lab.workflow.scheduler import (
     Abort,
+    Added,
     Began,
+    Closed,
     Demand,
+    Dropped,
     Event,
     Execute,
     Freed,
@@ -56,11 +62,13 @@ from mpreg_lab.workflow.scheduler import (
     Reported,
     Returned,
     RunScheduler,
+    Supplied,
     Waiting,
     failure_of,
     retry_advice,
 )
 
+from .appends import AppendQueue
 from .calls import NOT_SENT
 from .executor import INLINE_BYTES
 from .state_lock import StateLock
@@ -71,6 +79,7 @@ if TYPE_CHECKING:
 _ROW_BYTES = 400
 _MOST_RUNS = 10_000
 _MOST_BYTES = 64 << 20
+_NO_ARGUMENTS = Payload(((), {}))
 
 
 class RunReport:
@@ -195,23 +204,25 @@ class EntryRun:
         self._lock = lock
         self.nodes: set[NodeName] = set()
         """All nodes that have received steps of the run."""
-        self._plan = plan
-        self._wanted = plan.wanted
-        self._arguments = submit.arguments
+        self._wanted = set(plan.wanted)
+        """The steps whose results are sent to the client."""
+        self._lazy = set(self._wanted if submit.lazy else ())
+        """Those of them whose large results stay on their nodes until they are requested."""
+        self._arguments = list(submit.arguments)
+        self._late: dict[int, Callable[[], tuple[FunctionName, Payload] | None]] = {}
+        """See `NewSteps.late`."""
         self._shared_by: dict[int, list[SharedArgument]] = {}
-        for shared in submit.shared:
-            for key in shared.steps:
-                self._shared_by.setdefault(key, []).append(shared)
+        self._add_shared(submit.shared)
         self._has_shared: dict[NodeName, set[StepName]] = {}
         self._timeout_s = submit.timeout_s
-        self._lazy = submit.lazy
-        self._fresh = frozenset(submit.fresh)
+        self._fresh = set(submit.fresh)
         self._settings = submit.settings
+        self._settings_by_key: dict[int, str] = {}
         self._node = node
         self._send = send
-        self._copies = _copies(plan, submit, sources)
+        self._copies = _copies(plan.keys, submit, sources)
         """Copies of results that the client needs and that are stored on other nodes, in case these nodes are lost."""
-        reuse = _reuse(plan, submit, sources, self._copies) if submit.earlier or submit.results else None
+        reuse = _reuse(plan.keys, plan.workflow.steps, 0, self._wanted, submit, sources, self._copies)
         self.sources = _sources(reuse)
         """The runs whose results this run uses, if these results are still on the nodes that computed them."""
         self._has_remote_results = bool(self.sources)
@@ -220,14 +231,16 @@ class EntryRun:
         self._moved: dict[int, int] = {}
         """For results that were lost or replaced by a copy: messages with lower numbers name their old location."""
         _, record, values = submit.local if isinstance(submit.local, LocalRun) else (None, None, None)
-        self._scheduler = RunScheduler(plan, placer, reuse, nodes, record, values)
+        self._scheduler = RunScheduler(plan, placer, reuse, nodes, record, values, is_open=submit.open)
+        self._rows = self._scheduler.rows
         self.report = RunReport(submit.u, self._scheduler.record, kept=kept, shared=record is not None)
+        self.appends = AppendQueue()
         self._numbers = count()
         self._sent_steps: dict[int, tuple[float, int]] = {}
         """When each step was last sent, and the number of the message. Nodes of this process need no message."""
         self._has: dict[NodeName, set[int]] = defaultdict(set)
         """The results that each node has used or computed, without those that are still on their way to it."""
-        self._values_here = _ValuesHere(submit.shared, plan.keys, self._scheduler.values)
+        self._values_here = _ValuesHere(submit.shared, self._rows.keys, self._scheduler.values)
         self._partial: set[tuple[int, int]] = set()
         """Pairs of a step and an input: the node of the step received only some items of the input, or discards it
         after the step. Later steps cannot use it there.
@@ -270,6 +283,92 @@ class EntryRun:
         self._driver.start()
         for fault in faults:
             self._driver.note(fault)
+
+    @property
+    def count(self) -> int:
+        """The number of steps."""
+        return len(self._rows)
+
+    def add(
+        self,
+        new: NewSteps,
+        sources: Mapping[RunId, EntryRun],
+        failed: Mapping[int, Exception],
+        refused: Exception | None,
+    ) -> None:
+        """Append steps to an open run. See Added for `failed` and `refused`.
+
+        Raises:
+            WorkflowError: If the steps are invalid. The run must then be cancelled.
+        """
+        if not self._scheduler.is_open:
+            return
+        first = len(self._rows)
+        self._arguments += new.arguments
+        self._wanted.update(new.wanted)
+        if new.lazy:
+            self._lazy.update(new.wanted)
+        self._fresh.update(new.fresh)
+        self._late.update(new.late or ())
+        self._add_shared(new.shared)
+        self._values_here.update((shared.name, shared.value) for shared in new.shared)
+        if new.settings:
+            self._settings_by_key.update(dict.fromkeys(range(first, first + len(new.steps)), new.settings))
+        reuse = None
+        if new.earlier or new.results:
+            keys = {step.name: key for key, step in enumerate(new.steps, first)}
+            self._copies |= _copies(keys, new, sources)
+            reuse = _reuse(keys, new.steps, first, self._wanted, new, sources, self._copies)
+            self._borrow(_sources(reuse))
+        needed = {*new.wanted, *new.needed} if reuse else ()
+        now_s = self._driver.now_s
+        self._driver.feed(
+            [Added(now_s, new.steps, new.needs, new.together, reuse, needed, new.awaited, failed, refused)]
+        )
+
+    def supply(self, supply: Supply, source: EntryRun | None) -> None:
+        """Give an awaited step its outcome. `source` is the run that `supply.source` names, if this node knows it."""
+        result = None
+        if supply.source is not None and source is not None:
+            result = source.earlier(supply.source[1], can_run=False)
+            if result is not None and type(result.value) is RemoteResult:
+                self._borrow({result.value.run})
+        elif supply.value is not None and supply.failure is None:
+            result = Earlier(supply.value)
+        self._driver.feed([Supplied(self._driver.now_s, supply.key, result, supply.value, supply.failure)])
+
+    def drop(self, keys: Collection[int], *, unless_started: bool) -> None:
+        """Cancel steps, and all that depend on them."""
+        self._driver.feed([Dropped(self._driver.now_s, keys, unless_started)])
+
+    def release(self, keys: Iterable[int]) -> None:
+        """Note that the client no longer needs the results of these steps."""
+        known = [key for key in keys if 0 <= key < len(self._rows)]
+        self._wanted.difference_update(known)
+        self.forget(map(self._name, known))
+
+    def close(self) -> None:
+        """Accept no more steps."""
+        self._driver.feed([Closed(self._driver.now_s)])
+
+    def since(self, version: int) -> Iterator[Message]:
+        """Yield the messages for a client that has this version of the record."""
+        for message in self.report.since(version):
+            if self._scheduler.ended is not None and isinstance(message, RunUpdate):
+                status = self.record.table.status
+                keys = range(len(self._rows)) if self.report.shared else message.changes.rows
+                yield self._with_outcomes(message, [key for key in keys if status[key].ended])
+            else:
+                yield message
+
+    def _add_shared(self, arguments: Iterable[SharedArgument]) -> None:
+        for shared in arguments:
+            for key in shared.steps:
+                self._shared_by.setdefault(key, []).append(shared)
+
+    def _borrow(self, sources: AbstractSet[RunId]) -> None:
+        self.sources |= sources
+        self._has_remote_results |= bool(sources)
 
     def note(self, fault: FaultNote) -> None:
         """Record a fault, in loop time."""
@@ -334,7 +433,7 @@ class EntryRun:
 
     def take_outcomes(self, reported: Iterable[tuple[NodeName, Sequence[Outcome]]]) -> None:
         """Process the outcomes of calls, each with the node that has executed the call."""
-        now_s, keys = self._driver.now_s, len(self._plan.needs)
+        now_s, keys = self._driver.now_s, len(self._rows.needs)
         events: list[Event] = []
         for node, outcomes in reported:
             for outcome in outcomes:
@@ -342,7 +441,7 @@ class EntryRun:
                     continue
                 if isinstance(outcome, CallReturned):
                     returned = self._returned(node, outcome, now_s)
-                    if outcome.value is None and outcome.key in self._wanted and not self._lazy:
+                    if outcome.value is None and outcome.key in self._wanted and outcome.key not in self._lazy:
                         self._lock.send(partial(self._start_copy, returned, returned.value))
                     else:
                         events.append(returned)
@@ -352,14 +451,15 @@ class EntryRun:
 
     def is_of(self, submit: Submit) -> bool:
         """Whether the run was started by an equal message, so that this one is a duplicate."""
-        steps = zip(self._plan.workflow.steps, submit.workflow.steps, strict=False)
-        return submit.needs == self._plan.needs and all(
+        plan = self._scheduler.plan
+        steps = zip(plan.workflow.steps, submit.workflow.steps, strict=False)
+        return submit.needs == plan.needs and all(
             _without_arguments(one) == _without_arguments(other) for one, other in steps
         )
 
     def copy(self, step: StepName) -> Payload | None:
         """Return the copy of a result that is stored on another node, or None."""
-        return self._copies.get(self._plan.keys.get(step, -1))
+        return self._copies.get(self._rows.keys.get(step, -1))
 
     async def result(self, step: StepName) -> Payload:
         """Return the result of a step, or a shared argument.
@@ -368,7 +468,7 @@ class EntryRun:
             UnknownStepError: If the run has no such step.
             StepNotFinishedError: If the step has no result.
         """
-        key = self._plan.keys.get(step)
+        key = self._rows.keys.get(step)
         if key is None:
             if (shared := self._values_here.get(step)) is not None:
                 return shared
@@ -384,8 +484,8 @@ class EntryRun:
         """Discard results that the client has received. Those that other steps use are kept."""
         discarded: dict[NodeName, set[StepName]] = {}
         for name in steps:
-            key = self._plan.keys.get(name)
-            if key is None or self._plan.dependents[key] or self._scheduler.values.pop(key, None) is None:
+            key = self._rows.keys.get(name)
+            if key is None or self._rows.dependents[key] or self._scheduler.values.pop(key, None) is None:
                 continue
             self._copies.pop(key, None)
             self._values_here.pop(name, None)
@@ -406,7 +506,7 @@ class EntryRun:
         Args:
             can_run: Whether that run can compute the result itself. It then does so if the result may be lost.
         """
-        key = self._plan.keys.get(step)
+        key = self._rows.keys.get(step)
         if key is None or key not in self._scheduler.values:
             return None
         is_usable = not can_run if key in self._doubtful_results else key not in self._lost_results
@@ -420,10 +520,10 @@ class EntryRun:
         """Carry out instructions of the scheduler. Brief steps for nodes of this process need no message."""
         aborted: dict[tuple[NodeName, bool], list[int]] = {}
         direct: dict[NodeName, list[tuple[Call, ...]]] = {}
-        sent: dict[NodeName, list[Execute]] = {}
+        sent: dict[tuple[NodeName, str], list[Execute]] = {}
         neighbours = {} if self._has_remote_results else self._node.neighbours(self.id)
         is_brief = self._node.dispatcher.is_brief
-        for item in todo:
+        for item in map(self._bound, todo) if self._late else todo:
             node = item.node
             if not isinstance(item, Execute):
                 aborted.setdefault((node, item.key in self._sent_steps), []).append(item.key)
@@ -436,17 +536,25 @@ class EntryRun:
                 calls = tuple(map(self._call, (item, *item.then))) if item.then else (self._call(item),)
                 direct.setdefault(node, []).append(calls)
             else:
-                sent.setdefault(node, []).append(item)
+                settings = self._settings or self._settings_by_key.get(item.key) or settings_of(self.id, item.key)
+                sent.setdefault((node, settings), []).append(item)
         for (node, was_sent), keys in aborted.items():
             self._node.cancel_calls(node, CancelCalls(self.id, tuple(keys)), sent=was_sent)
         for node, chains in direct.items():
             neighbours[node].calls.take_directly(self._node, self.id, chains, self._values_here)
-        for node, items in sent.items():
-            self._send_calls(node, items)
+        for (node, settings), items in sent.items():
+            self._send_calls(node, items, settings)
 
-    def _send_calls(self, node: NodeName, items: list[Execute]) -> None:
+    def _bound(self, item: Execute | Abort) -> Execute | Abort:
+        """Let a call that has waited use the function as it was submitted, if the nodes no longer have this version."""
+        late = self._late.get(item.key)
+        if late is None or not isinstance(item, Execute) or (found := late()) is None:
+            return item
+        function, self._arguments[item.key] = found
+        return msgspec.structs.replace(item, step=msgspec.structs.replace(item.step, function=function))
+
+    def _send_calls(self, node: NodeName, items: list[Execute], settings: str) -> None:
         """Send chains to a node in one message, with the values that they need."""
-        settings = self._settings or settings_of(self.id)
         message, chains = Calls(self.id, (), number=next(self._numbers), settings=settings), []
         sent = self._driver.now_s, message.number
         for item in items:
@@ -470,7 +578,7 @@ class EntryRun:
             step.function,
             self._arguments[key],
             piece.attempt,
-            bool(self._plan.needs[key]) or key in self._shared_by,
+            bool(self._rows.needs[key]) or key in self._shared_by,
             _caching(step, fresh=step.name in self._fresh) if step.cache else None,
             self._discards(key) if self._partial else (),
             fetches,
@@ -478,7 +586,7 @@ class EntryRun:
 
     def _discards(self, key: int) -> tuple[StepName, ...]:
         """Return the results that a node fetches only for this step."""
-        unshared = [need for need in self._plan.needs[key] if len(self._plan.dependents[need]) == 1]
+        unshared = [need for need in self._rows.needs[key] if len(self._rows.dependents[need]) == 1]
         return tuple([self._name(need) for need in unshared if (key, need) in self._partial])
 
     def _add_values(self, message: Calls, key: int, node: NodeName, made: Collection[int]) -> tuple[StepName, ...]:
@@ -499,7 +607,7 @@ class EntryRun:
                 message.held[shared.name] = RemoteResult(self._node.name, self.id, shared.name)
                 fetches += (shared.name,)
         has = self._has.get(node, ())
-        for need in self._plan.needs[key]:
+        for need in self._rows.needs[key]:
             if need in has or need in made:
                 continue
             if type(value := self._scheduler.values[need]) is RemoteResult:
@@ -513,12 +621,13 @@ class EntryRun:
         held, items, names = message.held, message.items, tuple(map(self._name, needs))
         used = None
         for need, name in zip(needs, names, strict=True):
-            value, users, positions = self._scheduler.values[need], len(self._plan.dependents[need]), []
+            value, users, positions = self._scheduler.values[need], len(self._rows.dependents[need]), []
             if value.packed_bytes > INLINE_BYTES * users:  # Otherwise, its items are small.
                 used = self._used_items(key) if used is None else used
                 positions = used.get(name, [])
             by_items = {*map(type, positions)} == {int}
-            if (by_items or users == 1) and (value.node, value.run) != (node, self.id):  # Never discard the original.
+            is_last = users == 1 and not self._scheduler.is_open
+            if (by_items or is_last) and (value.node, value.run) != (node, self.id):  # Never discard the original.
                 self._partial.add((key, need))
             if by_items and (name in items or name not in held):
                 items[name] = tuple(dict.fromkeys((*items.get(name, ()), *positions)))
@@ -555,7 +664,7 @@ class EntryRun:
             ended_s -= self._one_way_s(node, outcome, now_s)
             has = self._has[node]
             has.add(key)
-            for need in self._plan.needs[key]:
+            for need in self._rows.needs[key]:
                 if (key, need) not in self._partial:
                     has.add(need)
         started_s, printed = ended_s - outcome.ran_s, outcome.printed
@@ -587,7 +696,7 @@ class EntryRun:
     def _has_input_moved(self, key: int) -> bool:
         """Whether a result that a step needs was lost or replaced by a copy after the step was sent."""
         _, number = self._sent_steps.get(key, (0.0, NOT_SENT))
-        return any(self._moved.get(need, NOT_SENT) > number for need in self._plan.needs[key])
+        return any(self._moved.get(need, NOT_SENT) > number for need in self._rows.needs[key])
 
     def _one_way_s(self, node: NodeName, outcome: CallReturned | CallFailed, now_s: float) -> float:
         """Estimate how long the transfer of an outcome took: half of the time that the call was not on its node."""
@@ -602,10 +711,10 @@ class EntryRun:
 
         If the node received items of a list, the size is the average of those that the steps use.
         """
-        scheduler, dependents = self._scheduler, self._plan.dependents
+        scheduler, dependents = self._scheduler, self._rows.dependents
         size_bytes = self._arguments[key].packed_bytes
         size_bytes += sum(shared.value.packed_bytes for shared in self._shared_by.get(key, ()))
-        for need in self._plan.needs[key]:
+        for need in self._rows.needs[key]:
             if scheduler.node_of(need) != node and need in scheduler.values:
                 parts = len(dependents[need]) if (key, need) in self._partial else 1
                 size_bytes += scheduler.values[need].packed_bytes // parts
@@ -637,13 +746,33 @@ class EntryRun:
     # --- messages to the client ---
 
     def _publish(self) -> None:
-        if not self._scheduler.done:  # Otherwise, RunDone contains the changes.
+        if (ended := self._scheduler.ended) is not None:
+            self._scheduler.ended = []
+            self._send(self._with_outcomes(self.report.update(), ended))
+            for key in ended:
+                if not self._rows.steps[key].retries and key in self._scheduler.values:
+                    self._arguments[key] = _NO_ARGUMENTS
+                self._late.pop(key, None)
+        elif not self._scheduler.done:  # Otherwise, RunDone contains the changes.
             self._send(self.report.update())
+
+    def _with_outcomes(self, update: RunUpdate, ended: Iterable[int]) -> RunUpdate:
+        values, errors = self._scheduler.values, self._scheduler.errors
+        outcomes: dict[int, Payload | None] = {}
+        for key in ended:
+            if key in errors:
+                outcomes[key] = errors[key] if type(errors[key]) is Payload else Payload(errors[key])
+            elif key in self._wanted and key in values and isinstance(here := self._here(key), Payload):
+                outcomes[key] = here
+            else:
+                outcomes[key] = None
+        return RunUpdate(self.id, update.changes, outcomes, self.appends.applied)
 
     def _ended(self) -> None:
         self._drop_arguments()
         self._values_here.clear()
-        wanted = sorted(self._wanted & self._scheduler.values.keys())
+        # The results of an open run were sent when its steps ended.
+        wanted = sorted(self._wanted & self._scheduler.values.keys()) if self._scheduler.ended is None else ()
         results = {self._name(key): here for key in wanted if type(here := self._here(key)) is Payload}
         errors = tuple(
             StepError(self._name(key), error if type(error) is Payload else Payload(error))
@@ -677,12 +806,12 @@ class EntryRun:
 
     def _drop_arguments(self) -> None:
         """Release the arguments at the end of the run, because its results may be kept for a long time."""
-        self._arguments = ()
+        self._arguments, self._late = [], {}
         self._discard(self._has_shared)
         self._shared_by, self._has_shared = {}, {}
 
     def _name(self, key: int) -> StepName:
-        return self._plan.workflow.steps[key].name
+        return self._rows.steps[key].name
 
     def _timeout_error(self) -> MpregError:
         table = self._scheduler.record.table
@@ -714,37 +843,49 @@ def _without_arguments(step: Step) -> Step:
     return msgspec.structs.replace(step, args=(), kwargs={})
 
 
-def _reuse(plan: Plan, submit: Submit, sources: Mapping[RunId, EntryRun], copies: Mapping[int, Payload]) -> Reuse:
-    wanted, steps = plan.wanted, plan.workflow.steps
+def _reuse(
+    keys: Mapping[StepName, int],
+    steps: Sequence[Step],
+    first: int,
+    wanted: Collection[int],
+    new: Submit | NewSteps,
+    sources: Mapping[RunId, EntryRun],
+    copies: Mapping[int, Payload],
+) -> Reuse | None:
+    """Return the results that new steps reuse. `first` is the key of the first of the steps."""
+    if not new.earlier and not new.results:
+        return None
     found = {
-        plan.keys[here]: earlier
-        for here, there, source in _earlier_steps(plan, submit, sources)
-        if (earlier := source.earlier(there, can_run=steps[plan.keys[here]].function != EARLIER_RESULT)) is not None
+        keys[here]: earlier
+        for here, there, source in _earlier_steps(new, sources)
+        if (earlier := source.earlier(there, can_run=steps[keys[here] - first].function != EARLIER_RESULT)) is not None
     }
-    found |= {plan.keys[step]: Earlier(result) for step, result in submit.results.items() if result is not None}
+    found |= {keys[step]: Earlier(result) for step, result in new.results.items() if result is not None}
     # A result that the client needs must not be lost with the node that holds it.
     usable = {
         key: earlier
         for key, earlier in found.items()
-        if type(earlier.value) is not RemoteResult or key not in wanted or key in copies or submit.lazy
+        if type(earlier.value) is not RemoteResult or key not in wanted or key in copies or new.lazy
     }
-    names = {*submit.results}.union(*submit.earlier.values())
-    return Reuse(frozenset(plan.keys[step] for step in names), usable)
+    names = {*new.results}.union(*new.earlier.values())
+    return Reuse(frozenset(keys[step] for step in names), usable)
 
 
-def _copies(plan: Plan, submit: Submit, sources: Mapping[RunId, EntryRun]) -> dict[int, Payload]:
+def _copies(
+    keys: Mapping[StepName, int], new: Submit | NewSteps, sources: Mapping[RunId, EntryRun]
+) -> dict[int, Payload]:
     return {
-        plan.keys[here]: copy
-        for here, there, source in _earlier_steps(plan, submit, sources)
+        keys[here]: copy
+        for here, there, source in _earlier_steps(new, sources)
         if (copy := source.copy(there)) is not None
     }
 
 
 def _earlier_steps(
-    plan: Plan, submit: Submit, sources: Mapping[RunId, EntryRun]
+    new: Submit | NewSteps, sources: Mapping[RunId, EntryRun]
 ) -> Iterator[tuple[StepName, StepName, EntryRun]]:
     """Yield each step whose result is taken from an earlier run, with its name there and that run."""
-    for run, steps in submit.earlier.items():
+    for run, steps in new.earlier.items():
         if run in sources:
             yield from ((here, there, sources[run]) for here, there in steps.items())
 

@@ -7,6 +7,8 @@ again if it has retries left.
 
 A chain is a sequence of steps in which each one waits only for the one before, and is its only dependent. It is sent to
 a node as a whole (`Execute.then`), which runs it on one thread without further messages.
+
+An open run begins without steps. `Added` appends rows, and the run ends when it is `Closed` and all rows have ended.
 """
 
 from __future__ import annotations
@@ -23,8 +25,9 @@ from mpreg_lab.errors import MpregError, NodeLostError, StepTimeoutError
 from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 
 from .model import Step
-from .plan import EARLIER_RESULT, Plan, Reuse, reusable
-from .record import Attempt, Failure, FaultNote, Progress, RunRecord, RunStatus, StepStatus, Usage
+from .plan import EARLIER_RESULT, Earlier, Plan, Reuse, reusable
+from .record import Attempt, Failure, FaultNote, Progress, RunRecord, RunStatus, StepStatus, StepTable, Usage
+from .rows import GrowingRows, Rows
 
 CHAIN_LIMIT = 1000
 """The maximum number of steps that are sent as one chain. It limits the size of frames."""
@@ -35,6 +38,7 @@ LOOK_AGAIN_S = 0.05
 """The interval between attempts to place a step for which no suitable node exists yet."""
 # In Python 3.11, reading a member of an enum takes as long as calling a function.
 _WAITING, _QUEUED, _RETRYING, _DONE = StepStatus.WAITING, StepStatus.QUEUED, StepStatus.RETRYING, StepStatus.DONE
+_WITHOUT_RESULT = frozenset((StepStatus.FAILED, StepStatus.SKIPPED, StepStatus.CANCELLED))
 
 
 class Placer(Protocol):
@@ -176,7 +180,63 @@ class Cancel(_Event, frozen=True):
     """The run is cancelled."""
 
 
-Event = Began | Waiting | Reported | HandedBack | Returned | Raised | Lost | Tick | Freed | Cancel
+class Added(_Event, frozen=True):
+    """Steps are appended to an open run. They can need earlier rows, and each other."""
+
+    steps: Sequence[Step]
+    needs: Sequence[tuple[int, ...]]
+    chains: bool = True
+    """Whether the steps can be sent in chains, and therefore long before they start."""
+    reuse: Reuse | None = None
+    """Results of earlier runs. A reused step without a result runs when another step needs it, or if it is `needed`."""
+    needed: Collection[int] = ()
+    awaited: Collection[int] = ()
+    """Rows that do not run, but represent steps of other runs that have not ended. See Supplied."""
+    failed: Mapping[int, Exception] = {}
+    """Rows that cannot run, and the reasons."""
+    refused: Exception | None = None
+    """Why none of the steps may run. They are cancelled, and it becomes the error of the first one."""
+
+
+class Supplied(_Event, frozen=True):
+    """The step that an awaited row represents has ended."""
+
+    key: int
+    result: Earlier | None = None
+    """None: it has failed, or its result is not available."""
+    error: Any = None
+    failure: Failure | None = None
+    """None: it has not failed."""
+
+
+class Dropped(_Event, frozen=True):
+    """Steps are cancelled, with all that depend on them. The run continues."""
+
+    keys: Collection[int]
+    unless_started: bool = False
+    """Whether steps that are on a node continue. They are cancelled if the node hands them back."""
+
+
+class Closed(_Event, frozen=True):
+    """No more steps are added."""
+
+
+Event = (
+    Began
+    | Waiting
+    | Reported
+    | HandedBack
+    | Returned
+    | Raised
+    | Lost
+    | Tick
+    | Freed
+    | Cancel
+    | Added
+    | Supplied
+    | Dropped
+    | Closed
+)
 
 
 # --- instructions -------------------------------------------------------------------------------------------------
@@ -211,8 +271,12 @@ class RunScheduler:
         nodes: The nodes of the cluster, for the record.
         record: The record to write: that of the client, if it is in this process. None: a new one.
         values: The dict for `values`. None: a new one.
+        is_open: Whether steps are added later. The plan must then have none, and the columns of `record` be lists.
 
     Attributes:
+        rows: The steps and their dependencies.
+        is_open: Whether more steps can be added.
+        ended: In a run that began open, the keys of the steps that have ended. The owner removes those it has seen.
         record: See RunRecord.
         values: For each step that succeeded, by key, the `value` of its Returned event.
         errors: For each step that failed, by key, the `error` of its Raised event.
@@ -227,17 +291,24 @@ class RunScheduler:
         nodes: Sequence[NodeName] = (),
         record: RunRecord | None = None,
         values: dict[int, Any] | None = None,
+        *,
+        is_open: bool = False,
     ) -> None:
         count = len(plan.needs)
         self.plan = plan
-        self.record = plan.record() if record is None else record
+        self.rows = GrowingRows() if is_open else Rows(plan)
+        self.is_open = is_open
+        self.ended: list[int] | None = [] if is_open else None
+        if record is None:
+            record = RunRecord(StepTable([], [], [], [])) if is_open else plan.record()
+        self.record = record
         self.record.nodes = tuple(nodes)
         self.values: dict[int, Any] = {} if values is None else values
         self.errors: dict[int, Any] = {}
         self.late = 0
         self._reuse = reuse
         self._placer = placer
-        self._steps = plan.workflow.steps
+        self._steps = self.rows.steps
         self._table = self.record.table
         self._missing = list(map(len, plan.needs))
         self._left = count
@@ -252,6 +323,9 @@ class RunScheduler:
         self._lent: set[int] = set()  # running steps that have released their slot
         self._lost_results: set[int] = set()  # steps whose results were lost and have not been computed again
         self._waiters: dict[int, list[int]] = {}  # steps that wait for a lost result, by its step
+        self._awaited: set[int] = set()  # rows that wait for a Supplied event
+        self._unchained: set[int] = set()  # rows that cannot follow another in a chain
+        self._unwanted: set[int] = set()  # steps that are cancelled if their node hands them back
         self._failed_on: dict[int, set[NodeName]] = {}
         self._tried: dict[int, tuple[Any, Failure]] = {}  # the last failure of a step that is retried
         self._timers: list[tuple[float, int, int, bool]] = []  # a heap of (due_s, key, attempt, is a timeout)
@@ -264,8 +338,8 @@ class RunScheduler:
 
     @property
     def done(self) -> bool:
-        """Whether every step has ended."""
-        return not self._left
+        """Whether every step has ended, and no more are added."""
+        return not self._left and not self.is_open
 
     @property
     def demands(self) -> Mapping[Demand, Collection[int]]:
@@ -303,11 +377,15 @@ class RunScheduler:
         return self._take_todo(now_s)
 
     def handle(self, *events: Event) -> list[Execute | Abort]:
-        """Process events. Those that are outdated, or arrive after the end of the run, have no effect."""
+        """Process events. Those that are outdated, or arrive after the end of the run, have no effect.
+
+        Raises:
+            WorkflowError: If steps that are added are invalid. The event has no effect.
+        """
         now_s = 0.0
         for event in events:
             now_s = event.now_s
-            if self._left:
+            if self._left or self.is_open:
                 _HANDLE[type(event)](self, event)
             else:
                 self.late += isinstance(event, (Returned, Raised))
@@ -315,7 +393,7 @@ class RunScheduler:
 
     def note(self, fault: FaultNote) -> None:
         """Record a fault of the cluster, unless the run has ended."""
-        if self._left:
+        if not self.done:
             self.record.add_fault(fault)
 
     # --- handlers of events ---
@@ -356,7 +434,10 @@ class RunScheduler:
         if node is not None and self._is_current(key, event.attempt):
             self._withdraw(key)
             self._placer.overtaxed(node)
-            self._ready(key, event.now_s)
+            if key in self._unwanted:
+                self._drop((key,), event.now_s)
+            else:
+                self._ready(key, event.now_s)
 
     def _withdraw(self, key: int) -> None:
         """Reset a step that has not started, and the rest of its chain, as if they had not been sent."""
@@ -398,13 +479,15 @@ class RunScheduler:
             table.usage[key] = event.usage
         self.record.changed(key, known_s)
         self._left -= 1
+        if self.ended is not None:
+            self.ended.append(key)
         missing = self._missing
         follower = self._next[key]
         self._release_slot(key, event.ended_s - event.started_s)
         self._is_sent[key] = False
         if follower >= 0 and self._is_sent[follower]:
             self._placer.began(node, self._steps[follower])
-        dependents: Sequence[int] = self.plan.dependents[key]
+        dependents: Sequence[int] = self.rows.dependents[key]
         if self._lost_results:
             self._lost_results.discard(key)
             # If the result was lost and computed again, only the steps that wait for it still need it.
@@ -457,7 +540,7 @@ class RunScheduler:
     def _lost(self, event: Lost) -> None:
         self._lost_results |= event.results
         # In the order of the plan, so that a failed step releases the rest of its chain before the loop reaches it.
-        for key in self.plan.order:
+        for key in self.rows.order:
             if self._is_sent[key] and self._node[key] == event.node:
                 step, attempt = self._steps[key], self._attempt[key]
                 if key not in event.unsent:
@@ -503,46 +586,121 @@ class RunScheduler:
 
     def _cancel(self, event: Cancel) -> None:
         self._ready_steps.clear()
-        table, now_s = self._table, event.now_s
-        for key, status in enumerate(table.status):
-            if status.ended:
-                continue
-            node = self._node[key]
-            if self._is_sent[key] and node is not None:
-                self._todo.append(Abort(key, node, self._attempt[key]))
-                self._release_slot(key)
-                self._is_sent[key] = False
-            table.status[key] = StepStatus.CANCELLED
-            if table.started_s[key] is not None:
-                table.ended_s[key] = table.known_s[key] = now_s
-            self.record.changed(key, now_s)
-        self._left = 0
-        self.record.end(RunStatus.CANCELLED, now_s)
+        self.is_open = False
+        self._drop(range(len(self._steps)), event.now_s)
+        self.record.end(RunStatus.CANCELLED, event.now_s)
+
+    def _added(self, event: Added) -> None:
+        rows, table, now_s, count = self.rows, self._table, event.now_s, len(event.steps)
+        if not self.is_open or not isinstance(rows, GrowingRows):
+            return
+        first = len(rows)
+        order = rows.add(event.steps, event.needs)
+        for key in range(len(table), first + count):  # A client that shares the record has added them.
+            table.append(rows.steps[key].name, rows.steps[key].function, rows.needs[key], rows.steps[key].resources)
+        self._left += count
+        self._is_sent += [False] * count
+        self._attempt += [0] * count
+        self._node += [None] * count
+        self._next += [-1] * count
+        self._missing += [0] * count
+        self._awaited.update(event.awaited)
+        doomed = []
+        for key, needs in enumerate(event.needs, first):
+            if needs:
+                self.record.changed(key, now_s)
+                if not event.chains or min(needs) < first:
+                    self._unchained.add(key)
+                for need in needs:
+                    if table.status[need] in _WITHOUT_RESULT:
+                        doomed.append((key, need))
+                    elif not table.status[need].succeeded and need not in self._lost_results:
+                        self._missing[key] += 1
+        if event.refused is not None and count:
+            self.errors[first] = event.refused
+            self._drop(order, now_s)
+        if event.reuse is not None:
+            self._reuse_added(event.reuse, order, event.needed, now_s)
+        for key, need in doomed:
+            self._share_fate(key, need, now_s)
+        for key, error in event.failed.items():
+            if not table.status[key].ended:
+                self._fail(key, error, failure_of(error), now_s)
+        status, missing = table.status, self._missing
+        for key in range(first, first + count):
+            if not missing[key] and status[key] is _WAITING and key not in self._awaited:
+                self._ready(key, now_s)
+
+    def _supplied(self, event: Supplied) -> None:
+        key, now_s = event.key, event.now_s
+        if key not in self._awaited:
+            return
+        self._awaited.remove(key)
+        if event.failure is not None:
+            self._fail(key, event.error, event.failure, now_s)
+        elif event.result is None:
+            self._ready(key, now_s)  # Its function raises the exception that says so.
+        else:
+            self._reuse_result(key, event.result, now_s)
+            for dependent in self.rows.dependents[key]:
+                if not self._missing[dependent] and self._table.status[dependent] is _WAITING:
+                    self._ready(dependent, now_s)
+
+    def _dropped(self, event: Dropped) -> None:
+        keys = [key for key in event.keys if 0 <= key < len(self._steps)]
+        if event.unless_started:
+            self._unwanted.update(key for key in keys if self._is_sent[key])
+            keys = [key for key in keys if not self._is_sent[key]]
+        self._drop(keys, event.now_s)
+
+    def _closed(self, _: Closed) -> None:
+        self.is_open = False
 
     # --- one step ---
 
     def _reuse_results(self, reuse: Reuse, now_s: float) -> None:
-        reused, table = reusable(self.plan, reuse), self._table
-        for key in range(len(self._steps)):
+        reused = reusable(self.plan, reuse)
+        for key in sorted(reuse.steps):
             if key in reused:
-                earlier = reuse.results.get(key)
-                if earlier is not None:
-                    self.values[key], self._node[key] = earlier.value, earlier.node
-                table.status[key], table.node[key] = StepStatus.REUSED, self._node[key]
-                self._left -= 1
-                for dependent in self.plan.dependents[key]:
-                    self._missing[dependent] -= 1
+                self._reuse_result(key, reuse.results.get(key), now_s)
+            else:
+                self._table.gone.add(key)
                 self.record.changed(key, now_s)
-            elif key in reuse.steps:
-                table.gone.add(key)
+
+    def _reuse_added(self, reuse: Reuse, order: Sequence[int], needed: Collection[int], now_s: float) -> None:
+        for key in order:
+            if key not in reuse.steps or self._table.status[key].ended:
+                continue
+            if key not in reuse.results and key in needed:
+                self._table.gone.add(key)
                 self.record.changed(key, now_s)
+                continue
+            self._reuse_result(key, reuse.results.get(key), now_s)
+            if key not in reuse.results:
+                self._lost_results.add(key)
+
+    def _reuse_result(self, key: int, earlier: Earlier | None, now_s: float) -> None:
+        if earlier is not None:
+            self.values[key], self._node[key] = earlier.value, earlier.node
+        self._table.node[key] = self._node[key]
+        self._end(key, StepStatus.REUSED, now_s)
+        for dependent in self.rows.dependents[key]:
+            self._missing[dependent] -= 1
+
+    def _share_fate(self, key: int, need: int, now_s: float) -> None:
+        """End a step whose input has ended without a result."""
+        table = self._table
+        if table.status[need] is StepStatus.CANCELLED:
+            self._drop((key,), now_s)
+        else:
+            self._skip((key,), need if need in self.errors else self.rows.keys[table.because[need]], now_s)
 
     def _ready(self, key: int, now_s: float) -> None:
         """Place a step now or as soon as a node has a free slot, unless it still waits for a result."""
         table = self._table
         if self._missing[key]:
             # The step will be retried, but the result of the one before it in its chain has not arrived yet.
-            for need in self.plan.needs[key]:
+            for need in self.rows.needs[key]:
                 if self._next[need] == key:
                     self._next[need] = -1
             table.status[key] = _WAITING
@@ -563,7 +721,7 @@ class RunScheduler:
             return True
         step = self._steps[key]
         near = set()
-        for need in self.plan.needs[key]:
+        for need in self.rows.needs[key]:
             if (holder := self._node[need]) is not None:
                 near.add(holder)
         try:
@@ -577,7 +735,7 @@ class RunScheduler:
             return True
         if node is None:
             return False
-        then = self._send_chain(key, node, now_s) if len(self.plan.dependents[key]) == 1 else ()
+        then = self._send_chain(key, node, now_s) if len(self.rows.dependents[key]) == 1 else ()
         self._todo.append(self._send(key, node, now_s, then))
         table = self._table
         table.status[key], table.node[key], table.attempts[key] = _QUEUED, node, self._attempt[key]
@@ -588,14 +746,13 @@ class RunScheduler:
 
     def _compute_inputs_again(self, key: int, now_s: float) -> bool:
         """Compute the lost results that a step needs again. Return False if there are none, and the step can run."""
-        lost = [need for need in self.plan.needs[key] if need in self._lost_results]
+        lost = [need for need in self.rows.needs[key] if need in self._lost_results]
         if not lost:
             return False
         self._table.status[key] = _WAITING
         for need in lost:
-            if self._table.status[need] in (StepStatus.FAILED, StepStatus.SKIPPED):
-                # It could not be computed again, because it or a step before it has failed.
-                self._skip((key,), need if need in self.errors else self.plan.keys[self._table.because[need]], now_s)
+            if self._table.status[need] in _WITHOUT_RESULT:  # It could not be computed again.
+                self._share_fate(key, need, now_s)
                 return True
             if need not in self._waiters and self._attempt[need] > self._steps[need].retries:
                 step, name, node = self._steps[key].name, self._steps[need].name, self._node[need]
@@ -628,7 +785,7 @@ class RunScheduler:
         table.status[key] = _RETRYING
         table.usage.pop(key, None)
         self.record.changed(key, now_s)
-        del self.values[key]
+        self.values.pop(key, None)
         self._next[key] = -1
         self._left += 1
         self._ready(key, now_s)
@@ -662,15 +819,17 @@ class RunScheduler:
         # A chain ends at a step with retries or a timeout. When such an attempt is given up, its node may already
         # have continued with the chain, and a retry would run the following steps twice.
         while len(chain) < CHAIN_LIMIT - 1 and not step.retries and step.timeout_s is None:
-            dependents = self.plan.dependents[last]
+            dependents = self.rows.dependents[last]
             if len(dependents) != 1 or self._missing[follower := dependents[0]] != 1:
                 break
             step = self._steps[follower]
             if self._table.status[follower] is not _WAITING or step.timeout_s is not None:
                 break
+            if follower in self._unchained:
+                break
             if not self._placer.can_run(step, node):
                 break
-            if self._lost_results and self._lost_results.intersection(self.plan.needs[follower]) - {last}:
+            if self._lost_results and self._lost_results.intersection(self.rows.needs[follower]) - {last}:
                 break
             self._next[last] = follower
             chain.append(self._send(follower, node, now_s))
@@ -729,20 +888,50 @@ class RunScheduler:
         self.errors[key] = error
         self._waiters.pop(key, None)
         table = self._table
-        table.status[key], table.failure[key], table.known_s[key] = StepStatus.FAILED, failure, now_s
-        self.record.changed(key, now_s)
-        self._left -= 1
-        self._skip(self.plan.dependents[key], key, now_s)
+        table.failure[key], table.known_s[key] = failure, now_s
+        self._end(key, StepStatus.FAILED, now_s)
+        self._skip(self.rows.dependents[key], key, now_s)
 
     def _skip(self, steps: Iterable[int], failed: int, now_s: float) -> None:
         """Skip steps and all that depend on them, because a step has failed."""
         table, below = self._table, list(steps)
         for key in below:  # The loop extends this list.
             if table.status[key] is _WAITING and not self._is_sent[key]:
-                table.status[key], table.because[key] = StepStatus.SKIPPED, table.names[failed]
-                self.record.changed(key, now_s)
-                self._left -= 1
-                below.extend(self.plan.dependents[key])
+                table.because[key] = table.names[failed]
+                self._end(key, StepStatus.SKIPPED, now_s)
+                below.extend(self.rows.dependents[key])
+
+    def _drop(self, keys: Iterable[int], now_s: float) -> None:
+        """Cancel steps and all that depend on them."""
+        table, below, demands = self._table, list(keys), set()
+        for key in below:  # The loop extends this list.
+            if table.status[key].ended:
+                continue
+            step, node = self._steps[key], self._node[key]
+            if self._is_sent[key] and node is not None:
+                self._todo.append(Abort(key, node, self._attempt[key]))
+                self._release_slot(key)
+                self._is_sent[key] = False
+            else:
+                demands.add((step.function, step.resources, step.node))
+            if table.started_s[key] is not None:
+                table.ended_s[key] = table.known_s[key] = now_s
+            self._waiters.pop(key, None)
+            self._awaited.discard(key)
+            self._end(key, StepStatus.CANCELLED, now_s)
+            below.extend(self.rows.dependents[key])
+        for demand in demands & self._ready_steps.keys():
+            self._ready_steps[demand] = deque([k for k in self._ready_steps[demand] if not table.status[k].ended])
+            if not self._ready_steps[demand]:
+                del self._ready_steps[demand]
+
+    def _end(self, key: int, status: StepStatus, now_s: float) -> None:
+        """Give a step its final status. The rest of its row must have been written."""
+        self._table.status[key] = status
+        self.record.changed(key, now_s)
+        self._left -= 1
+        if self.ended is not None:
+            self.ended.append(key)
 
     # --- helpers ---
 
@@ -765,7 +954,7 @@ class RunScheduler:
         return self._attempt[key] == attempt and self._is_sent[key] is out and not self._table.status[key].ended
 
     def _take_todo(self, now_s: float) -> list[Execute | Abort]:
-        if not self._left and self.record.duration_s is None:
+        if not self._left and not self.is_open and self.record.duration_s is None:
             self.record.end(RunStatus.FAILED if self.errors else RunStatus.DONE, now_s)
             self._tried.clear()
         todo, self._todo = self._todo, []
@@ -783,6 +972,10 @@ _HANDLE: dict[type, Callable[[RunScheduler, Any], None]] = {
     Tick: RunScheduler._tick,
     Freed: RunScheduler._freed,
     Cancel: RunScheduler._cancel,
+    Added: RunScheduler._added,
+    Supplied: RunScheduler._supplied,
+    Dropped: RunScheduler._dropped,
+    Closed: RunScheduler._closed,
 }
 
 
