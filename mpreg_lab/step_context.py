@@ -127,11 +127,11 @@ _LEND = "mpreg_lend"
 """The attribute of a thread. A thread-local object of this module would always belong to the default runtime."""
 
 
-def lend_while_waiting(lend: Lend) -> None:
+def lend_while_waiting(lend: Lend | None) -> None:
     """Register a callback that releases the slot of the calling thread while it waits for other steps.
 
     `lend()` is called when the wait begins. It returns a function, which is called when the wait ends. Without this, a
-    cluster would deadlock if all slots waited for other steps.
+    cluster would deadlock if all slots waited for other steps. None removes the callback.
     """
     vars(runtime.current_thread())[_LEND] = lend
 

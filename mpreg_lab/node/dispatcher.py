@@ -167,6 +167,7 @@ class Batch:
         with self._turn:
             self.job = None
         leave_step()
+        lend_while_waiting(None)  # Otherwise, an idle thread would keep a killed node with all its results.
         return self._report
 
     def _next(self) -> Job | None:
