@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import random
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
@@ -16,11 +18,14 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.node import dispatcher
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import Beat, Hello
-from mpreg_lab.testing.faults import Action, Heal
+from mpreg_lab.testing.faults import Action, Cut, Heal, Kill, Restart
 
+from .computing import compute, compute_async, split
+from .leftovers import leftovers
 from .network import SimulatedConnection
+from .player import Player
 from .promises import FlakyError, Start, broken_promises, wrong_results
-from .scenario import FAULTS_END_S, NODES, Job, Scenario, SingleCall, StopNode, make_result
+from .scenario import FAULTS_END_S, NODES, Ambush, Job, Scenario, SingleCall, StopNode, make_result
 from .simulation import Simulation
 from .virtual_time import DeadlockError
 
@@ -31,6 +36,8 @@ _PATIENCE_S = 200.0
 """Longer than the timeouts and backoffs of any scenario. What has not ended after this time never ends."""
 _RECOVERY_S = 15.0
 """The time after the last fault until every node must know all others."""
+_RELEASE_S = (1.0, 60.0)
+"""The times to wait for the release of results. A node keeps those of a client that it has lost for 30 s."""
 
 
 class _Outside:
@@ -69,15 +76,28 @@ class History:
         self._starts: list[Start] = []
         self._simulation = Simulation(scenario.seed)
         self._simulation.network.on_frame = self._note_frame
+        self._simulation.loop.on_call = self._note_call
+        on_read = partial(self._spring_ambush, "read")
+        self._players = [Player(p, calm=scenario.calm, note=self._note, on_read=on_read) for p in scenario.programs]
+        self._program_starts: Counter[str] = Counter()
+        self._holders: dict[str, str] = {}
+        """The node that has computed each large result of the programs."""
+        self._moments: Counter[str] = Counter()
+        self._ambush: Any = None
+        """The thread of the latest ambush."""
 
     def happen(self) -> History:
         """Run the scenario. Call this only once."""
+        # Earlier histories must neither run their finalizers in this one, nor count as its leftovers.
+        gc.collect()
+        gc.freeze()
         try:
             with patch.object(dispatcher, "BRIEF_S", self.scenario.brief_s):
                 self._simulation.run(self._play)
         except DeadlockError as error:
             self._break(f"hangs: {error}")
         finally:
+            self.broken[:0] = [text for player in self._players for text in player.broken]
             for context in self._simulation.errors:
                 self._break(
                     f"an error that nobody handles: {context.get('message')}: {context.get('exception')!r:.200}"
@@ -101,8 +121,9 @@ class History:
         cluster = LocalCluster(
             NODES, name="simulated", transport=self.scenario.transport, slots=self.scenario.slots, token=_TOKEN
         )
+        self._cluster = cluster
         with cluster:
-            for function in self._functions():
+            for function in (*self._functions(), *((compute, compute_async, split) if self._players else ())):
                 cluster.register(function)
             threads = [
                 self._start("the faults", self._do_faults, cluster),
@@ -112,17 +133,25 @@ class History:
                     for job in self.scenario.jobs
                 ),
                 *(self._start(call.tag, self._call, cluster, call) for call in self.scenario.calls),
+                *(self._start(player.program.name, self._run_program, cluster, player) for player in self._players),
             ]
             began_s = self._simulation.now_s
             for thread in threads:
                 thread.join(max(0.0, began_s + _PATIENCE_S - self._simulation.now_s))
                 if thread.is_alive():
-                    self._break(f"hangs: {thread.name}")
+                    doing = "".join(f" {p.doing}" for p in self._players if p.program.name == thread.name)
+                    self._break(f"hangs: {thread.name}{doing}")
             for name, run in self.runs:
                 for text in broken_promises(run, self._starts):
                     self._break(f"{name} {text}")
-            if not any(thread.is_alive() for thread in threads):
-                self._check_healed(cluster)
+            if any(thread.is_alive() for thread in threads):
+                cluster.stop()  # The end of the block would wait for futures.
+                return
+            self._end_ambushes()
+            self._check_healed(cluster)
+            if self._players:
+                self._check_programs(cluster)
+            cluster.stop()
 
     def _start(self, name: str, function: Callable[..., None], *args: Any) -> Any:
         thread = self._simulation.threading.Thread(target=partial(function, *args), name=name)
@@ -198,6 +227,78 @@ class History:
         if not started <= count <= 1:
             self._break(f"{call.tag} has started {count} times")
 
+    def _run_program(self, cluster: LocalCluster, player: Player) -> None:
+        program = player.program
+        self._simulation.sleep(program.begin_s)
+        if program.entry is None:
+            player.play(cluster)
+            return
+        try:
+            client = Client(cluster.nodes[program.entry].url, token=_TOKEN)
+        except (MpregError, KeyError) as error:
+            self._note(f"{program.name} cannot connect: {error!r:.100}")
+            return
+        self._note(f"{program.name} is connected to {program.entry}")
+        player.play(client)
+        client.shutdown()
+
+    def _note_call(self, event: str, tag: str) -> None:
+        here = current_step()
+        if event == "starts":
+            self._program_starts[tag] += 1
+            self._note(f"{tag} starts on {here.node}, attempt {here.attempt}")
+        elif event == "returns a large result":
+            self._holders[tag] = here.node
+            self._spring_ambush("returns", tag)
+
+    def _spring_ambush(self, moment: str, tag: str) -> None:
+        """Start the ambush that waits for this moment, unless another one is in progress."""
+        if tag not in self._holders or (self._ambush is not None and self._ambush.is_alive()):
+            return
+        self._moments[moment] += 1
+        for ambush in self.scenario.ambushes:
+            if (ambush.moment, ambush.skips + 1) == (moment, self._moments[moment]):
+                self._ambush = self._start("an ambush", self._do_ambush, ambush, self._holders[tag])
+                return
+
+    def _do_ambush(self, ambush: Ambush, node: str) -> None:
+        self._simulation.sleep(ambush.after_s)
+        cuts = [Cut(node, other, silent=ambush.silent) for other in ambush.cut_from if other != node]
+        for action in cuts or [Kill(node)]:
+            self._do(self._cluster, action)
+        self._simulation.sleep(ambush.lasts_s)
+        self._do(self._cluster, Heal() if cuts else Restart(node))
+
+    def _end_ambushes(self) -> None:
+        self._moments.update(read=1000, returns=1000)  # All of them have passed.
+        if self._ambush is not None:
+            self._ambush.join()
+
+    def _check_programs(self, cluster: LocalCluster) -> None:
+        """Check how often the calls have started, and that their results are released with their futures and runs."""
+        for player in self._players:
+            for text in player.wrong_starts(self._program_starts):
+                self._break(f"{player.program.name} {text}")
+        if self._loses_releases:
+            return
+        cluster.runs.clear()
+        cluster.other_runs.clear()
+        for pause_s in _RELEASE_S:
+            gc.collect()
+            self._simulation.sleep(pause_s)
+            gc.collect()
+            if not (left := leftovers(cluster, self._simulation.loop)):
+                return
+        self._break(f"large values are left after all futures and runs were dropped: {left}")
+
+    @property
+    def _loses_releases(self) -> bool:
+        """Whether the message that releases a result can get lost. It is sent only once."""
+        cuts = any(isinstance(action, Cut) for _, action in self.scenario.faults)
+        cuts = cuts or any(ambush.cut_from for ambush in self.scenario.ambushes)
+        # The client does not notice if it cannot pass the message directly to a node of its process.
+        return cuts or self.scenario.transport == "memory"
+
     def _watch(self, name: str, run: Run) -> None:
         self.runs.append((name, run))
         self._note(f"{name} is submitted")
@@ -210,6 +311,8 @@ class History:
             self._do(cluster, action)
         self._simulation.sleep(max(0.0, began_s + FAULTS_END_S - self._simulation.now_s))
         self._do(cluster, Heal())
+        if self.scenario.ambushes:
+            return  # Each restarts the node that it has killed.
         for name in sorted(NODES.keys() - _living(cluster)):
             self._note(f"restart {name}")
             cluster.restart(name)

@@ -2,14 +2,13 @@
 
 make hunt SEEDS=20000       tests new seeds on all processors, and prints those that failed
 make hunt SEED=123          prints the history of one seed
-make hunt SEED=123 SHRINK=1 keeps only the faults that cause the violation
+make hunt SEED=123 SHRINK=1 keeps only the faults and instructions that cause the violation
 make hunt SEED=123 FRAMES=1 prints every message as well
 """
 
 from __future__ import annotations
 
 import argparse
-import gc
 import multiprocessing
 import os
 import random
@@ -18,6 +17,7 @@ import sys
 import time
 from collections.abc import Iterable
 from contextlib import ExitStack
+from itertools import islice
 
 from tests.simulation.history import History, simulate
 from tests.simulation.scenario import Scenario, draw_scenario
@@ -28,10 +28,7 @@ _PROGRESS_S = 10.0
 
 def broken_by(seed: int) -> tuple[int, list[str]]:
     """Return a seed and the guarantees that its history violates."""
-    broken = simulate(draw_scenario(seed)).broken
-    gc.collect()
-    gc.freeze()  # Only modules are left. The next garbage collections need not examine them.
-    return seed, broken
+    return seed, simulate(draw_scenario(seed)).broken
 
 
 def hunt(seeds: Iterable[int], processes: int) -> dict[int, list[str]]:
@@ -56,7 +53,7 @@ def hunt(seeds: Iterable[int], processes: int) -> dict[int, list[str]]:
 
 
 def shrink(scenario: Scenario) -> Scenario:
-    """Remove faults as long as the same guarantee is still violated (delta debugging)."""
+    """Remove faults, then other parts, as long as the same guarantee is still violated (delta debugging)."""
     kind = _kind(simulate(scenario))
     pieces = 2
     while scenario.faults:
@@ -70,6 +67,12 @@ def shrink(scenario: Scenario) -> Scenario:
             if size == 1:
                 break
             pieces *= 2
+    needed = 0
+    while (smaller := next(islice(scenario.smaller(), needed, None), None)) is not None:
+        if _kind(simulate(smaller)) == kind:
+            scenario = smaller
+        else:
+            needed += 1
     return scenario
 
 
@@ -82,7 +85,7 @@ def main() -> int:
     """Return 1 if a seed failed, otherwise 0."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seed", type=int, help="show the history of one seed")
-    parser.add_argument("--shrink", action="store_true", help="leave out the faults that make no difference")
+    parser.add_argument("--shrink", action="store_true", help="leave out the parts that make no difference")
     parser.add_argument("--frames", action="store_true", help="show every message")
     parser.add_argument("--seeds", type=int, default=1000)
     parser.add_argument("--first", type=int, help="the first of the seeds; by default a random one")

@@ -1,10 +1,11 @@
-"""A scenario is drawn from a seed. It consists of workflows, and of faults that are injected while they run."""
+"""A scenario is drawn from a seed. It consists of workflows, programs, and faults that are injected while they run."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from typing import Literal
 
 import msgspec
 
@@ -12,7 +13,19 @@ from mpreg_lab import Ref, Step, Workflow
 from mpreg_lab.cluster.inprocess import TransportName
 from mpreg_lab.testing.faults import CLIENT, Action, Cut, Delay, Drop, Duplicate, Heal, Kill, Reorder, Restart
 
-__all__ = ["NODES", "Job", "Scenario", "SingleCall", "StopNode", "draw_scenario", "make_result", "right_results"]
+from .programs import Program, draw_program
+
+__all__ = [
+    "NODES",
+    "Ambush",
+    "Job",
+    "Scenario",
+    "SingleCall",
+    "StopNode",
+    "draw_scenario",
+    "make_result",
+    "right_results",
+]
 
 NODES = {"a": ["cpu"], "b": ["cpu", "gpu"], "c": ["cpu", "gpu"], "d": ["cpu"], "e": ["gpu"]}
 FAULTS_END_S = 6.0
@@ -58,6 +71,26 @@ class SingleCall:
 
 
 @dataclass(frozen=True)
+class Ambush:
+    """A fault that hits the node of a large result of a program while the result is likely to be fetched.
+
+    Attributes:
+        moment: "returns": the function returns, so other nodes fetch its result. "read": the client asks for it.
+        skips: The number of such moments that pass without the fault.
+        after_s: The time from the moment to the fault.
+        cut_from: The nodes, or the client, whose links to the node are cut. Empty: the node is killed.
+        lasts_s: The time until the links are healed or the node is restarted.
+    """
+
+    moment: Literal["returns", "read"]
+    skips: int
+    after_s: float
+    cut_from: tuple[str, ...]
+    silent: bool
+    lasts_s: float
+
+
+@dataclass(frozen=True)
 class Scenario:
     """Everything that a seed determines, except for latencies and ids.
 
@@ -77,6 +110,23 @@ class Scenario:
     registers_s: float
     brief_s: float = 0.0002
     """Functions that took less than this are called without messages, if all nodes are in this process."""
+    programs: tuple[Program, ...] = ()
+    ambushes: tuple[Ambush, ...] = ()
+
+    @property
+    def calm(self) -> bool:
+        """Whether no fault can make a step fail."""
+        return not self.ambushes and all(_is_harmless(action) for _, action in self.faults)
+
+    def smaller(self) -> Iterator[Scenario]:
+        """Yield the scenarios that have one workflow, call, ambush, program or instruction less."""
+        for field in ("jobs", "calls", "ambushes", "programs"):
+            parts = getattr(self, field)
+            for i in range(len(parts)):
+                yield replace(self, **{field: parts[:i] + parts[i + 1 :]})
+        for i, program in enumerate(self.programs):
+            for shorter in program.shorter():
+                yield replace(self, programs=(*self.programs[:i], shorter, *self.programs[i + 1 :]))
 
     def without_faults(self, start: int, stop: int) -> Scenario:
         """Return a copy without some of the faults."""
@@ -91,7 +141,7 @@ def draw_scenario(seed: int) -> Scenario:
     workflows = [
         _workflow(chance, f"w{i}", lossy=lossy) for i in range(chance.choice((2, 3, 4) if busy else (1, 1, 2)))
     ]
-    return Scenario(
+    scenario = Scenario(
         seed,
         transport=chance.choice(("memory", "ws")),
         slots=chance.choice((1, 2, 4)),
@@ -102,6 +152,39 @@ def draw_scenario(seed: int) -> Scenario:
         faults=tuple(_faults(chance, every_s=0.12 if busy else 0.5, lossy=lossy)),
         registers_s=chance.uniform(0.0, FAULTS_END_S),
         brief_s=random.Random(f"brief {seed}").choice((0.0002, 0.1, 10.0)),
+    )
+    # Like single calls, futures have no timeout.
+    return scenario if lossy else _with_programs(scenario)
+
+
+def _with_programs(scenario: Scenario) -> Scenario:
+    """In two cases of three, replace most workflows by programs, and perhaps the faults by others."""
+    chance = random.Random(f"programs {scenario.seed}")
+    if chance.random() < 1 / 3:
+        return scenario
+    programs = tuple(draw_program(chance, f"p{i}", sorted(NODES)) for i in range(chance.choice((1, 2, 2))))
+    scenario = replace(scenario, jobs=scenario.jobs[: chance.choice((0, 0, 1))], programs=programs)
+    weather = chance.random()
+    if weather < 0.35:
+        return scenario
+    # Without harmful faults, each call has exactly one right outcome.
+    harmless = tuple(fault for fault in scenario.faults if _is_harmless(fault[1]))
+    ambushes = tuple(_ambush(chance) for _ in range(3 if weather < 0.65 else 0))
+    return replace(scenario, faults=harmless, ambushes=ambushes)
+
+
+def _is_harmless(action: Action | StopNode) -> bool:
+    return isinstance(action, (Duplicate, Heal)) or (isinstance(action, Delay) and action.delay_s < 0.1)
+
+
+def _ambush(chance: random.Random) -> Ambush:
+    return Ambush(
+        moment="read" if chance.random() < 0.5 else "returns",
+        skips=chance.randrange(4),
+        after_s=round(chance.choice((0.005, 0.03)) * chance.random(), 4),
+        cut_from=tuple(chance.sample([*sorted(NODES), CLIENT], chance.choice((0, 0, 2, len(NODES) + 1)))),
+        silent=chance.random() < 0.5,
+        lasts_s=chance.choice((0.05, 1.0, 6.0)),
     )
 
 

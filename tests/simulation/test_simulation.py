@@ -22,7 +22,8 @@ def test_a_hundred_seeds_violate_no_guarantee():
 
 
 def test_a_seed_gives_the_same_history_in_every_process():
-    one, other = (hunt("--seed", "7", "--frames") for _ in range(2))
+    one, other = (hunt("--seed", "0", "--frames") for _ in range(2))
 
     assert one.stdout == other.stdout
     assert "w0 is submitted" in one.stdout, one.stderr
+    assert "p0 does Submit" in one.stdout

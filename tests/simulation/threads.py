@@ -11,6 +11,7 @@ import queue
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from itertools import count
 from typing import Any
 
 import greenlet
@@ -25,6 +26,7 @@ class SimulatedThreading:
         self.loop = loop
         self._loop_greenlet = greenlet.getcurrent()
         self._threads: dict[greenlet.greenlet, Thread] = {}
+        self.idents = count(1)
         self.loop_thread = Thread(self, name="event loop")
         self._main_thread: Thread | None = None
         self.Thread = partial(Thread, self)
@@ -142,6 +144,7 @@ class Thread:
     ) -> None:
         self.name = name
         self.daemon = daemon
+        self.ident = next(threads.idents)
         self._threads = threads
         self._target = target
         self._args, self._kwargs = args, kwargs or {}
@@ -168,6 +171,7 @@ class Thread:
             context = {"message": f"thread {self.name!r} failed", "exception": error}
             self._threads.loop.call_exception_handler(context)
         finally:
+            self._target, self._args, self._kwargs = None, (), {}
             self._over = True
             self._threads.ended()
             self._joining.wake()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from itertools import count
 from typing import Any
 
@@ -19,10 +19,15 @@ class DeadlockError(Exception):
 
 
 class VirtualTimeLoop(asyncio.BaseEventLoop):
-    """The scheduler of asyncio, without sockets and without waiting."""
+    """The scheduler of asyncio, without sockets and without waiting.
+
+    Attributes:
+        on_call: Receives the reports of the functions in `computing.py`.
+    """
 
     def __init__(self) -> None:
         super().__init__()
+        self.on_call: Callable[[str, str], None] = lambda _, __: None
         self.now_s = 100.0
         self._selector = _JumpingClock(self)
         self._tasks = count(1)
