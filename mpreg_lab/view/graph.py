@@ -16,9 +16,11 @@ from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 from mpreg_lab.workflow.text import plain
 
-from .charts import ink_on
+from .charts import INK, ink_on
 from .layout import Box, Direction, Edge, Layout, Point, Size, depths, extended, layers, layout, topological
-from .style import BOLD, MARK_PATH, PALETTE, counted, function_colours, line, shorten, state_css, wrap
+from .legend import LOOKS, Shape, State, explained, tally
+from .outlook import Freshness
+from .style import BOLD, MARK_PATH, counted, function_colours, line, shorten, shorten_end, state_css, text_width, wrap
 from .values import Argument, arguments
 
 # --- boxes --------------------------------------------------------------------------------------------------------
@@ -134,12 +136,17 @@ _TEXT_RIGHT = 8.0
 _SIGN_PX = 24.0
 """The space on the right for the sign that unfolds a box."""
 _WIDTHS = (140.0, 172.0, 204.0)
-"""All boxes of a graph have one of these widths: the first one at which no name needs to be shortened."""
+"""All boxes of a graph have one of these widths: the first one at which no text needs to be shortened."""
+_NARROW_WIDTHS = (92.0, 108.0, 124.0, 140.0, 156.0, 172.0, 188.0, 204.0)
+"""The same for each layer, in a graph that would otherwise be wider than the page."""
+_NARROW_GAP = 28.0
 _HEIGHT = 44.0
 """The minimum height of a box."""
 _ABOVE_TEXT = 14.0
 _PAGE_PX = (816.0, 410.0)
 """The space for the graph in a notebook, on a screen of 1280 by 800 px."""
+_WIDE_PX = 1066.0
+"""The width of that space if the file browser is closed."""
 
 _FOLD_FROM = (13, 7, 2)
 """Fan-outs with this many steps are folded. The later numbers are used if more than 40 boxes would remain."""
@@ -244,10 +251,10 @@ def page_scene(record: RunRecord, folded: Mapping[str, bool] | None = None, befo
     contents = [_content(record, box) for box in every]
     if before and _has_grown(before, every) and not _is_crowded(before, contents):
         width = min(node.width for node in before.nodes)
-        drawing = extended(before.layout, [content.size(width) for content in contents], edges)
+        sizes = [content.size(max(width, _width([content], _NARROW_WIDTHS))) for content in contents]
+        drawing = extended(before.layout, sizes, edges)
     else:
-        width = next((w for w in _WIDTHS if all(content.fits(w) for content in contents)), _WIDTHS[-1])
-        drawing = _placed([content.size(width) for content in contents], edges)
+        drawing = _placed(contents, edges)
     nodes = tuple(
         _node(record, fold, content, box) for fold, content, box in zip(every, contents, drawing.boxes, strict=True)
     )
@@ -261,6 +268,11 @@ def page_scene(record: RunRecord, folded: Mapping[str, bool] | None = None, befo
         tuple(sorted(range(len(nodes)), key=places.__getitem__)),
         drawing,
     )
+
+
+def is_too_wide(scene: Scene) -> bool:
+    """Return whether a graph must be scaled down to fit the width of a page."""
+    return scene.width > _WIDE_PX
 
 
 def _has_grown(before: Drawing, every: Sequence[Fold]) -> bool:
@@ -281,17 +293,37 @@ def _is_crowded(before: Drawing, contents: Sequence[_Content]) -> bool:
     )
 
 
-def _placed(sizes: Sequence[Size], edges: Sequence[Edge]) -> Layout:
+def _placed(contents: Sequence[_Content], edges: Sequence[Edge]) -> Layout:
     """Return the layout that needs less scaling, preferably the left-to-right one."""
+    width = _width(contents, _WIDTHS)
+    sizes = [content.size(width) for content in contents]
+    layer = layers(len(sizes), edges)
     if len(sizes) > PAGE_BOXES:
         # Without trying both: boxes are wider than high, and pages are scrolled down.
-        layer = Counter(layers(len(sizes), edges))
-        return layout(sizes, edges, "right" if max(layer.values()) > len(layer) else "down")
-    return max(layout(sizes, edges, "right"), layout(sizes, edges), key=_scale)
+        counts = Counter(layer)
+        return layout(sizes, edges, "right" if max(counts.values()) > len(counts) else "down")
+    right = layout(sizes, edges, "right")
+    if edges and right.width > _PAGE_PX[0]:
+        members = {n: [content for content, at in zip(contents, layer, strict=True) if at == n] for n in set(layer)}
+        widths = {n: _width(members[n], _NARROW_WIDTHS) for n in members}
+        narrow = [content.size(widths[at]) for content, at in zip(contents, layer, strict=True)]
+        right = layout(narrow, edges, "right", _NARROW_GAP)
+    return max(right, layout(sizes, edges), key=_scale)
+
+
+def _width(contents: Sequence[_Content], widths: Sequence[float]) -> float:
+    return next((width for width in widths if all(content.fits(width) for content in contents)), widths[-1])
+
+
+def _room(width: float) -> float:
+    """Return the space for text in a box of this width."""
+    return width - TEXT_LEFT - _TEXT_RIGHT
 
 
 def _scale(drawing: Layout) -> float:
     width, height = _PAGE_PX
+    # From top to bottom, a pipeline would leave most of the page empty.
+    width = _WIDE_PX if drawing.direction == "right" else width
     return min(1.0, width / max(1.0, drawing.width), height / max(1.0, drawing.height))
 
 
@@ -307,7 +339,18 @@ class _Content(msgspec.Struct, frozen=True):
         return wrap(self.name, width - TEXT_LEFT - (_SIGN_PX if self.columns else _TEXT_RIGHT), LABEL_PX * BOLD)
 
     def fits(self, width: float) -> bool:
-        return "".join(self.lines(width)).replace(" ", "") == self.name.replace(" ", "")
+        """Return whether the name is neither shortened nor broken within a word, and the lines below are whole."""
+        first, *second = self.lines(width)
+        if second and (first + second[0]).replace(" ", "") != self.name.replace(" ", ""):
+            return False
+        if second and first[-1:].isalnum() and self.name[len(first) : len(first) + 1].isalnum():
+            return False
+        return all(text_width(text, SUBLABEL_PX) <= _room(width) for text in self.whole_below)
+
+    @property
+    def whole_below(self) -> list[str]:
+        """The lines below the name that a wide box can show in full."""
+        return [text for text in self.below if text_width(text, SUBLABEL_PX) <= _room(_WIDTHS[-1])]
 
     def text_height(self, width: float) -> float:
         return max(_HEIGHT, (len(self.lines(width)) + len(self.below)) * LINE_PX + _ABOVE_TEXT)
@@ -336,7 +379,9 @@ def _content(record: RunRecord, box: Fold) -> _Content:
     if len(plans) > 1:
         below = f"{len(plans):,} \N{MULTIPLICATION SIGN} {below}"
     elif differs := record.label(plans[0].name):
-        name, below = differs, f"{name}: {below}"
+        both = f"{name}: {below}"
+        is_short = text_width(both, SUBLABEL_PX) <= _room(_WIDTHS[1])
+        name, below = differs, both if is_short and not name.startswith(below.lstrip("_")) else name
     elif name.startswith(below):  # A call without a name of its own: `load`, `load 2`.
         below = ""
     lines = below, "@ " + ", ".join(resources[:3]) if resources else ""
@@ -369,7 +414,7 @@ def _node(record: RunRecord, fold: Fold, content: _Content, box: Box) -> Picture
     return PictureNode(
         line(fold.name if tiles else record.title(record.table.names[fold.steps[0]]), 500),
         content.lines(box.width),
-        tuple(shorten(line, box.width - TEXT_LEFT - _TEXT_RIGHT, SUBLABEL_PX) for line in content.below),
+        tuple(shorten_end(text, _room(box.width), SUBLABEL_PX) for text in content.below),
         box.x,
         box.y,
         box.width,
@@ -412,6 +457,8 @@ def _number(value: float) -> str:
 _MARGIN = 12.0
 _ARROW = 8.0
 _ROUND = 7.0
+_LEGEND_PX = 32.0
+"""The height of the legend, with the space above it."""
 EDGE = "#8791a0"
 _URGENT = (
     StepStatus.FAILED,
@@ -430,21 +477,28 @@ _STYLE = (
     f".l{{font-size:{LABEL_PX:g}px;font-weight:600}}.s{{font-size:{SUBLABEL_PX:g}px;opacity:.8}}"
     f".e{{fill:none;stroke:{EDGE};stroke-width:1.5;stroke-linecap:round;marker-end:url(#a)}}"
     ".m{fill:none;stroke-width:2;stroke-linecap:round;stroke-linejoin:round}"
-    "rect.waiting,rect.skipped{stroke-dasharray:4 3}.w{stroke-dasharray:4 4;opacity:.7}rect.g{fill:#fff}"
-    "@media(prefers-color-scheme:dark){rect.g{fill:#111}}"
+    "rect.waiting,rect.skipped,rect.dependent{stroke-dasharray:4 3}.w{stroke-dasharray:4 4;opacity:.7}"
+    f"rect.g{{fill:#fff}}.n{{font-size:{SUBLABEL_PX:g}px;fill:{INK}}}.r{{text-anchor:end}}"
+    "@media(prefers-color-scheme:dark){rect.g{fill:#111}.n{fill:#9aa3ad}}"
 )
 
 
-def svg(scene: Scene, record: RunRecord, *, title: str = "Workflow") -> str:
+def svg(scene: Scene, record: RunRecord, *, title: str = "Workflow", states: Sequence[State] | None = None) -> str:
     """Return a standalone SVG document, coloured by the states of the steps.
 
     It contains no times, nodes or ids, so equal states result in equal documents.
+
+    Args:
+        states: The state of each step. None: its status in the record.
     """
-    width, height = _number(scene.width + 2 * _MARGIN), _number(scene.height + 2 * _MARGIN)
-    counts = [Counter(record.table.status[step] for step in node.steps) for node in scene.nodes]
-    states = _states(Counter(record.table.status))
-    description = f"Dependency graph of {counted(len(record.table), 'step')}{states and f': {states}'}"
-    waits = ['class="e"' if all(status.succeeded for status in count) else 'class="e w"' for count in counts]
+    states = record.table.status if states is None else states
+    total = Counter(states)
+    legend, legend_px = _svg_legend(explained(total), scene.height + _LEGEND_PX, any(n.tiles for n in scene.nodes))
+    width = _number(max(scene.width, legend_px) + 2 * _MARGIN)
+    height = _number(scene.height + _LEGEND_PX * bool(legend) + 2 * _MARGIN)
+    counts = [Counter(states[step] for step in node.steps) for node in scene.nodes]
+    description = f"Dependency graph of {counted(len(states), 'step')}{f': {_states(total)}' if total else ''}"
+    waits = ['class="e"' if all(map(_has_result, count)) else 'class="e w"' for count in counts]
     parts = [
         '<svg xmlns="http://www.w3.org/2000/svg" role="img" aria-labelledby="t d" '
         f'width="{width}" height="{height}" viewBox="{-_MARGIN:g} {-_MARGIN:g} {width} {height}">',
@@ -453,7 +507,8 @@ def svg(scene: Scene, record: RunRecord, *, title: str = "Workflow") -> str:
         '<defs><marker id="a" viewBox="0 0 8 8" refX="7" refY="4" markerWidth="8" markerHeight="8" '
         f'markerUnits="userSpaceOnUse" orient="auto"><path d="M0 .5L7.5 4L0 7.5Z" fill="{EDGE}"/></marker></defs>',
         *(f'<path {waits[edge.source]} d="{edge.path}"/>' for edge in scene.edges),
-        *(_svg_node(node, count, record) for node, count in zip(scene.nodes, counts, strict=True)),
+        *(_svg_node(node, count, record, states) for node, count in zip(scene.nodes, counts, strict=True)),
+        *legend,
         "</svg>",
     ]
     return "\n".join(parts)
@@ -466,60 +521,99 @@ def group_status(counts: Counter[StepStatus]) -> StepStatus:
     return StepStatus.RUNNING if begun and status in (StepStatus.QUEUED, StepStatus.WAITING) else status
 
 
-def _colours(counts: Sequence[Counter[StepStatus]]) -> str:
+def _group_state(counts: Counter[Any]) -> State:
+    return next((state for state in Freshness if counts[state]), None) or group_status(counts)
+
+
+def _has_result(state: State) -> bool:
+    return state.succeeded if isinstance(state, StepStatus) else state is Freshness.CURRENT
+
+
+def _colours(counts: Sequence[Counter[State]]) -> str:
     """Return the CSS rules for the states that occur, to keep stored images small."""
-    seen = {group_status(count) for count in counts}.union(*counts)
-    return state_css({status: colours for status, colours in PALETTE.items() if status in seen})
+    seen = {_group_state(count) for count in counts}.union(*counts)
+    return state_css({state: look.colours for state, look in LOOKS.items() if state in seen})
 
 
-def _svg_node(node: PictureNode, counts: Counter[StepStatus], record: RunRecord) -> str:
-    status = group_status(counts)
-    mark = f"translate({_at((node.x + 8, node.y + node.head / 2 - 8))})"
+def _svg_node(node: PictureNode, counts: Counter[State], record: RunRecord, states: Sequence[State]) -> str:
+    state = _group_state(counts)
     place = f'x="{_number(node.x)}" y="{_number(node.y)}" width="{_number(node.width)}" height="{_number(node.height)}"'
     lines = [*(("l", text) for text in node.label), *(("s", text) for text in node.below)]
     left, top = _number(node.x + TEXT_LEFT), node.y + (node.head - (len(lines) - 1) * LINE_PX) / 2 + 4.5
+    above = f'x="{_number(node.x + node.width)}" y="{_number(node.y - 3.5)}"'
     return "".join(
         [
             f"<g><title>{escape(_tooltip(node, counts, record))}</title>",
-            f'<rect class="{status}{" g" if node.tiles else ""}" {place} rx="{_ROUND:g}"/>',
-            f'<path class="m {status}-m" transform="{mark}" d="{MARK_PATH[status]}"/>',
+            f'<rect class="{state}{" g" if node.tiles else ""}" {place} rx="{_ROUND:g}"/>',
+            _svg_mark(state, (node.x + 8, node.y + node.head / 2 - 8)),
             *(
-                f'<text class="{kind} {status}-t" x="{left}" y="{_number(top + i * LINE_PX)}">{escape(text)}</text>'
+                f'<text class="{kind} {state}-t" x="{left}" y="{_number(top + i * LINE_PX)}">{escape(text)}</text>'
                 for i, (kind, text) in enumerate(lines)
             ),
-            *(_svg_tiles(node.tiles, node.steps, record) if node.tiles else ()),
+            f'<text class="n r" {above}>{text}</text>' if (text := box_tally(counts, node.width)) else "",
+            *(_svg_tiles(node.tiles, [states[step] for step in node.steps]) if node.tiles else ()),
             "</g>",
         ]
     )
 
 
-def _svg_tiles(tiles: Tiles, steps: Sequence[int], record: RunRecord) -> Iterable[str]:
+def box_tally(counts: Mapping[Any, int], width: float) -> str:
+    """Return the text above a box of this width whose steps have different states."""
+    return tally(counts, width + _NARROW_GAP / 2, SUBLABEL_PX)
+
+
+def _svg_mark(state: State, corner: Point) -> str:
+    return f'<path class="m {state}-m" transform="translate({_at(corner)})" d="{LOOKS[state].mark}"/>'
+
+
+def _svg_tiles(tiles: Tiles, of_steps: Sequence[State]) -> Iterable[str]:
     """Draw the tiles of each state as one dashed line, whose dashes are the tiles."""
-    status, pitch = record.table.status, tiles.size_px + tiles.gap_px
-    parts = (steps[i : i + tiles.steps] for i in range(0, len(steps), tiles.steps))
-    states = [group_status(Counter(status[step] for step in part)) for part in parts]
-    lines: dict[StepStatus, list[str]] = {}
+    states = [_group_state(Counter(of_steps[i : i + tiles.steps])) for i in range(0, len(of_steps), tiles.steps)]
+    pitch = tiles.size_px + tiles.gap_px
+    runs: dict[State, list[tuple[float, float, int]]] = {}
     for row, first in enumerate(range(0, len(states), tiles.columns)):
         x, y = tiles.x, tiles.y + row * pitch + tiles.size_px / 2
         for state, run in groupby(states[first : first + tiles.columns]):
-            length = len(list(run)) * pitch
-            lines.setdefault(state, []).append(f"M{_at((x, y))}h{length - tiles.gap_px:.4g}")
-            x += length
-    for state, pieces in lines.items():
-        width = f'stroke-width="{tiles.size_px:.4g}" stroke-dasharray="{tiles.size_px:.4g} {tiles.gap_px:g}"'
-        yield f'<path class="{state}-m" {width} d="{"".join(pieces)}"/>'
+            count = len(list(run))
+            runs.setdefault(state, []).append((x, y, count))
+            x += count * pitch
+    for state, pieces in runs.items():
+        shape = LOOKS[state].shape
+        insets = {f"{state}-m": tiles.size_px / 4 if shape == "small" else 0.0}
+        if shape == "hollow":
+            insets[f"{state}-h"] = min(1.0, tiles.size_px / 5)
+        for kind, inset in insets.items():
+            size = tiles.size_px - 2 * inset
+            path = "".join(f"M{x + inset:.5g} {y:.5g}h{(count - 1) * pitch + size:.4g}" for x, y, count in pieces)
+            dashes = f"{size:.4g} {pitch - size:.4g}"
+            yield f'<path class="{kind}" stroke-width="{size:.4g}" stroke-dasharray="{dashes}" d="{path}"/>'
 
 
-def _tooltip(node: PictureNode, counts: Counter[StepStatus], record: RunRecord) -> str:
+def _svg_legend(states: Sequence[State], bottom: float, has_tiles: bool) -> tuple[list[str], float]:
+    """Return the elements of the legend, and its width."""
+    parts: list[str] = []
+    x = 0.0
+    for state in states:
+        parts.append(_svg_mark(state, (x, bottom - 14)))
+        x += 19
+        if has_tiles:
+            parts += _svg_tiles(Tiles(x, bottom - 11, 1, _TILE_PX - 2, 2.0, 1), [state])
+            x += 15
+        parts.append(f'<text class="n" x="{_number(x)}" y="{_number(bottom - 2)}">{LOOKS[state].text}</text>')
+        x += text_width(LOOKS[state].text, SUBLABEL_PX) + 16
+    return parts, x
+
+
+def _tooltip(node: PictureNode, counts: Counter[State], record: RunRecord) -> str:
     if len(node.steps) > 1:
         return f"{node.name}: {_states(counts)}"
     plan = record.table.plan(node.steps[0])
     where = f" @ {', '.join(plan.resources)}" if plan.resources else ""
-    return line(f"{record.title(plan.name)}: {plan.function}{where}, {group_status(counts)}", 500)
+    return line(f"{record.title(plan.name)}: {plan.function}{where}, {_group_state(counts)}", 500)
 
 
-def _states(counts: Counter[StepStatus]) -> str:
-    return ", ".join(f"{counts[status]} {status}" for status in StepStatus if counts[status])
+def _states(counts: Counter[State]) -> str:
+    return ", ".join(f"{counts[state]} {state}" for state in LOOKS if counts[state])
 
 
 # --- the data of the live view ------------------------------------------------------------------------------------
@@ -583,6 +677,8 @@ class Picture(Scene, frozen=True):
     folds: list[PictureFold]
     steps: list[PictureStep]
     marks: dict[StepStatus, str]
+    shapes: dict[StepStatus, Shape]
+    legend: dict[StepStatus, str]
 
 
 def picture(record: RunRecord, workflow: Workflow | None = None, scene: Drawing | None = None) -> dict[str, Any]:
@@ -610,6 +706,8 @@ def picture(record: RunRecord, workflow: Workflow | None = None, scene: Drawing 
             ],
             steps=_steps(record, workflow),
             marks=MARK_PATH,
+            shapes={status: LOOKS[status].shape for status in StepStatus},
+            legend={status: LOOKS[status].text for status in StepStatus},
         )
     )
     return values

@@ -15,6 +15,7 @@ from mpreg_lab.workflow.text import plain, whole
 
 from .charts import FAULT_MARK, latency_svg, timeline_svg, when
 from .graph import page_scene, svg
+from .outlook import FRESHNESS_MARK, Outlook, reason_rows
 from .state import headline, planned
 from .style import MARK, clip, counted, duration, line, listed
 from .tables import data_frame, event_rows, labelled_results
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 _RESULTS = 20
 _STEPS = 200
 _EVENTS = 50
+_REASONS = 8
 _UNSCROLLED = 12
 """Tables with more rows have a scroll bar."""
 _CHARTED = 2000
@@ -59,7 +61,14 @@ def run_page(record: RunRecord, results: Mapping[str, object]) -> str:
     return _PAGE.format(policy=escape(POLICY), title=escape(title), style=_STYLE, body=body)
 
 
-def run_html(record: RunRecord, results: Mapping[str, object], *, begun: bool = True, rich: bool = False) -> str:
+def run_html(
+    record: RunRecord,
+    results: Mapping[str, object],
+    *,
+    begun: bool = True,
+    rich: bool = False,
+    outlook: Outlook | None = None,
+) -> str:
     """Render the headline, graph, errors, results and collapsed details of a run.
 
     Args:
@@ -68,6 +77,7 @@ def run_html(record: RunRecord, results: Mapping[str, object], *, begun: bool = 
         begun: False if the record is the plan of a run that has not started.
         rich: Whether each result is displayed in its own way, with tables and figures. Otherwise, results are shown as
             previews to save space, except the last one if it is a figure.
+        outlook: Which steps would run, if the run has not begun.
 
     Returns:
         One `<div class="mpreg-run-static">`. Data that differs between runs is in an `<img class="mpreg-timing" …>` or
@@ -77,9 +87,11 @@ def run_html(record: RunRecord, results: Mapping[str, object], *, begun: bool = 
     labelled = labelled_results(record, results)
     last = next(reversed(labelled), None)
     took = "" if record.duration_s is None else f" {timing(duration(record.duration_s))}"
+    head = outlook.headline if outlook else headline(record) if begun else planned(record)
     parts = [
-        f"<div><b>{escape(headline(record) if begun else planned(record))}</b>{took}</div>",
-        _graph(record) if steps else "",
+        f"<div><b>{escape(head)}</b>{took}</div>",
+        _graph(record, outlook) if steps else "",
+        _reasons(record, outlook.reasons) if outlook else "",
         *(_error(record, step) for step in record.failed[:_RESULTS]),
         *(
             _rich_result(name, value)
@@ -88,7 +100,7 @@ def run_html(record: RunRecord, results: Mapping[str, object], *, begun: bool = 
             for name, value in islice(labelled.items(), _RESULTS)
         ),
         _more(len(results) - _RESULTS, "result"),
-        _steps_table(record, steps),
+        _steps_table(record, steps, outlook),
         _printed(record, steps),
         _faults(record),
         _times(record),
@@ -103,11 +115,23 @@ def timing(text: str) -> str:
     return f'<span class="mpreg-timing">{escape(text)}</span>'
 
 
-def _graph(record: RunRecord) -> str:
-    states = listed((f"{line(name)} {step.status}" for name, step in record.steps.items()), 50, "step")
-    return (
-        f'<div><img alt="Dependency graph: {escape(states)}" src="{data_uri(svg(page_scene(record), record))}"></div>'
-    )
+def _graph(record: RunRecord, outlook: Outlook | None) -> str:
+    states = outlook.states if outlook else record.table.status
+    told = listed((f"{line(name)} {state}" for name, state in zip(record.table.names, states, strict=True)), 50, "step")
+    picture = data_uri(svg(page_scene(record), record, states=states))
+    return f'<div style="margin-top:4px"><img alt="Dependency graph: {escape(told)}" src="{picture}"></div>'
+
+
+def _reasons(record: RunRecord, reasons: Sequence[str]) -> str:
+    """List each reason once, with the steps that it applies to."""
+    rows = reason_rows(record, reasons)
+    shown = (f"<div><b>{escape(row.steps)}</b>: {_with_code(row.reason)}</div>" for row in rows[:_REASONS])
+    return "".join(shown) + _more(len(rows) - _REASONS, "reason")
+
+
+def _with_code(text: str) -> str:
+    """Escape a text, and show the names in backticks as code."""
+    return re.sub(r"`([^`]+)`", r"<code>\1</code>", escape(text))
 
 
 def _error(record: RunRecord, step: StepRecord) -> str:
@@ -184,23 +208,26 @@ def _more(count: int, noun: str) -> str:
     return f"<div><small>and {counted(count, f'more {noun}')}</small></div>" if count > 0 else ""
 
 
-def _steps_table(record: RunRecord, steps: list[StepRecord]) -> str:
-    if not steps:
+def _steps_table(record: RunRecord, steps: list[StepRecord], outlook: Outlook | None) -> str:
+    shown = steps[:_STEPS]
+    if not shown:
         return ""
-    rows = (
-        (
-            escape(line(record.title(step.name))),
-            f"{MARK[step.status]} {step.status}",
-            escape(line(step.plan.function)),
-            escape(line(", ".join(step.plan.resources))),
-            # The node can differ between runs, because it depends on which node was free.
-            "" if step.node is None else timing(line(step.node)),
-            str(step.attempts or ""),
-        )
-        for step in steps[:_STEPS]
-    )
-    columns = ("Step", "State", "Function", "Resources", "Node", "Attempts")
-    table = html_table(columns, rows, [*["left"] * 5, "right"])
+    states = [f"{MARK[step.status]} {step.status}" for step in shown]
+    if outlook:
+        states = [f"{FRESHNESS_MARK[state]} {state}" for state in outlook.states[:_STEPS]]
+    every = {
+        "Step": [escape(line(record.title(step.name), 200)) for step in shown],
+        "State": states,
+        "Function": [escape(line(step.plan.function)) for step in shown],
+        "Resources": [escape(line(", ".join(step.plan.resources))) for step in shown],
+        # The node can differ between runs, because it depends on which node was free.
+        "Node": ["" if step.node is None else timing(line(step.node)) for step in shown],
+        "Attempts": [str(step.attempts or "") for step in shown],
+        "Why": [escape(line(reason, 200)) for reason in outlook.reasons[:_STEPS]] if outlook else [],
+    }
+    columns = {name: cells for name, cells in every.items() if any(cells)}
+    align = ["right" if name == "Attempts" else "left" for name in columns]
+    table = html_table(columns, zip(*columns.values(), strict=True), align)
     return _folded("Steps", table + _more(len(steps) - _STEPS, "step"))
 
 

@@ -60,24 +60,27 @@ class Layout(msgspec.Struct, frozen=True):
     direction: Direction = "down"
 
 
-def layout(sizes: Sequence[Size], edges: Iterable[Edge], direction: Direction = "down") -> Layout:
+def layout(
+    sizes: Sequence[Size], edges: Iterable[Edge], direction: Direction = "down", gap_px: float = GAP_Y
+) -> Layout:
     """Lay out an acyclic graph, whose vertices are numbered from 0. Duplicate edges are ignored.
 
     Args:
         sizes: The width and the height of each vertex, in px.
+        gap_px: The minimum distance between layers.
 
     Raises:
         ValueError: If the edges form a cycle.
     """
     if direction == "right":
-        return _turned(layout([(height, width) for width, height in sizes], edges))
+        return _turned(layout([(height, width) for width, height in sizes], edges, gap_px=gap_px))
     links_of: dict[int, list[Edge]] = {}
     links = sorted(set(edges))
     groups = components(len(sizes), links)
     group_of = {vertex: i for i, members in enumerate(groups) for vertex in members}
     for link in links:
         links_of.setdefault(group_of[link[0]], []).append(link)
-    parts = [_part(groups[i], links_of[i], sizes) for i in sorted(links_of)]
+    parts = [_part(groups[i], links_of[i], sizes, gap_px) for i in sorted(links_of)]
     if lone := [vertex for i, members in enumerate(groups) if i not in links_of for vertex in members]:
         parts.append(_grid(lone, sizes, max((part.width for part in parts), default=0.0)))
     whole = _packed(parts)
@@ -198,7 +201,7 @@ class _Part(msgspec.Struct, frozen=True):
     routes: dict[Edge, tuple[Point, ...]]
 
 
-def _part(members: list[int], links: list[Edge], sizes: Sequence[Size]) -> _Part:
+def _part(members: list[int], links: list[Edge], sizes: Sequence[Size], gap_px: float) -> _Part:
     """Lay out one connected component."""
     local = {vertex: i for i, vertex in enumerate(members)}
     edges = [(local[source], local[target]) for source, target in links]
@@ -210,7 +213,7 @@ def _part(members: list[int], links: list[Edge], sizes: Sequence[Size]) -> _Part
     x = tightened(graph, order, reach, centres(graph, order, reach))
     left = min(middle - side for middle, side in zip(x, half, strict=True))
     x = [round(middle - left, 1) for middle in x]
-    rows = _rows(graph, order, x, heights)
+    rows = _rows(graph, order, x, heights, gap_px)
     # A vertex is vertically centred in its layer.
     tops = [round((sum(rows[graph.layer[v]]) - height) / 2, 1) for v, height in enumerate(heights)]
     routes = {}
@@ -228,7 +231,9 @@ def _part(members: list[int], links: list[Edge], sizes: Sequence[Size]) -> _Part
     )
 
 
-def _rows(graph: Layered, order: Order, x: Sequence[float], heights: Sequence[float]) -> list[tuple[float, float]]:
+def _rows(
+    graph: Layered, order: Order, x: Sequence[float], heights: Sequence[float], gap_px: float
+) -> list[tuple[float, float]]:
     """Return the top and bottom of each layer. Layers are further apart if edges would otherwise be too flat."""
     rows = []
     top = 0.0
@@ -236,7 +241,7 @@ def _rows(graph: Layered, order: Order, x: Sequence[float], heights: Sequence[fl
         bottom = round(top + max((heights[v] for v in nodes if v < graph.real), default=0.0), 1)
         rows.append((top, bottom))
         widest = max((abs(x[v] - x[u]) for u in nodes for v in graph.down[u]), default=0.0)
-        top = round(bottom + GAP_Y + min(1.5 * GAP_Y, max(0.0, widest - 3 * GAP_Y) * 0.08), 1)
+        top = round(bottom + gap_px + min(1.5 * GAP_Y, max(0.0, widest - 3 * GAP_Y) * 0.08), 1)
     return rows
 
 

@@ -16,7 +16,7 @@ from mpreg_lab.workflow.record import Attempt, Progress, RunRecord, RunStatus, S
 from mpreg_lab.workflow.text import plain
 
 from .charts import Latency, Timeline, fault_before, latency, timeline
-from .graph import group_status
+from .graph import box_tally, group_status
 from .layout import neighbours, topological
 from .style import clip, counted, line
 from .tables import EventRow, attempts, event_rows, labelled_results, results_of_steps, usage_texts
@@ -73,6 +73,7 @@ class RunState(msgspec.Struct, frozen=True):
         left_s: The estimated remaining time in seconds, from `now_s`. None if unknown.
         at_least: Whether the remaining time may be longer. See Estimate.
         folded: The state of each box of several steps, by the index of the box as a string.
+        tallies: The text above each of these boxes, such as `1 done, 39 cached`.
     """
 
     status: RunStatus
@@ -86,6 +87,7 @@ class RunState(msgspec.Struct, frozen=True):
     progress: dict[str, Progress]
     """The progress that running steps have reported, by the index of the step as a string."""
     folded: dict[str, StepStatus]
+    tallies: dict[str, str]
 
 
 class AttemptDetail(msgspec.Struct, frozen=True):
@@ -151,17 +153,20 @@ class RunDetail(msgspec.Struct, frozen=True):
     earlier_events: int
 
 
-def state(record: RunRecord, folded: Mapping[int, Sequence[int]] | None = None) -> dict[str, Any]:
+def state(
+    record: RunRecord, folded: Mapping[int, Sequence[int]] | None = None, widths: Sequence[float] = ()
+) -> dict[str, Any]:
     """Return the current state of a run as plain JSON: a RunState.
 
     Args:
         record: The run.
         folded: The indices of the steps in each box of several steps, by the index of the box. None if there are none.
+        widths: The width of each box in px. Without them, there are no tallies.
     """
     steps = list(record.steps.values())
     counts = Counter(s.status for s in steps)
     nodes = {node: None if node is None else line(node) for node in {s.node for s in steps}}
-    boxes = (folded or {}).items()
+    boxes = {box: Counter(steps[i].status for i in inside) for box, inside in (folded or {}).items()}
     rest = estimate(record)
     return _plain_json(
         RunState(
@@ -179,7 +184,8 @@ def state(record: RunRecord, folded: Mapping[int, Sequence[int]] | None = None) 
                 **{name: [_us(getattr(s, name)) for s in steps] for name in _TIMES},
             ),
             progress={str(key): Progress(p.share, line(p.text, 80)) for key, p in record.table.progress.items()},
-            folded={str(box): group_status(Counter(steps[i].status for i in inside)) for box, inside in boxes},
+            folded={str(box): group_status(inside) for box, inside in boxes.items()},
+            tallies={str(box): box_tally(inside, widths[box]) for box, inside in boxes.items() if widths},
         )
     )
 

@@ -34,8 +34,8 @@ PALETTE: dict[StepStatus, Colours] = {
     StepStatus.RUNNING: Colours(Shade("#cfe4f4", "#0072b2", "#06304b"), Shade("#0d3a57", "#3f9bd8", "#dcedf9")),
     StepStatus.RETRYING: Colours(Shade("#fcecc8", "#c98600", "#4a3200"), Shade("#43310a", "#e69f00", "#fbe7bd")),
     StepStatus.DONE: Colours(Shade("#d5efe6", "#00805d", "#053d2d"), Shade("#0c3a2d", "#1fb58a", "#d2f1e6")),
-    StepStatus.REUSED: Colours(Shade("#eaf5f1", "#3f8f78", "#1d4a3d"), Shade("#15302a", "#5fb39b", "#cfeae1")),
-    StepStatus.CACHED: Colours(Shade("#e2f3f5", "#2f8a99", "#0f4049"), Shade("#12343a", "#56b6c6", "#cfeef3")),
+    StepStatus.REUSED: Colours(Shade("#fbfefd", "#3f8f78", "#1d4a3d"), Shade("#1b2321", "#5fb39b", "#cfeae1")),
+    StepStatus.CACHED: Colours(Shade("#fcfcff", "#7a72c4", "#3d3870"), Shade("#201f29", "#9d96e0", "#dcd9f7")),
     StepStatus.FAILED: Colours(Shade("#fbdfcf", "#c24e00", "#4d1f00"), Shade("#4a220b", "#f07a2b", "#fde0cf")),
     StepStatus.SKIPPED: Colours(Shade("#fafafa", "#a5abb3", "#5a626b"), Shade("#1f2327", "#666e78", "#a9b0b8")),
     StepStatus.CANCELLED: Colours(Shade("#f7e4ee", "#b05f8d", "#46203a"), Shade("#3d2133", "#cc79a7", "#f4dbe8")),
@@ -79,13 +79,14 @@ _HUES = (
 def state_css(palette: Mapping[Any, Colours]) -> str:
     """Return CSS rules for the states in an SVG: `.done` for boxes, `.done-t` for text and `.done-m` for lines.
 
-    The colours are those of a light or a dark page. An image follows the page around it.
+    `.done-h` is for lines in the colour of the box. The colours are those of a light or a dark page. An image
+    follows the page around it.
     """
 
     def rules(shades: Iterable[tuple[Any, Shade]]) -> str:
         return "".join(
             f".{state}{{fill:{shade.fill};stroke:{shade.stroke}}}.{state}-t{{fill:{shade.text}}}"
-            f".{state}-m{{stroke:{shade.stroke}}}"
+            f".{state}-m{{stroke:{shade.stroke}}}.{state}-h{{stroke:{shade.fill}}}"
             for state, shade in shades
         )
 
@@ -204,6 +205,13 @@ def shorten(text: str, limit_px: float, size_px: float) -> str:
     while tail and not _em(tail[0]):
         tail = tail[1:]  # a combining character without its letter
     return f"{head}…{tail}"
+
+
+def shorten_end(text: str, limit_px: float, size_px: float) -> str:
+    """Return the text, with its end replaced by an ellipsis if it is wider than the limit."""
+    if text_width(text, size_px) <= limit_px:
+        return text
+    return _fitting(text, limit_px / size_px - text_width("…", 1.0)).rstrip() + "…"
 
 
 def wrap(text: str, limit_px: float, size_px: float) -> tuple[str, ...]:

@@ -184,7 +184,7 @@ def test_a_folded_group_shows_how_many_of_its_steps_are_in_each_state():
     root = ElementTree.fromstring(svg(picture, run))
 
     tiles = {p.get("class"): p.get("d") for p in root.iter(f"{SVG}path") if p.get("stroke-width")}
-    assert tiles == {"done-m": "M189 49h22", "failed-m": "M213 49h10", "waiting-m": "M225 49h10"}
+    assert tiles == {"done-m": "M189 49h22", "failed-m": "M213 49h10", "waiting-m": "M227.5 49h5"}
     assert "scores: 1 waiting, 2 done, 1 failed" in svg(picture, run)
 
 

@@ -102,7 +102,10 @@ export class GraphTab {
     );
     this.criticalNote = element("div", { class: "mpreg-note", role: "status" });
     this.failure = createButton("mpreg-failure", "", () => run.openStep(this.firstFailed), { hidden: true });
-    this.element = element("div", {}, this.pane, this.failure, this.criticalNote);
+    this.legend = element("div", { class: "mpreg-legend" });
+    this.legendKey = "";
+    const footer = element("div", { class: "mpreg-footer" }, this.legend, this.criticalNote);
+    this.element = element("div", {}, this.pane, this.failure, footer);
     this.listen();
   }
 
@@ -143,6 +146,7 @@ export class GraphTab {
         tabindex: "0",
         role: "button",
         "data-node": index,
+        style: tiles ? `--tile:${tiles.size_px}px` : null,
       },
       title,
       svgElement("rect", { class: "mpreg-box", x, y, width, height, rx: 7 }),
@@ -477,7 +481,8 @@ export class GraphTab {
    * @param {GraphTab} previous
    */
   scrollAs(previous) {
-    if (this.boxes.length >= previous.boxes.length) this.greatestScale = previous.readableScale();
+    const hasGrown = this.boxes.length >= previous.boxes.length && this.width >= previous.width;
+    if (hasGrown) this.greatestScale = previous.readableScale();
     this.resize();
     const change = this.currentScale / previous.currentScale;
     this.pane.scrollLeft = previous.pane.scrollLeft * change;
@@ -496,6 +501,7 @@ export class GraphTab {
     if (this.detail !== this.run.detail) this.updateCriticalPath();
     this.detail = this.run.detail;
     this.updateFailure();
+    this.updateLegend();
     this.showOpened();
     if (this.foldButton) this.foldButton.disabled = this.run.isDisconnected;
   }
@@ -526,8 +532,10 @@ export class GraphTab {
     }
     setText(box.title, text);
     box.group.setAttribute("aria-label", box.canUnfold ? `${text}. F unfolds` : text);
-    if (counts) this.updateTiles(box.squares);
-    else if (status === "running") this.runningBoxes.add(index);
+    if (counts) {
+      this.updateTiles(box.squares);
+      setText(box.clock, state.tallies[index] ?? "");
+    } else if (status === "running") this.runningBoxes.add(index);
     else {
       this.runningBoxes.delete(index);
       const duration_s = ran_s[node.steps[0]] ?? 0;
@@ -545,7 +553,8 @@ export class GraphTab {
     );
     for (const square of squares) {
       const shade = (longest(ran_s, square.steps, 0) / longest_s).toFixed(2);
-      const key = `mpreg-tile mpreg-${tileStatus(status, square.steps)}`;
+      const shown = tileStatus(status, square.steps);
+      const key = `mpreg-tile mpreg-${shown} mpreg-${this.scene.shapes[shown]}`;
       if (square.key === key + shade) continue;
       square.key = key + shade;
       square.element.setAttribute("class", key);
@@ -568,6 +577,28 @@ export class GraphTab {
       edge.path.setAttribute("class", key);
       edge.path.setAttribute("marker-end", this.arrows.url(kind));
     });
+  }
+
+  /** Explains the statuses that occur, unless all steps were computed. */
+  updateLegend() {
+    const { counts } = this.run.state;
+    const { legend, marks, nodes, shapes } = this.scene;
+    const statuses = /** @type {StepStatus[]} */ (Object.keys(counts));
+    const shown = statuses.some((status) => status !== "done") ? statuses : [];
+    if (this.legendKey === shown.join()) return;
+    this.legendKey = shown.join();
+    const hasTiles = nodes.some((node) => node.tiles);
+    const items = shown.map((status) => {
+      const square = svgElement("rect", {
+        class: `mpreg-key-tile mpreg-${status} mpreg-${shapes[status]}`,
+        width: 10,
+        height: 10,
+        rx: 1.7,
+      });
+      const tile = hasTiles ? svgElement("svg", { width: 10, height: 10, "aria-hidden": "true" }, square) : null;
+      return element("span", {}, statusMark(marks, status), tile, legend[status]);
+    });
+    this.legend.replaceChildren(...items);
   }
 
   updateFailure() {

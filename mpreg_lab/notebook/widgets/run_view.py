@@ -13,7 +13,7 @@ import traitlets
 
 from mpreg_lab.types import StepName
 from mpreg_lab.view import state as summary
-from mpreg_lab.view.graph import Drawing, page_scene, picture
+from mpreg_lab.view.graph import Drawing, is_too_wide, page_scene, picture
 from mpreg_lab.view.state import trace_parts
 from mpreg_lab.view.style import PALETTE, counted, line, view_css
 from mpreg_lab.view.values import encodable
@@ -76,6 +76,7 @@ class RunView(View):
         self._groups: tuple[Group, ...] = ()
         self._broken = False
         self._drawn: Drawing | None = None
+        self._has_grown = False
         self._chosen: dict[str, bool] = {}
         """Whether the folds that the user has collapsed or expanded are closed."""
         self._folded: dict[int, list[int]] = {}
@@ -98,8 +99,15 @@ class RunView(View):
             if len(record.steps) != len(self._names) or record.groups != self._groups:
                 self._names, self._groups = list(record.steps), record.groups
                 self._broken = any(map(has_surrogates, _names(record)))
+                self._has_grown = self._drawn is not None
                 self._place()
-            self.state = self._sendable(summary.state(record, self._folded))
+            if self._has_grown and record.status is not RunStatus.RUNNING:
+                # Boxes stay where they are while a graph grows, which needs more space than a layout of the whole.
+                self._has_grown = False
+                if self._drawn is not None and is_too_wide(self._drawn):
+                    self._drawn = None
+                    self._place()
+            self.state = self._state()
             now_s = time.monotonic()
             often = len(record.steps) <= _SMALL_STEPS or record.status is not RunStatus.RUNNING
             if often or now_s - self._detail_at_s >= _DETAIL_EVERY_S:
@@ -124,7 +132,7 @@ class RunView(View):
             # As in `update`.
             with self.hold_sync():
                 self._place()
-                self.state = self._sendable(summary.state(self._record, self._folded))
+                self.state = self._state()
 
     # --- what the page asks ---
 
@@ -177,6 +185,10 @@ class RunView(View):
         self.scene = self._sendable(picture(self._record, self._workflow(), self._drawn))
         boxes = enumerate(self.scene["nodes"])
         self._folded = {i: box["steps"] for i, box in boxes if len(box["steps"]) > 1}
+
+    def _state(self) -> Any:
+        widths = [box["width"] for box in self.scene.get("nodes", ())]
+        return self._sendable(summary.state(self._record, self._folded, widths))
 
     def _sendable(self, told: Any) -> Any:
         """Replace surrogates, which messages cannot contain."""
