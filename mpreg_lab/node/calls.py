@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import sys
-from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
@@ -172,12 +172,6 @@ class NodeCalls:
             self._lock.send(lambda: self._background.spawn(self._fetch_and_submit(calls, missing, jobs, to)))
         else:
             to.submit(*jobs)
-
-    def take_directly(
-        self, entry: Any, run: RunId, chains: Iterable[tuple[Call, ...]], values: dict[StepName, Payload]
-    ) -> None:
-        """See `Sender.pass_directly`."""
-        entry.sender.pass_directly(entry.sender._neighbours[0][self._name], run, chains, values)
 
     def values(self, run: RunId) -> dict[StepName, Payload]:
         """Return the results of a run that are on this node. The dictionary is not a copy."""

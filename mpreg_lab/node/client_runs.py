@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import Counter, OrderedDict, deque
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import (
@@ -47,13 +47,14 @@ from mpreg_lab.workflow.rows import NO_STEPS
 from mpreg_lab.workflow.scheduler import Demand
 
 from .appends import MOST_EARLY, problems
+from .background import Background
+from .calls import NodeCalls
+from .cluster_peers import ClusterPeers
 from .entry_run import EntryRun, PastRuns
 from .router import Router
+from .sender import Sender
 from .single_calls import SingleCalls
 from .state_lock import StateLock
-
-if TYPE_CHECKING:
-    from .node import Node
 
 KEPT_RUNS = 64
 """The number of ended runs whose results a node keeps, if their clients do not forget them earlier."""
@@ -91,13 +92,27 @@ class _Served:
 class ClientRuns:
     """The runs that one node coordinates. Messages from this process can arrive on any thread."""
 
-    def __init__(self, node: Node, router: Router, lock: StateLock) -> None:
-        self._node = node
+    def __init__(
+        self,
+        sender: Sender,
+        calls: NodeCalls,
+        peers: ClusterPeers,
+        *,
+        router: Router,
+        background: Background,
+        lock: StateLock,
+        observers: Iterable[RunObserver] = (),
+    ) -> None:
+        self._sender = sender
+        self._calls = calls
+        self._peers = peers
+        self._background = background
+        self._observers = observers
         self._router = router
         self._lock = lock
         self._life = runtime.token_hex(8)
         self._served: dict[RunId, _Served] = {}
-        self._single = SingleCalls(node, router, lock)
+        self._single = SingleCalls(sender, router, background, lock)
         self._ended: dict[bool, OrderedDict[RunId, None]] = {True: OrderedDict(), False: OrderedDict()}
         """The ended runs, by whether their clients have requested to keep them."""
         self._ref_counts = ResultRefCounts()
@@ -241,7 +256,7 @@ class ClientRuns:
         with self._lock:
             self._stopped = True
             self._stop_all_waiting()
-            error = RunCancelledError(f"node {self._node.name!r}, which coordinated the run, was stopped")
+            error = RunCancelledError(f"node {self._sender.name!r}, which coordinated the run, was stopped")
             for served in list(self._served.values()):
                 served.run.cancel(error)
             self._single.stop(error)
@@ -322,17 +337,13 @@ class ClientRuns:
             self._single.cancel(message.run)
 
     def _on_fetch(self, peer: Peer, message: Fetch) -> None:
-        self._node.background.reply(peer, message.u, self._fetched(peer, message))
+        self._background.reply(peer, message.u, self._fetched(peer, message))
 
     async def _fetched(self, peer: Peer, message: Fetch) -> Fetched:
         served = self._of(peer, message.run)
         if served is None and not peer.connection.trusted:
             raise StepNotFinishedError(f"this connection has no run with a result of step {message.step!r}")
-        found = (
-            self._node.calls.held(message.run, message.step)
-            if served is None
-            else await served.run.result(message.step)
-        )
+        found = self._calls.held(message.run, message.step) if served is None else await served.run.result(message.step)
         if message.items:
             whole = found.value()
             found = Payload({item: follow(whole, Ref(message.step, (item,))) for item in message.items})
@@ -351,7 +362,7 @@ class ClientRuns:
                 self._forget(message.run)
 
     def _on_calls_done(self, peer: Peer, message: CallsDone) -> None:
-        self.take_outcomes(message.run, self._node.peers.name_of(peer), message.outcomes)
+        self.take_outcomes(message.run, self._peers.name_of(peer), message.outcomes)
 
     def _of(self, peer: Peer, run_id: RunId) -> _Served | None:
         """Return a run if the client may access it. Without the token, clients only have access to their own runs."""
@@ -362,14 +373,14 @@ class ClientRuns:
 
     def _admit(self, peer: Peer, submit: Submit, plan: Plan, send: Callable[[Message], None] | None) -> EntryRun:
         if self._stopped:
-            raise ClusterError(f"node {self._node.name!r} is stopping")
+            raise ClusterError(f"node {self._sender.name!r} is stopping")
         if submit.keep and len(submit.u) < _SECRET_CHARACTERS:
             raise ProtocolError(
                 f"a run with `keep` needs a name that is hard to guess: `u` has {len(submit.u)} characters, and must "
                 f"have at least {_SECRET_CHARACTERS}"
             )
         _check_settings(peer, submit.settings)
-        self._node.calls.check_room()
+        self._calls.check_room()
 
         observers: list[Callable[[Message], object]] = []
 
@@ -388,16 +399,18 @@ class ClientRuns:
             submit,
             plan,
             self._router,
-            self._node,
+            self._sender,
             tell,
             sources,
             self._router.nodes,
             lock=self._lock,
+            background=self._background,
+            note_copy=self.note_copy,
             kept=submit.keep,
             waits=self._wait_for_slot,
         )
         if submit.local is None:
-            started = (observe(run.id, peer.name, run.record) for observe in self._node.run_observers)
+            started = (observe(run.id, peer.name, run.record) for observe in self._observers)
             observers.extend(observer for observer in started if observer is not None)
         self._ref_counts.acquire(run.sources)
         served = self._served[run.id] = _Served(run, peer)
@@ -473,9 +486,9 @@ class ClientRuns:
             self._past.add(run_id)
         if served is not None:
             for free, nodes in self._ref_counts.forget(run_id, served.run.nodes, served.run.sources).items():
-                self._node.forget_calls(free, nodes)
+                self._sender.forget_calls(free, nodes)
         elif run_id not in self._ref_counts:
-            self._node.forget_calls(run_id, ())
+            self._sender.forget_calls(run_id, ())
 
     def _end(self, run_id: RunId, run: EntryRun, why: str) -> None:
         run.cancel(RunCancelledError(why))

@@ -9,7 +9,7 @@ from collections.abc import Set as AbstractSet
 from functools import partial
 from itertools import count
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -69,12 +69,11 @@ from mpreg_lab.workflow.scheduler import (
 )
 
 from .appends import AppendQueue
+from .background import Background
+from .caller import INLINE_BYTES
 from .calls import NOT_SENT
-from .executor import INLINE_BYTES
+from .sender import Sender
 from .state_lock import StateLock
-
-if TYPE_CHECKING:
-    from .node import Node
 
 _ROW_BYTES = 400
 _MOST_RUNS = 10_000
@@ -183,6 +182,7 @@ class EntryRun:
         nodes: The nodes of the cluster, in order.
         kept: Whether the run continues when its client loses the connection.
         waits: Called with this run when its steps wait for a free slot. Call `use_slots` when a slot may be free.
+        note_copy: Called with an earlier run and a node that will have one of its results.
         lock: The lock of the coordinating node. The caller of each method holds it, except for coroutines.
     """
 
@@ -191,12 +191,14 @@ class EntryRun:
         submit: Submit,
         plan: Plan,
         placer: Placer,
-        node: Node,
+        sender: Sender,
         send: Callable[[Message], None],
         sources: Mapping[RunId, EntryRun] = MappingProxyType({}),
         nodes: Sequence[NodeName] = (),
         *,
         lock: StateLock,
+        background: Background,
+        note_copy: Callable[[RunId, NodeName], None],
         kept: bool = False,
         waits: Callable[[EntryRun], object] = lambda _: None,
     ) -> None:
@@ -218,7 +220,9 @@ class EntryRun:
         self._fresh = set(submit.fresh)
         self._settings = submit.settings
         self._settings_by_key: dict[int, str] = {}
-        self._node = node
+        self._sender = sender
+        self._background = background
+        self._note_copy = note_copy
         self._send = send
         self._copies = _copies(plan.keys, submit, sources)
         """Copies of results that the client needs and that are stored on other nodes, in case these nodes are lost."""
@@ -498,7 +502,7 @@ class EntryRun:
 
     def _discard(self, values: Mapping[NodeName, set[StepName]]) -> None:
         for node, names in values.items():
-            self._node.send_calls(node, Calls(self.id, (), number=next(self._numbers), discards=tuple(names)))
+            self._sender.send_calls(node, Calls(self.id, (), number=next(self._numbers), discards=tuple(names)))
 
     def earlier(self, step: StepName, *, can_run: bool) -> Earlier | None:
         """Return the result of a step for another run, or None if it is not available.
@@ -521,8 +525,8 @@ class EntryRun:
         aborted: dict[tuple[NodeName, bool], list[int]] = {}
         direct: dict[NodeName, list[tuple[Call, ...]]] = {}
         sent: dict[tuple[NodeName, str], list[Execute]] = {}
-        neighbours = {} if self._has_remote_results else self._node.neighbours(self.id)
-        is_brief = self._node.dispatcher.is_brief
+        neighbours = {} if self._has_remote_results else self._sender.neighbours(self.id)
+        is_brief = self._sender.is_brief
         for item in map(self._bound, todo) if self._late else todo:
             node = item.node
             if not isinstance(item, Execute):
@@ -539,9 +543,9 @@ class EntryRun:
                 settings = self._settings or self._settings_by_key.get(item.key) or settings_of(self.id, item.key)
                 sent.setdefault((node, settings), []).append(item)
         for (node, was_sent), keys in aborted.items():
-            self._node.cancel_calls(node, CancelCalls(self.id, tuple(keys)), sent=was_sent)
+            self._sender.cancel_calls(node, CancelCalls(self.id, tuple(keys)), sent=was_sent)
         for node, chains in direct.items():
-            neighbours[node].calls.take_directly(self._node, self.id, chains, self._values_here)
+            self._sender.pass_directly(neighbours[node], self.id, chains, self._values_here)
         for (node, settings), items in sent.items():
             self._send_calls(node, items, settings)
 
@@ -567,8 +571,8 @@ class EntryRun:
         self.nodes.add(node)
         for place in message.held.values():
             if place.run != self.id:
-                self._node.runs.note_copy(place.run, node)
-        self._node.send_calls(node, msgspec.structs.replace(message, chains=tuple(chains)))
+                self._note_copy(place.run, node)
+        self._sender.send_calls(node, msgspec.structs.replace(message, chains=tuple(chains)))
 
     def _call(self, piece: Execute, fetches: tuple[StepName, ...] = ()) -> Call:
         key, step = piece.key, piece.step
@@ -604,7 +608,7 @@ class EntryRun:
                 values[shared.name] = shared.value
             elif shared.name not in values:
                 # The node fetches it from here if the earlier message was lost or overtaken.
-                message.held[shared.name] = RemoteResult(self._node.name, self.id, shared.name)
+                message.held[shared.name] = RemoteResult(self._sender.name, self.id, shared.name)
                 fetches += (shared.name,)
         has = self._has.get(node, ())
         for need in self._rows.needs[key]:
@@ -700,10 +704,10 @@ class EntryRun:
 
     def _one_way_s(self, node: NodeName, outcome: CallReturned | CallFailed, now_s: float) -> float:
         """Estimate how long the transfer of an outcome took: half of the time that the call was not on its node."""
-        if node == self._node.name or outcome.key not in self._sent_steps:
+        if node == self._sender.name or outcome.key not in self._sent_steps:
             return 0.0
         # If the call had to wait for its link to open, the transfer began at that moment.
-        sent_s = max(self._sent_steps[outcome.key][0], self._node.peers.open_since_s(node))
+        sent_s = max(self._sent_steps[outcome.key][0], self._sender.open_since_s(node))
         return max(0.0, now_s - sent_s - outcome.waited_s - (outcome.ran_s or 0.0) - outcome.idle_s) / 2
 
     def _received_bytes(self, key: int, node: NodeName) -> int | None:
@@ -721,13 +725,13 @@ class EntryRun:
         return size_bytes or None
 
     def _start_copy(self, returned: Returned, held: RemoteResult) -> None:
-        self._node.background.spawn(self._copy(returned, held))
+        self._background.spawn(self._copy(returned, held))
 
     async def _copy(self, returned: Returned, held: RemoteResult) -> None:
         """Fetch a result that the client needs. Only then does the step count as done: the result cannot be lost."""
         key, name = returned.key, self._name(returned.key)
         try:
-            self._copies[key] = await self._node.fetch(held.node, self.id, name)
+            self._copies[key] = await self._sender.fetch(held.node, self.id, name)
         except MpregError as exc:
             error = NodeLostError(
                 f"the result of step {name!r} was lost with node {held.node!r} (attempt {returned.attempt}): {exc}. "
@@ -788,7 +792,7 @@ class EntryRun:
         value = self._here(key)
         if type(value) is RemoteResult:
             try:
-                return await self._node.fetch(value.node, value.run, value.step)
+                return await self._sender.fetch(value.node, value.run, value.step)
             except ConnectionError as exc:
                 name = self._name(key)
                 raise NodeLostError(

@@ -169,10 +169,15 @@ class Node:
             neighbours=neighbours,
             is_stopped=lambda: self.stopped,
         )
-        self.send_calls, self.cancel_calls = self.sender.send_calls, self.sender.cancel_calls
-        self.neighbours, self.fetch = self.sender.neighbours, self.sender.fetch
-        self.forget_calls, self.run_observers = self.sender.forget_calls, run_observers
-        self.runs: ClientRuns = ClientRuns(self, self.router, self._lock)
+        self.runs: ClientRuns = ClientRuns(
+            self.sender,
+            self.calls,
+            self.peers,
+            router=self.router,
+            background=self.background,
+            lock=self._lock,
+            observers=run_observers,
+        )
         self.sender.runs = self.runs
         self.losing: Callable[[NodeName], str] = lambda _: ""
         """Called with the name of a node before the node, or the connection to it, is given up. Returns the reason."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from mpreg_lab.engine.caller_context import settings_of
 from mpreg_lab.errors import MpregError
@@ -24,11 +23,10 @@ from mpreg_lab.transport.single_call import Answer, SingleCall
 from mpreg_lab.types import NodeName, RunId
 from mpreg_lab.workflow.scheduler import lost_in_progress, never_reached
 
+from .background import Background
 from .router import Router
+from .sender import Sender
 from .state_lock import StateLock
-
-if TYPE_CHECKING:
-    from .node import Node
 
 
 class SingleCalls:
@@ -38,8 +36,9 @@ class SingleCalls:
     makes a run of it.
     """
 
-    def __init__(self, node: Node, router: Router, lock: StateLock) -> None:
-        self._node = node
+    def __init__(self, sender: Sender, router: Router, background: Background, lock: StateLock) -> None:
+        self._sender = sender
+        self._background = background
         self._router = router
         self._lock = lock
         self._calls: dict[RunId, SingleCall] = {}
@@ -61,12 +60,12 @@ class SingleCalls:
             self._calls[call.id] = call
             self._router.began(call.node, step)
             made = (Call(0, step.name, step.function, Payload((step.args, step.kwargs))),)
-            neighbour = self._node.neighbours(call.id).get(call.node)
-            call.sent = neighbour is None or not self._node.dispatcher.is_brief(step.function)
+            neighbour = self._sender.neighbours(call.id).get(call.node)
+            call.sent = neighbour is None or not self._sender.is_brief(step.function)
             if neighbour is None or call.sent:
-                self._node.send_calls(call.node, Calls(call.id, (Chain(made),), settings=settings_of(call.id)))
+                self._sender.send_calls(call.node, Calls(call.id, (Chain(made),), settings=settings_of(call.id)))
             else:
-                neighbour.calls.take_directly(self._node, call.id, (made,), {})
+                self._sender.pass_directly(neighbour, call.id, (made,), {})
         return True
 
     def take_outcomes(self, run: RunId, node: NodeName, outcomes: Iterable[Outcome]) -> None:
@@ -82,7 +81,7 @@ class SingleCalls:
                 self._end(call, outcome, outcome.ran_s)
             elif isinstance(outcome, CallReturned):
                 if outcome.value is None:
-                    self._lock.send(partial(self._node.background.spawn, self._fetch(call, node, outcome)))
+                    self._lock.send(partial(self._background.spawn, self._fetch(call, node, outcome)))
                 else:
                     self._end(call, outcome, outcome.ran_s)
 
@@ -101,7 +100,7 @@ class SingleCalls:
         """Cancel a call, if it is in progress. Its client no longer waits for it."""
         call = self._calls.get(run)
         if call is not None and call.node is not None:
-            self._node.cancel_calls(call.node, CancelCalls(run, (0,)), sent=call.sent)
+            self._sender.cancel_calls(call.node, CancelCalls(run, (0,)), sent=call.sent)
             self._end(call, None)
 
     def stop(self, error: MpregError) -> None:
@@ -113,7 +112,7 @@ class SingleCalls:
         """Fetch a large result from its node."""
         answer: Answer
         try:
-            value: Payload = await self._node.fetch(node, call.id, call.step.name)
+            value: Payload = await self._sender.fetch(node, call.id, call.step.name)
             answer = CallReturned(0, 1, outcome.waited_s, outcome.ran_s, 0.0, value, outcome.printed)
         except MpregError as error:
             answer = error
@@ -135,7 +134,7 @@ class SingleCalls:
         if not call.lends_slot:
             self._router.ended(call.node, call.step, ran_s)
         if call.sent:
-            self._node.forget_calls(call.id, (call.node,))
+            self._sender.forget_calls(call.id, (call.node,))
         self._lock.send(partial(call.end, answer), partial(_end_directly, call, answer))
 
 

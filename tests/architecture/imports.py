@@ -51,6 +51,9 @@ ALSO = {
 }
 """Pairs of units. The first may import the second in spite of their levels: `%mpreg demo` runs the examples."""
 
+FOR_DEPRECATED_NAMES = {("workflow.record", "workflow.events")}
+"""Pairs of modules. The first imports the second only to keep deprecated names working, so this is no cycle."""
+
 EVERYWHERE = {"msgspec"}
 """Libraries that everything from level 1 up may import."""
 
@@ -221,16 +224,17 @@ def violations(tree: Tree) -> list[str]:
 
 
 def cycles(tree: Tree) -> list[tuple[str, ...]]:
-    """Return groups of modules that import each other when they are loaded. Each group is sorted."""
-    needs = {module.name: _needed_at_once(module, tree) for module in tree.values()}
+    """Return groups of modules that import each other, even in functions or for types. Each group is sorted."""
+    needs = {module.name: _needed(module, tree) for module in tree.values()}
     reached = {name: _reached(name, needs) for name in needs}
     found = {tuple(sorted(other for other in reached[name] if name in reached[other])) for name in needs}
     return sorted(cycle for cycle in found if cycle)
 
 
-def _needed_at_once(module: Module, tree: Tree) -> set[str]:
-    lines = {node.lineno for node in ast.parse(module.text).body if isinstance(node, ast.Import | ast.ImportFrom)}
-    return {each.target for each in imports(module, tree) if each.line in lines and each.target in tree} - {"__init__"}
+def _needed(module: Module, tree: Tree) -> set[str]:
+    # `mpreg_lab` names all public modules, but loads them only when their names are first used.
+    targets = {each.target for each in imports(module, tree) if each.ours and each.target in tree} - {"__init__"}
+    return {target for target in targets if (module.name, target) not in FOR_DEPRECATED_NAMES}
 
 
 def _reached(start: str, needs: Mapping[str, set[str]]) -> set[str]:
