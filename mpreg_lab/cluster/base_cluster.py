@@ -1,60 +1,138 @@
-"""The base class of all clusters, and how they are displayed: as text, and as HTML in a notebook."""
+"""What LocalCluster and DaskCluster share: the verbs of a client, functions, and their display as text and HTML."""
 
 from __future__ import annotations
 
+import os
 import textwrap
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
+from concurrent.futures import Executor
 from contextlib import ExitStack
 from functools import partial
 from html import escape
 from itertools import zip_longest
-from typing import Any, ClassVar, Self
+from os import PathLike
+from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, overload
 
 from mpreg_lab import runtime
-from mpreg_lab.client.blocking import async_variant, in_a_thread
+from mpreg_lab.client.aio import AsyncClient
+from mpreg_lab.client.blocking import async_variant, hide_internal_frames, in_a_thread
+from mpreg_lab.client.frontend import frontend
+from mpreg_lab.client.futures import CallFuture, close_after
+from mpreg_lab.client.history import Runs, add_other_run
+from mpreg_lab.client.open_run import OpenRun
 from mpreg_lab.client.run import Run
+from mpreg_lab.client.sync import Client
+from mpreg_lab.client.watch import StatusWatch
+from mpreg_lab.errors import ClusterSpecError, ClusterStoppedError, ConnectError
 from mpreg_lab.loop_thread import LoopThread
-from mpreg_lab.node.functions import BUILTINS
+from mpreg_lab.node.functions import BUILTINS, function_name
 from mpreg_lab.protocol.messages import Described, Member
+from mpreg_lab.transport.auth import TokenFile
+from mpreg_lab.transport.base import Connection
+from mpreg_lab.types import ClusterId, FunctionName, Resource
+from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.view.html import without_math
 from mpreg_lab.view.style import counted
 from mpreg_lab.workflow.model import Workflow
+from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.text import plain
 
+from .functions import FunctionRegistry
+from .launcher import Handle, Launcher, ListenConfig, all_done
+from .sent_functions import Registration
+from .spec import resource_names
 
-class BaseCluster(ABC):
-    """A cluster with a name and an event loop. A running cluster of the same type and name is stopped first."""
+if TYPE_CHECKING:
+    from mpreg_lab.client.stored_runs import StoredRuns
+    from mpreg_lab.store import Store
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_THREADS_END_S = 0.5
+_SAVE_S = 30.0
+"""How long `stop()` waits until the last results are saved."""
+
+
+class BaseCluster(Executor, ABC):
+    """A cluster that this process has launched, with a client of its entry node.
+
+    A running cluster of the same type and name is stopped first. A subclass sets `_launcher` and calls `_open`.
+    """
 
     _clusters: ClassVar[weakref.WeakValueDictionary[str, Any]]
     """The running clusters of this type by name, the newest last."""
     _finalizer: weakref.finalize[..., Any]
+    _launcher: Launcher
 
     def __init_subclass__(cls) -> None:
         cls._clusters = weakref.WeakValueDictionary()
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, stored_runs: StoredRuns | None = None, cluster_id: str | None = None) -> None:
         if (older := self._clusters.pop(name, None)) is not None:
             older.stop()
         self.name = name
+        self.store = None if stored_runs is None else stored_runs.store
+        """The saved runs. None: runs are not saved."""
+        self.cluster_id = ClusterId(cluster_id or f"{name}-{runtime.token_hex(4)}")
+        """The id that nodes from elsewhere must have to join."""
+        self._stored_runs = stored_runs
+        self._other_runs = Runs()
         self._stopping = runtime.Lock()
         self._loop = LoopThread(f"mpreg-{name}")
 
-    def _open(self, launch: Coroutine[Any, Any, None], end: Callable[..., object], *arguments: object) -> None:
-        """Launch the cluster. `end` is called if this fails, when it is stopped, or when nothing refers to it."""
-        self._finalizer = weakref.finalize(self, end, self._loop, *arguments)
+    def _open(
+        self,
+        launch: Coroutine[Any, Any, None],
+        watch: StatusWatch,
+        listen: ListenConfig,
+        *,
+        by_code: bool,
+        share_values: bool = False,
+    ) -> None:
+        """Launch the cluster. It is shut down if this fails, when it is stopped, or when nothing refers to it.
+
+        Args:
+            by_code: Whether functions are sent as code.
+        """
+        self._token = None if listen.guests else listen.token
+        self._entry = EntryDialer(self._launcher)
+        self._registry = FunctionRegistry(self._launcher, self._loop, by_code=by_code)
+        self._token_file = TokenFile(self.cluster_id, listen.token)
+        self._watch = watch
+        parts = self._loop, self._launcher, self._token_file, watch, self._stored_runs
+        self._finalizer = weakref.finalize(self, _shut_down, *parts)
         with ExitStack() as cleanup:
             cleanup.callback(self._finalizer)
             self._loop.call(launch)
+            self._loop.call(self._connect(share_values=share_values))
             cleanup.pop_all()
+        self._keep_token()
+        self._client = Client.on(self._loop, self._aio)
+        if self._stored_runs is not None:
+            self._stored_runs.attach(self._client)
+            self._aio.runs = Runs(self._stored_runs)
+        self._clusters[self.name] = self
+
+    async def _connect(self, *, share_values: bool) -> None:
+        self._aio = AsyncClient.over(
+            await self._entry.dial(),
+            self._entry,
+            share_values=share_values,
+            workers=self._launcher.workers,
+            functions=self._registry,
+        )
+        self._launcher.run_observers.append(partial(add_other_run, self._other_runs, self._aio.has_id))
 
     @property
     @abstractmethod
     def nodes(self) -> dict[str, Member]:
         """The nodes by name."""
 
-    @abstractmethod
+    # --- the verbs of a client ---
+
+    @hide_internal_frames
     def run(self, workflow: Workflow, *, timeout: float | None = None, check: bool = True) -> Run:
         """Run a workflow and wait for its end. An interrupt (Ctrl-C, the Stop button) cancels it.
 
@@ -67,8 +145,92 @@ class BaseCluster(ABC):
             RoutingError: If no node can run one of the steps. No step was started.
             Exception: With `check`, the exception of a failed step, or a RunFailedError if several steps failed.
         """
+        self._check_running()
+        return self._client.run(workflow, timeout=timeout, check=check)
 
+    @overload
+    def submit(self, workflow: Workflow, /, *, timeout: float | None = None) -> Run: ...
+    @overload
+    def submit(self, function: str | Callable[..., Any], /, *args: Any, **kwargs: Any) -> CallFuture: ...
+    @hide_internal_frames
+    def submit(
+        self, work: Workflow | str | Callable[..., Any] | None = None, /, *args: Any, **kwargs: Any
+    ) -> Run | CallFuture:
+        """Start a workflow or call a function, without waiting for it.
+
+        `submit(workflow, timeout=...)` returns its run. Use `run.wait()` or `await run` to wait for it.
+
+        `submit(function, *args, **kwargs)` returns a future, which can be an argument of further calls. The function is
+        the name of a registered one, or any callable. See docs/futures.md.
+
+        Raises:
+            WorkflowError: If the workflow is invalid. Nothing was sent.
+        """
+        self._check_running()
+        return self._client.submit(work, *args, **kwargs)  # type: ignore[arg-type]  # None is deprecated
+
+    @hide_internal_frames
+    def map(
+        self,
+        fn: str | Callable[..., Any],
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int = 1,
+    ) -> Iterator[Any]:
+        """Call a function for each item in parallel, and yield the results in order. See Client.map."""
+        self._check_running()
+        return self._client.map(fn, *iterables, timeout=timeout)
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Stop the cluster after the submitted calls have ended.
+
+        Args:
+            wait: Whether to block until the cluster has stopped.
+            cancel_futures: Whether to cancel the calls instead of waiting for them.
+        """
+        if self.running:
+            close_after(self._client.calls, self.stop, blocks=wait, cancel=cancel_futures)
+
+    def __exit__(self, error: object, *_: object) -> None:
+        self.shutdown(cancel_futures=error is not None)
+
+    @property
     @abstractmethod
+    def _max_workers(self) -> int:
+        """The number of calls that can run at once. Libraries that accept an executor read this attribute."""
+
+    async def submit_async(self, workflow: Workflow, *, timeout: float | None = None) -> Run:
+        """Async variant of `submit`. Works on any event loop."""
+        self._check_running()
+        return await self._client.submit_async(workflow, timeout=timeout)
+
+    def has_run(self, run: Run) -> bool:
+        """Whether workflows on this cluster can use results of a run by reference: see `run.ref`."""
+        return self._client.has_run(run)
+
+    def open_run(self, name: str = "") -> OpenRun:
+        """Return a run that grows: `with cluster.open_run("grid") as run:`.
+
+        Each call and workflow that is submitted in the block adds steps to it. A notebook shows the run live. See
+        docs/futures.md.
+        """
+        self._check_running()
+        return self._client.open_run(name)
+
+    @property
+    def runs(self) -> Runs:
+        """The last runs on this cluster, newest last. Single calls are not included."""
+        return self._aio.runs
+
+    @property
+    def other_runs(self) -> Runs:
+        """The last runs and calls of other programs, newest last, such as those of MPREG's clients.
+
+        A notebook shows a run live: `cluster.other_runs[-1]`.
+        """
+        return self._other_runs
+
+    @hide_internal_frames
     def call(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
         """Call one function on a suitable node and return its result.
 
@@ -76,19 +238,142 @@ class BaseCluster(ABC):
             RoutingError: If no node has the function.
             Exception: The exception of the function.
         """
+        self._check_running()
+        return self._client.call(function, *args, **kwargs)
 
-    @abstractmethod
     async def call_async(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
         """Async variant of `call`. Works on any event loop."""
+        self._check_running()
+        return await self._client.call_async(function, *args, **kwargs)
 
-    @abstractmethod
-    async def submit_async(self, workflow: Workflow, *, timeout: float | None = None) -> Run:
-        """Async variant of `submit`. Works on any event loop."""
+    @hide_internal_frames
+    def clear_cache(self) -> None:
+        """Delete the results that nodes store for steps with `cache`."""
+        self._check_running()
+        self._client.clear_cache()
 
     async def run_async(self, workflow: Workflow, *, timeout: float | None = None, check: bool = True) -> Run:
         """Async variant of `run`. Works on any event loop."""
         run = await self.submit_async(workflow, timeout=timeout)
         return await (run if check else run.ended())
+
+    # --- functions ---
+
+    @overload
+    def function(self, function: F, /) -> F: ...
+    @overload
+    def function(
+        self,
+        /,
+        *,
+        resources: Iterable[str] | str = (),
+        name: str | None = None,
+        nodes: Iterable[str] | str | None = None,
+    ) -> Callable[[F], F]: ...
+    def function(
+        self,
+        function: F | None = None,
+        /,
+        *,
+        resources: Iterable[str] | str = (),
+        name: str | None = None,
+        nodes: Iterable[str] | str | None = None,
+    ) -> F | Callable[[F], F]:
+        """Decorator that registers a function on the nodes that hold all these resources.
+
+        Use `@cluster.function` or `@cluster.function(resources=["gpu"], name="train")`. See `register`.
+        """
+
+        def decorate(function: F) -> F:
+            self.register(function, resources=resources, name=name, nodes=nodes)
+            return function
+
+        return decorate if function is None else decorate(function)
+
+    @hide_internal_frames
+    def register(
+        self,
+        function: Callable[..., Any],
+        *,
+        resources: Iterable[str] | str = (),
+        name: str | None = None,
+        nodes: Iterable[str] | str | None = None,
+    ) -> None:
+        """Register a function on the nodes that hold all these resources, or on all nodes.
+
+        It replaces a function of the same name on all nodes. When this method returns, all nodes know the function,
+        except those that are blocked by a step. These receive it later, and get no new steps until then.
+
+        Args:
+            nodes: The names of the nodes that receive the function. None: all nodes that hold the resources.
+
+        Raises:
+            FunctionError: If the object is not callable or has no name, or no node holds the resources.
+            UnknownNodeError: If there is no node of one of these names.
+        """
+        self._check_running()
+        held = resource_names(resources, "a function")
+        named = function_name(function, name)
+        only = None if nodes is None else frozenset((nodes,) if isinstance(nodes, str) else nodes)
+        self._check_placement(named, held, only)
+        self._loop.call(self._registry.place(named, Registration(function, held, only)), doing="register()")
+
+    @hide_internal_frames
+    def unregister(self, name: str) -> None:
+        """Remove a function from all nodes. Nothing happens if none has it."""
+        self._check_running()
+        self._loop.call(self._registry.remove(FunctionName(normal_name(name))), doing="unregister()")
+
+    # --- how it is ---
+
+    @abstractmethod
+    def status(self) -> ClusterStatus:
+        """Return the state of the nodes."""
+
+    async def status_async(self) -> ClusterStatus:
+        """Async variant of `status`. Works on any event loop."""
+        return await in_a_thread(self.status)
+
+    @hide_internal_frames
+    def watch(self, listener: Callable[[ClusterStatus], object]) -> Callable[[], None]:
+        """Call a function with the current status, and again after each change.
+
+        There are at most ten calls per second. Watching a cluster that does not change causes no traffic.
+
+        Args:
+            listener: Called on the loop of the cluster, so it must not block. The cluster keeps a reference to it.
+
+        Returns:
+            A thread-safe function that ends the calls.
+        """
+        self._check_running()
+        self._loop.call_soon(self._watch.add, listener)
+        return partial(self._loop.call_soon, self._watch.remove, listener)
+
+    def view(self) -> object:
+        """Return the live view of the cluster, with actions for each node and link.
+
+        A cluster as the last expression of a cell displays the same view. See docs/notebook.md.
+        """
+        return frontend().cluster_view(self)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the cluster as a client, so that functions can use it in the process of a node."""
+        return Client, (self.url,)
+
+    @property
+    def url(self) -> str:
+        """The address for clients in other programs on this machine: `Client(cluster.url)`."""
+        self._check_running()
+        return next(entry.member.url for entry in self._launcher.entries if entry.alive)
+
+    @property
+    def token(self) -> str | None:
+        """The token that clients of other users or machines must send. None if no token is required.
+
+        Clients with the token can run any code. Its repr is hidden; use `print(cluster.token)` to see it.
+        """
+        return self._token
 
     @property
     def running(self) -> bool:
@@ -112,13 +397,18 @@ class BaseCluster(ABC):
         """Async variant of the constructor: `async with await LocalCluster.launch_async(3) as cluster`."""
         return await in_a_thread(partial(cls, *args, **kwargs))
 
+    async def nodes_async(self) -> dict[str, Member]:
+        """Async variant of `nodes`. Works on any event loop."""
+        return await in_a_thread(lambda: self.nodes)
+
+    register_async = async_variant(register)
+    unregister_async = async_variant(unregister)
+    watch_async = async_variant(watch)
+    clear_cache_async = async_variant(clear_cache)
     stop_async = async_variant(stop)
 
     def __enter__(self) -> Self:
         return self
-
-    def __exit__(self, error: object, *_: object) -> None:
-        self.stop()
 
     async def __aenter__(self) -> Self:
         return self
@@ -132,9 +422,106 @@ class BaseCluster(ABC):
     def _repr_html_(self) -> str:
         return without_math(cluster_html(type(self).__name__, self.name, *self._displayed()))
 
+    def _ipython_display_(self) -> None:
+        frontend().cluster_view(self)._ipython_display_()
+
+    def _display_(self) -> object:
+        return self.view()  # for marimo
+
+    # --- for subclasses ---
+
+    @abstractmethod
+    def _check_placement(self, function: FunctionName, held: frozenset[Resource], only: frozenset[str] | None) -> None:
+        """Raise an MpregError if a function cannot be registered with these resources and on these nodes."""
+
+    def _keep_token(self) -> None:
+        nodes = dict.fromkeys((*self._launcher.entries, *self._launcher.alive))
+        self._token_file.write(handle.member.url for handle in nodes if handle.member.url)
+
+    def _check_running(self) -> None:
+        if not self.running:
+            again = f"{type(self).__name__}({len(self._launcher.handles) or 3})"
+            raise ClusterStoppedError(f"cluster {self.name!r} was stopped. Create another one: {again}")
+
     def _displayed(self) -> tuple[Sequence[Member] | None, Collection[str]]:
         """Return the nodes, or None if the cluster was stopped, and the names of the nodes that are restarting."""
         return tuple(self.nodes.values()) if self.running else None, ()
+
+
+def open_store(store: str | PathLike[str] | Store | None) -> StoredRuns | None:
+    """Return the runs of a store. None: that of the environment variable MPREG_STORE, if there is one."""
+    store = os.environ.get("MPREG_STORE") if store is None else store
+    if not store:
+        return None
+    # Imported only here, because most clusters have no store.
+    from mpreg_lab.client.stored_runs import StoredRuns
+    from mpreg_lab.store import Store
+
+    if not isinstance(store, (str, PathLike, Store)):
+        raise ClusterSpecError(f"store must be the path of a folder, or a Store, not {store!r:.40}")
+    return StoredRuns(store if isinstance(store, Store) else Store(store))
+
+
+def _shut_down(
+    loop: LoopThread,
+    launcher: Launcher,
+    token_file: TokenFile,
+    watch: StatusWatch,
+    stored_runs: StoredRuns | None,
+) -> None:
+    if loop.here:
+        # The last reference was released on the loop, which cannot wait for its own end.
+        arguments = (loop, launcher, token_file, watch, stored_runs)
+        runtime.Thread(target=_shut_down, args=arguments, daemon=True).start()
+        return
+    token_file.remove()
+    if loop.alive:
+        # Do this first, so that the views show a stopped cluster, not one with dead nodes.
+        loop.call_soon(watch.close)
+        # Before the nodes end, because they have the results.
+        saves = stored_runs is not None and stored_runs.finish(_SAVE_S)
+        handles = dict.fromkeys((*launcher.entries, *launcher.handles.values()))
+        loop.call(all_done(handle.stop() for handle in handles))
+        loop.call(launcher.close())
+        loop.stop()
+        for handle in handles:
+            handle.join_threads(_THREADS_END_S)
+        if stored_runs is not None and saves:
+            stored_runs.finish(_SAVE_S)
+
+
+class EntryDialer:
+    """Connects to the first node that answers, and to the next one when that node has ended. Implements Dialer.
+
+    It has no reference to the cluster, because a client must not keep the cluster alive.
+
+    Attributes:
+        handle: The node of the last connection.
+    """
+
+    def __init__(self, launcher: Launcher) -> None:
+        self._launcher = launcher
+        self.handle: Handle | None = None
+
+    async def reconnect(self) -> Connection:
+        assert self.handle is not None
+        return await self._launcher.connect(self.handle)
+
+    def ended(self) -> bool:
+        return self.handle is not None and not self.handle.alive
+
+    async def dial(self) -> Connection:
+        for handle in self._launcher.entries:
+            if not handle.alive:
+                continue
+            try:
+                connection = await self._launcher.connect(handle)
+            except ConnectError:
+                continue
+            self.handle = handle
+            return connection
+        names = ", ".join(handle.spec.name for handle in self._launcher.entries)
+        raise ConnectError(f"no node that can coordinate runs answers: {names}. Restart one: cluster.restart('name')")
 
 
 _BUILTIN_NAMES = frozenset(function.__name__ for function in BUILTINS)

@@ -16,6 +16,7 @@ from mpreg_lab import runtime
 from mpreg_lab.client.aio import check_arguments, check_timeout, result_of_call, single_call
 from mpreg_lab.client.blocking import async_variant, hide_internal_frames
 from mpreg_lab.client.run import Run
+from mpreg_lab.client.sync import Client
 from mpreg_lab.errors import (
     ClusterStoppedError,
     FunctionError,
@@ -99,12 +100,20 @@ class DaskCluster(BaseCluster):
             closing.push_async_callback(self._engine.close)
             await self._engine.connect()
 
-        self._open(begin(), _shut_down, closing)
+        self._finalizer = weakref.finalize(self, _shut_down, self._loop, closing)
+        try:
+            self._loop.call(begin())
+        except BaseException:
+            self._finalizer()
+            raise
         self._versions = FunctionVersions(by_code=not self._engine.here)
         self._engine.register(SENT_FUNCTION, INTERNAL[SENT_FUNCTION])
         for builtin in BUILTINS:
             self.register(builtin)
         self._clusters[self.name] = self
+        self._client = Client.__new__(Client)
+
+    status = _max_workers = _check_placement = _ipython_display_ = None  # type: ignore[assignment]
 
     # --- the verbs of a client ---
 
@@ -177,6 +186,9 @@ class DaskCluster(BaseCluster):
         self._loop.call(self._unregister(FunctionName(normal_name(name))), doing="unregister()")
 
     # --- life ---
+
+    def __exit__(self, error: object, *_: object) -> None:
+        self.stop()
 
     @property
     def nodes(self) -> dict[str, Member]:

@@ -6,6 +6,7 @@ import builtins
 import inspect
 import sys
 from collections.abc import Collection, Iterable
+from concurrent.futures import Executor
 from dataclasses import dataclass
 from types import FunctionType
 from typing import Any
@@ -17,7 +18,6 @@ from mpreg_lab.protocol.fingerprint import ReadOnce
 from mpreg_lab.protocol.parts import Parts, State, parts_of, variables_of
 from mpreg_lab.types import FunctionName
 
-from .base_cluster import BaseCluster
 from .variables import FUNCTIONS, namesake, place_of
 
 
@@ -143,7 +143,8 @@ def _uses_cluster(function: Any) -> bool:
         return False
     defaults = *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
     used = *defaults, *[value for _, value in variables_of(function)]
-    return any(isinstance(value, (BaseCluster, Client, AsyncClient)) for value in used)
+    clients = (getattr(value, "_client", value) if isinstance(value, Executor) else value for value in used)
+    return any(isinstance(client, (Client, AsyncClient)) for client in clients)  # Each cluster has a Client.
 
 
 def _wraps(outer: Any, inner: Any) -> bool:
