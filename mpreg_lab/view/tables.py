@@ -13,6 +13,7 @@ from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import MEASURED_S, Attempt, Failure, RunRecord, StepRecord, StepStatus, consequential
 from mpreg_lab.workflow.text import has_surrogates, whole
 
+from .reasons import reason_of, saved_s
 from .style import counted, duration, line, size
 from .values import Sweep
 
@@ -68,13 +69,15 @@ def frame(record: RunRecord, steps: Iterable[StepRecord] | None = None) -> pd.Da
 
     Columns: function, node, resources (separated by spaces), status (categorical), attempts, queued_s, ran_s, travel_s
     (seconds, NaN if unknown), cpu_s, memory_bytes, in_bytes, out_bytes (see `Usage`), error (`ValueError: …`, empty if
-    there is none).
+    there is none). If steps use the cache, also reason (why the step ran) and saved_s (for cached steps).
     """
+    cached = {"reason": "string", "saved_s": "float64"} if record.table.cache else {}
     return data_frame(
         (
             (
                 *(whole(s.name), whole(s.plan.function), s.node, whole(" ".join(s.plan.resources)), s.status.value),
                 *(s.attempts, s.queued_s, s.ran_s, s.travel_s, *msgspec.structs.astuple(s.usage), _error(s)),
+                *((reason_of(s), saved_s(s)) if cached else ()),
             )
             for s in (record.steps.values() if steps is None else steps)
         ),
@@ -89,6 +92,7 @@ def frame(record: RunRecord, steps: Iterable[StepRecord] | None = None) -> pd.Da
         travel_s="float64",
         **{name: column.kind for name, column in USAGE.items()},
         error="string",
+        **cached,
     ).set_index("step")
 
 

@@ -103,6 +103,10 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether to use the cached result of an equal call, and to cache the result of this one."""
     cache_ttl_s: float | None = None
     """The maximum age of a cached result in seconds. None: any age."""
+    cache_only: bool = False
+    """Whether the step fails instead of calling its function if the cache has no current result."""
+    always_run: bool = False
+    """Whether the step stays out of the cache if the cell or the cluster caches all steps."""
 
     if TYPE_CHECKING:
 
@@ -120,6 +124,8 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
             wait_for_s: float | None = None,
             cache: bool = False,
             cache_ttl_s: float | None = None,
+            cache_only: bool = False,
+            always_run: bool = False,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -145,7 +151,9 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
         if type(self.resources) is not frozenset:
             force_setattr(self, "resources", _resources(name, self.resources))
         # `cache=0` equals the default, but nodes would reject it.
-        if (options := _options_of(self)) != _NO_OPTIONS or self.cache is not False:
+        if (
+            options := _options_of(self)
+        ) != _NO_OPTIONS or not self.cache is self.always_run is self.cache_only is False:
             self._check_options(options)
 
     def _check_options(self, options: tuple[Any, ...]) -> None:
@@ -155,6 +163,8 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
                 raise _wrong(self.name, field, value.expected, given)
             if switch and not getattr(self, switch):
                 raise _wrong(self.name, field, f"given together with {switch}=True", given)
+        if self.cache and self.always_run:
+            raise InvalidStepError(f"step {self.name!r} has both cache and always_run. Remove one", step=self.name)
 
 
 OPTION_DEFAULTS: dict[str, Any] = dict(zip(Step.__struct_fields__[5:], Step.__struct_defaults__[3:], strict=True))

@@ -523,6 +523,8 @@ class _Evaluation:
             name = StepName(f"{name}[{made.position}]")
             group.append(name)
         defaults = {} if "retries" in line.options else self._defaults
+        if options.get("cache") is False:
+            options = {**options, "always_run": True}
         try:
             step = Step(name, function, args, kwargs, **{**defaults, **options})
         except (InvalidStepError, TypeError) as exc:  # TypeError: resources that cannot be iterated

@@ -1,7 +1,7 @@
 """The options of a step, such as `| retry(3)`: one table that the notation, exports, help and completion read.
 
 To add an option, add its fields to `Step`, and a row here. What the option does belongs elsewhere: for example, `retry`
-is in `scheduler.py`, `on` in `node/router.py`, and `cache` in `node/caller.py`.
+is in `scheduler.py`, `on` in `node/router.py`, and `cache` in `node/cached_call.py`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class StepOption:
 
     Attributes:
         text: A description. Its first sentence is the summary.
-        value: The positional value. A switch has none in the notation: naming the option sets its field to True.
+        value: The positional value. A switch needs none in the notation: naming the option sets its field to True.
         keywords: Optional values that are passed by name.
     """
 
@@ -53,7 +53,7 @@ class StepOption:
 
     @property
     def is_switch(self) -> bool:
-        """Whether the option takes no positional value."""
+        """Whether the positional value can be left out."""
         return not self.value.placeholder
 
     @property
@@ -70,6 +70,10 @@ class StepOption:
 
 def _is_number(value: object) -> bool:
     return isinstance(value, (int, float)) and not isinstance(value, bool) and value == value
+
+
+def _is_bool(value: object) -> bool:
+    return isinstance(value, bool)
 
 
 def _count(field: str) -> OptionValue:
@@ -91,7 +95,7 @@ def _node(field: str) -> OptionValue:
 
 
 def _switch(field: str) -> OptionValue:
-    return OptionValue(field, "", "True or False", lambda value: isinstance(value, bool))
+    return OptionValue(field, "", "True or False", _is_bool)
 
 
 STEP_OPTIONS: dict[str, StepOption] = {
@@ -113,9 +117,13 @@ STEP_OPTIONS: dict[str, StepOption] = {
     ),
     "cache": StepOption(
         "Reuse the result of an equal step that ran before, and store this one. With `ttl`, a stored result is used "
-        "for that many seconds only.",
+        "for that many seconds only. With `only=True`, the step fails if there is none.",
         _switch("cache"),
-        {"ttl": _seconds("cache_ttl_s")},
+        {"ttl": _seconds("cache_ttl_s"), "only": OptionValue("cache_only", "True", "True or False", _is_bool)},
+    ),
+    "always_run": StepOption(
+        "Run the step each time, even if the cell or the cluster caches. `cache(False)` means the same.",
+        _switch("always_run"),
     ),
     "on": StepOption("Run the step on this node only.", _node("node")),
 }

@@ -397,8 +397,9 @@ class Line:
             self._refuse(option, f"the option {name!r} is given twice")
         values = option.args
         keywords = {keyword.arg: keyword.value for keyword in option.keywords}
+        is_number = len(values) == 1 and isinstance(values[0], ast.Constant) and type(values[0].value) in (int, float)
         if (
-            len(values) != (0 if known.is_switch else 1)
+            (len(values) > 1 or is_number if known.is_switch else len(values) != 1)
             or any(isinstance(value, ast.Starred) for value in values)
             or len(keywords) < len(option.keywords)
             or not keywords.keys() <= known.keywords.keys()

@@ -127,7 +127,7 @@ RUNTIME_EXCEPTIONS = {("node.membership", "random"), ("node.roster", "random")}
 """These modules are pure and must not import runtime. They receive a random generator from their callers."""
 
 SEES_ONLY = {
-    "view": ("view", "workflow.record", "workflow.text", "workflow.model", "errors", "types"),
+    "view": ("view", "workflow.record", "workflow.cache_notes", "workflow.text", "workflow.model", "errors", "types"),
     "notebook.widgets": (
         "notebook.widgets",
         "browser",

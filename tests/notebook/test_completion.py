@@ -39,7 +39,7 @@ class Known(KnownNames):
 
 OFFERS = Known({"text": "", "chunks": []})
 
-OPTIONS = "retry timeout wait_for cache on"
+OPTIONS = "retry timeout wait_for cache always_run on"
 QUOTED = '"csv" "gpu" "gpu-large"'
 NODES = '"ingest" "work"'
 
@@ -92,8 +92,8 @@ CELLS: dict[str, str | None] = {
     "a = parse(text) | retry(‸": "text chunks",
     "a = parse(text) | retry(3, ‸": "backoff=",
     "a = parse(text) | retry(3, b‸)": "backoff=",
-    "a = parse(text) | cache(‸": "ttl=",
-    "a = parse(text) | cache(‸)": "ttl=",
+    "a = parse(text) | cache(‸": "ttl= only=",
+    "a = parse(text) | cache(‸)": "ttl= only=",
     "a = parse(text) | on(‸": f"{NODES} text chunks",
     'a = parse(text) | on("‸': 'ingest" work"',
     'a = [score(c) | on("w‸") for c in chunks]': "work",

@@ -54,3 +54,15 @@ def test_a_fan_out_with_the_cache_on_for_some_steps_cannot_be_written():
 
     with pytest.raises(WorkflowError, match=r"'a\[1\]' differs from its first step"):
         to_notation(Workflow(steps, groups=[Group("a", ("a[0]", "a[1]"))]))
+
+
+def test_cache_false_exempts_a_step():
+    made = parse_workflow("a = f() | cache(False)\nb = f() | cache(on)\nc = f()", {"on": True}).workflow
+
+    assert made.steps == (Step("a", "f", always_run=True), Step("b", "f", cache=True), Step("c", "f"))
+    assert parse_workflow(to_notation(made), {}).workflow == made
+
+
+def test_a_step_cannot_be_both_cached_and_exempt():
+    with pytest.raises(WorkflowError, match="both cache and always_run"):
+        parse_workflow("a = f() | cache() | always_run()", {})

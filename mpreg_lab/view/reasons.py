@@ -1,0 +1,85 @@
+"""Texts that say why steps ran, and where cached results come from."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from datetime import UTC, datetime
+
+from mpreg_lab.workflow.cache_notes import ReasonKind
+from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
+from mpreg_lab.workflow.text import plain
+
+from .style import counted, duration, line
+
+_MOST_REASONS = 4
+_MOST_LINES = 20
+_NOTABLE_S = 0.1
+"""The header omits a saved time that is shorter."""
+
+
+def reasons_line(record: RunRecord) -> str:
+    """Return why the steps of a run ran, and how much time the cache has saved. Empty if it uses no cache.
+
+    Steps that ran only because others did are left out.
+    """
+    table = record.table
+    causes, inputs = Counter[str](), Counter[str]()
+    stale, saved_s, untracked = [], 0.0, 0
+    for key, note in sorted(table.cache.copy().items()):
+        untracked += bool(note.untracked)
+        if table.status[key] is StepStatus.CACHED:
+            saved_s += note.ran_s or 0.0
+        elif table.status[key] is StepStatus.REUSED and note.reasons:
+            stale.append(f"`{table.names[key]}` is outdated: {note.why}")
+        else:
+            for reason in note.reasons:
+                (inputs if reason.kind is ReasonKind.INPUT else causes)[reason.text] += 1
+    reasons = [text if n == 1 else f"{text} ({counted(n, 'step')})" for text, n in (causes or inputs).most_common()]
+    texts = [line(text, 160) for text in _first([*stale, *reasons], _MOST_REASONS)]
+    if untracked:
+        texts.append(f"{counted(untracked, 'step')} with inputs that are not tracked")
+    if saved_s >= _NOTABLE_S:
+        texts.append(f"the cache saved {duration(saved_s)}")
+    return "; ".join(texts)
+
+
+def cache_texts(step: StepRecord) -> tuple[tuple[str, str], ...]:
+    """Return the title and the text of each thing that is known about the use of the cache by a step."""
+    note = step.cache
+    if note is None:
+        return ()
+    rows = {"Outdated" if step.status is StepStatus.REUSED else "Why it ran": _lines([r.text for r in note.reasons])}
+    if step.status is StepStatus.CACHED and note.computed_at is not None:
+        rows["Computed"] = f"{datetime.fromtimestamp(note.computed_at, UTC).astimezone():%Y-%m-%d %H:%M:%S}"
+        rows["Time saved"] = duration(note.ran_s or 0.0)
+    rows["Files read"] = _lines(note.read, note.more_files if note.read else 0)
+    rows["Files written"] = _lines(note.written, 0 if note.read else note.more_files)
+    rows["Not tracked"] = _lines(note.untracked)
+    rows["Not cached"] = line(note.problem, 300)
+    return tuple([(title, text) for title, text in rows.items() if text])
+
+
+def changed_lines(step: StepRecord) -> str:
+    """Return the lines that have changed since a step last ran, each change below `@ ` and its reason."""
+    reasons = () if step.cache is None else step.cache.reasons
+    return plain("\n".join(f"@ {reason.text}\n{reason.lines}" for reason in reasons if reason.lines))
+
+
+def reason_of(step: StepRecord) -> str:
+    """Return why a step ran, in one line. Empty if it did not, or uses no cache."""
+    return "" if step.cache is None else line(step.cache.why, 300)
+
+
+def saved_s(step: StepRecord) -> float | None:
+    """Return how long it took to compute the result of a cached step. None for other steps."""
+    return step.cache.ran_s if step.cache is not None and step.status is StepStatus.CACHED else None
+
+
+def _lines(texts: Sequence[str], omitted: int = 0) -> str:
+    return "\n".join(line(text, 300) for text in _first(texts, _MOST_LINES, omitted))
+
+
+def _first(texts: Sequence[str], most: int, omitted: int = 0) -> list[str]:
+    more = max(0, len(texts) - most) + omitted
+    return [*texts[:most], f"and {more:,} more"] if more else [*texts]
