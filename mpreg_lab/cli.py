@@ -26,8 +26,9 @@ from mpreg_lab.client.run import Run
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.base_cluster import status_text
 from mpreg_lab.cluster.local import LocalCluster
-from mpreg_lab.cluster.spec import default_slots, resource_names
+from mpreg_lab.cluster.spec import default_slots, memory_limit_bytes, resource_names
 from mpreg_lab.cluster.standalone import StandaloneNode, read_token, run_node
+from mpreg_lab.engine.machine import return_large_blocks_at_once
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.usage import measure_process
 from mpreg_lab.errors import MpregError, NotationError, require
@@ -149,8 +150,10 @@ def _node(options: argparse.Namespace) -> int:
         token=token,
         token_file=token_file,
         tls=tls,
+        memory_limit_bytes=memory_limit_bytes(options.memory_limit),
     )
     measure_process()
+    return_large_blocks_at_once()
     asyncio.run(_until_interrupted(wanted))
     return 0
 
@@ -403,6 +406,9 @@ def _parser() -> argparse.ArgumentParser:
     node.add_argument("--name", help="the name of the node (default: machine and process)")
     node.add_argument(
         "--slots", type=_slots, metavar="N", default=default_slots(), help="number of functions that run at once"
+    )
+    node.add_argument(
+        "--memory-limit", metavar="SIZE", help="near it, results move to disk: 600MB (default: that of the machine)"
     )
     node.add_argument("--host", default="127.0.0.1", help="the host name that clients use (default: %(default)s)")
     node.add_argument("--port", type=int, metavar="N", default=0, help="default: any free port")

@@ -317,6 +317,10 @@ def node_status(message: Watched, *, heard: bool) -> NodeStatus:
         late=message.late,
         beliefs={name: Belief[state.name] for name, state in message.beliefs or ()},
         connected=frozenset(message.connected or ()),
+        memory_bytes=message.memory_bytes,
+        memory_limit_bytes=message.memory_limit_bytes,
+        results_bytes=message.results_bytes,
+        spilled_bytes=message.spilled_bytes,
     )
 
 

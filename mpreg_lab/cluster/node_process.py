@@ -16,6 +16,7 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.engine import pools
+from mpreg_lab.engine.machine import return_large_blocks_at_once
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.usage import measure_process
 from mpreg_lab.errors import MpregError
@@ -43,6 +44,7 @@ def main() -> None:
     orders, answers = _take_pipes()
     _end_with(int(sys.argv[-1]))
     stand_in_for_main()
+    return_large_blocks_at_once()
     asyncio.run(_live(orders, answers))
 
 
@@ -93,7 +95,9 @@ async def _live(orders: int, answers: int) -> None:
     loading_s = runtime.thread_time() - began_s
     assert isinstance(setup, SetUp), setup
     listen = ListenConfig(setup.token, setup.guests, setup.url, setup.tls)
-    launcher = InProcessLauncher(setup.cluster_id, listen=listen, transport="ws", others_in_processes=True)
+    launcher = InProcessLauncher(
+        setup.cluster_id, listen=listen, transport="ws", others_in_processes=True, owns_process=True
+    )
     launcher.network.apply_faults(setup.network_faults)
     measure_process()
     handle = await launcher.start(setup.spec)

@@ -466,6 +466,7 @@ class ProcessLauncher(Launcher):
     Args:
         listen: The listening configuration of the nodes.
         on_replace: Starts a node again after its process crashed, or was ended to stop a cancelled step.
+        like: A node whose memory limit and store the entry node has too.
     """
 
     entries: tuple[Handle, ...] = ()
@@ -477,6 +478,7 @@ class ProcessLauncher(Launcher):
         *,
         listen: ListenConfig,
         on_replace: Callable[[NodeName], Awaitable[None]],
+        like: NodeSpec | None = None,
     ) -> None:
         if isinstance(listen.tls, ssl.SSLContext):
             raise ClusterSpecError(
@@ -489,6 +491,7 @@ class ProcessLauncher(Launcher):
         self.network, self.workers = self._here.network, self._here.workers
         self.mpreg_servers, self.run_observers = self._here.mpreg_servers, self._here.run_observers
         self._on_replace = on_replace
+        self._like = like or NodeSpec(NodeName(CLIENT))
         self._hash_seed = _hash_seed()
         self.handles: dict[str, Handle] = {}
         self.replacing: defaultdict[NodeName, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -500,7 +503,10 @@ class ProcessLauncher(Launcher):
         self._closed = False
 
     async def open(self) -> None:
-        entry = await self._here.start(NodeSpec(NodeName(CLIENT), slots=0))
+        like = self._like
+        entry = await self._here.start(
+            NodeSpec(NodeName(CLIENT), slots=0, store=like.store, memory_limit_bytes=like.memory_limit_bytes)
+        )
         self.entries, self._coordinator = (entry,), entry.node
         entry.node.sender.restart_to_cancel, entry.node.losing = self._restart_to_cancel, self._losing
 

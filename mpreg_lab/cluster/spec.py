@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import math
+import re
 from collections.abc import Iterable, Mapping
+from numbers import Real
 
 import msgspec
 
+from mpreg_lab.engine.machine import usable_memory_bytes
 from mpreg_lab.errors import ClusterSpecError
 from mpreg_lab.types import NodeName, Resource
 from mpreg_lab.workflow.limits import limited
@@ -14,6 +18,7 @@ from mpreg_lab.workflow.text import has_surrogates
 from .processors import usable_processors
 
 MAX_NODES = 200
+_SIZE = re.compile(r"(?P<number>[0-9]+(_[0-9]+)*(\.[0-9]+)?(e[0-9]+)?) *((?P<unit>[kmgt])(?P<binary>i)?)?b?")
 
 
 class NodeSpec(msgspec.Struct, frozen=True):
@@ -24,6 +29,8 @@ class NodeSpec(msgspec.Struct, frozen=True):
         threads: How many threads numerical libraries use per function, if the node runs in its own process.
         share_values: Whether its functions share objects instead of copies.
         cache: The folder for cached results, and its maximum size in bytes. None: they are only in memory.
+        memory_limit_bytes: None: there is no limit.
+        store: The folder for results that leave memory. None: that for temporary files.
     """
 
     name: NodeName
@@ -32,6 +39,8 @@ class NodeSpec(msgspec.Struct, frozen=True):
     share_values: bool = False
     threads: int = 1
     cache: tuple[str, int] | None = None
+    memory_limit_bytes: int | None = None
+    store: str | None = None
 
 
 def default_slots() -> int:
@@ -42,6 +51,30 @@ def default_slots() -> int:
 def processor_share(nodes: int) -> int:
     """Return the number of processors per process, at least 1."""
     return max(1, usable_processors() // nodes)
+
+
+def memory_limit_bytes(limit: int | float | str | None, nodes: int = 1) -> int | None:
+    """Convert a limit such as "600MB" to bytes. None: a node's share of the machine, or no limit if that is unknown.
+
+    Raises:
+        ClusterSpecError: If it is not a size, or is less than 1 MB.
+    """
+    if limit is None:
+        usable_bytes = usable_memory_bytes()
+        return None if usable_bytes is None else usable_bytes // nodes
+    size_bytes = math.nan
+    if isinstance(limit, str):
+        if found := _SIZE.fullmatch(limit.strip().lower()):
+            size_bytes = float(found["number"]) * (1024 if found["binary"] else 1000) ** " kmgt".index(
+                found["unit"] or " "
+            )
+    elif isinstance(limit, Real) and not isinstance(limit, bool):
+        size_bytes = limit
+    if not 1e6 <= size_bytes < 1 << 62:
+        raise ClusterSpecError(
+            f'memory_limit must be at least 1 MB, in bytes or with a unit such as "600MB" or "2GiB", not {limit!r:.40}'
+        )
+    return int(size_bytes)
 
 
 def node_specs(

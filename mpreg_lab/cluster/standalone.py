@@ -51,6 +51,7 @@ class StandaloneNode(msgspec.Struct, frozen=True):
             and a new cluster generates one.
         token_file: The file for the token of a new cluster. None: a temporary file that is removed when the node ends.
         tls: The certificate of the node and the trusted authorities.
+        memory_limit_bytes: None: there is no limit.
     """
 
     url: str
@@ -62,6 +63,7 @@ class StandaloneNode(msgspec.Struct, frozen=True):
     token: Secret | None = None
     token_file: Path | None = None
     tls: Tls | None = None
+    memory_limit_bytes: int | None = None
 
 
 async def run_node(wanted: StandaloneNode, report: Callable[[str], object], leave: asyncio.Event) -> None:
@@ -161,8 +163,10 @@ def _may_start_later(error: ConnectError | ConnectionLostError) -> bool:
 async def _open(wanted: StandaloneNode, name: NodeName, cluster_id: ClusterId, token: Secret) -> AsyncIterator[Node]:
     """Run the node with its functions while the context is active."""
     listen = ListenConfig(token, url=wanted.url, tls=wanted.tls)
-    launcher = InProcessLauncher(cluster_id, listen=listen, transport="ws", others_in_processes=True)
-    handle = await launcher.start(NodeSpec(name, wanted.resources, wanted.slots))
+    launcher = InProcessLauncher(cluster_id, listen=listen, transport="ws", others_in_processes=True, owns_process=True)
+    handle = await launcher.start(
+        NodeSpec(name, wanted.resources, wanted.slots, memory_limit_bytes=wanted.memory_limit_bytes)
+    )
     node = handle.node
     known = TokenFile(cluster_id, token)
     try:

@@ -12,6 +12,7 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.engine.caller_context import context_of
 from mpreg_lab.engine.invoke import Arguments, Observe, end_child, invoke, invoke_async, reportable
+from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture_with
 from mpreg_lab.engine.seeds import seeding
 from mpreg_lab.errors import NodeLostError, UnknownFunctionError, UnserialisableResultError
@@ -21,6 +22,7 @@ from mpreg_lab.protocol.messages import (
     CallReturned,
 )
 from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.protocol.sizes import SCALARS
 from mpreg_lab.step_context import enter_step
 from mpreg_lab.types import NodeName, RunId
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
@@ -38,6 +40,8 @@ from .state_lock import StateLock
 INLINE_BYTES = 64 * 1024
 """Packed results up to this size are sent with their outcome. Larger ones stay on the node until they are fetched."""
 _PLAIN = frozenset((int, float, str, bool, type(None)))
+_TOO_BRIEF_S = 0.00005
+"""A faster step has no time to fill much memory, so its result is not measured."""
 
 
 def _call_sent_function(function: Function, /, *args: Any, **kwargs: Any) -> Any:
@@ -78,6 +82,7 @@ class Caller:
         *,
         cache: Cache | None,
         share_values: bool,
+        memory: Memory,
     ) -> None:
         self.interrupts = False
         self.process_state: ProcessState | None = None
@@ -87,6 +92,7 @@ class Caller:
         self._lock = lock
         self._was_alone = was_alone
         self._cache = cache
+        self._memory = memory
         self._share_values = share_values
 
     def call(
@@ -188,6 +194,7 @@ class Caller:
     def _cached(self, job: Job, call: Call, found: Payload, began_s: float) -> CallReturned:
         self._discard_inputs(job, call)
         job.values[call.step] = found
+        self._memory.add(found, job.run)
         large = job.pack and found.size_bytes > INLINE_BYTES
         value, usage = (None, Usage(out_bytes=found.size_bytes)) if large else (found, None)
         waited_s, found_s = began_s - job.arrived_s, runtime.monotonic() - began_s
@@ -224,8 +231,8 @@ class Caller:
             end_child(None)
         ran_s = runtime.monotonic() - began_s
         usage = None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s)
-        payload: Payload | None = Payload(value)
-        assert payload is not None
+        payload: Payload | None
+        payload = result = Payload(value)
         try:
             if type(value) not in _PLAIN:
                 check_serialisable(value, "its result")
@@ -247,6 +254,8 @@ class Caller:
             usage.out_bytes = payload.size_bytes
             if usage.out_bytes > INLINE_BYTES:
                 payload = None
+        if ran_s > _TOO_BRIEF_S and type(value) not in SCALARS:
+            self._memory.add(result, job.run)
         waited_s = began_s - job.arrived_s
         return CallReturned(call.key, call.attempt, waited_s, ran_s, 0.0, payload, printed.take(), False, usage)
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import ctypes
-import sys
 from collections.abc import Awaitable, Callable, Container, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.machine import return_freed_memory
+from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import failure
 from mpreg_lab.errors import (
     MpregError,
@@ -28,6 +28,7 @@ from mpreg_lab.protocol.messages import (
     CallsDone,
     CancelCalls,
     Done,
+    Notice,
     Outcome,
     RemoteResult,
 )
@@ -44,6 +45,7 @@ from .dispatcher import Dispatcher
 from .executor import Executor
 from .functions import FunctionTable
 from .jobs import Job
+from .values import NodeValues, SomeItems
 
 NOT_SENT = -1
 """The message number of calls that were passed on without a message."""
@@ -91,7 +93,7 @@ class NodeCalls:
 
     Args:
         coordinates: Returns whether this node coordinates a run.
-        busy: Called when the node starts working after being idle.
+        busy: Called when the node starts working after being idle, or has released memory.
         neighbours: The running nodes of this process that can pass on steps without messages.
     """
 
@@ -106,6 +108,7 @@ class NodeCalls:
         fetch: FetchResult,
         coordinates: Callable[[RunId], bool],
         busy: Callable[[], object],
+        memory: Memory,
         neighbours: Container[NodeName] = (),
         share_values: bool = False,
     ) -> None:
@@ -125,8 +128,10 @@ class NodeCalls:
             cache=cache,
             share_values=share_values,
             dispatcher=dispatcher,
+            memory=memory,
         )
-        self._values: dict[RunId, dict[StepName, Payload]] = {}
+        self.values = NodeValues(memory)
+        self._memory, self._busy = memory, busy
         self._origins: dict[RunId, Origin] = {}
         self._fetching: dict[RemoteResult, asyncio.Future[Payload]] = {}
         self._received: dict[RunId, set[int]] = {}
@@ -136,7 +141,12 @@ class NodeCalls:
     @property
     def handlers(self) -> Mapping[type, Callable[[Peer, Any], None]]:
         """The handler of each message type."""
-        return {Calls: self._on_calls, CancelCalls: self._on_cancel_calls, AwaitCalls: self._on_await_calls}
+        return {
+            Calls: self._on_calls,
+            CancelCalls: self._on_cancel_calls,
+            AwaitCalls: self._on_await_calls,
+            Notice: lambda _, notice: self._memory.tell(notice.text),
+        }
 
     @property
     def load(self) -> Load:
@@ -151,8 +161,10 @@ class NodeCalls:
             pack: Whether the results will leave this process.
         """
         with self._lock:
-            values = self.update_values(calls)
+            values = self.values.update(calls)
             self._origins[calls.run] = origin
+            if calls.idle or calls.discards:
+                self._return_memory_soon()
             try:
                 self.check_room()
             except OverloadedError as error:
@@ -167,23 +179,11 @@ class NodeCalls:
 
     def submit(self, calls: Calls, jobs: list[Job], to: Executor) -> None:
         """Submit the jobs of a message to an executor, each one as soon as the results that it needs are here."""
-        if calls.held and jobs and (missing := _missing(calls, jobs[0].values)):
+        if calls.held and jobs and (missing := self.values.missing(calls)):
             to.expect(jobs)
             self._lock.send(lambda: self._background.spawn(self._fetch_and_submit(calls, missing, jobs, to)))
         else:
             to.submit(*jobs)
-
-    def values(self, run: RunId) -> dict[StepName, Payload]:
-        """Return the results of a run that are on this node. The dictionary is not a copy."""
-        return self._values.setdefault(run, {})
-
-    def update_values(self, calls: Calls) -> dict[StepName, Payload]:
-        """Add and discard the values that a message lists. Return all values of its run."""
-        values = self.values(calls.run)
-        values.update(calls.values)
-        for step in calls.discards:
-            values.pop(step, None)
-        return values
 
     def held(self, run: RunId, step: StepName) -> Payload:
         """Return a result that is on this node.
@@ -191,7 +191,7 @@ class NodeCalls:
         Raises:
             StepNotFinishedError: If this node does not have it, or has discarded it.
         """
-        value = self._values.get(run, {}).get(step)
+        value = self.values.get(run, step)
         if value is None:
             raise StepNotFinishedError(
                 f"node {self._name!r} no longer has the result of step {step!r}. "
@@ -215,13 +215,27 @@ class NodeCalls:
     def forget(self, run: RunId) -> None:
         """Discard the results of a run."""
         with self._lock:
-            self._values.pop(run, None)
+            self.values.forget(run)
             self._origins.pop(run, None)
             self._received.pop(run, None)
             forget_run(run)
-            if (now_s := runtime.monotonic()) >= self._next_trim_s:
-                self._next_trim_s = now_s + _TRIM_S
-                self._lock.send(lambda: self._lock.loop.call_later(_TRIM_S, _return_memory))
+            self._return_memory_soon()
+
+    def tell_entry_nodes(self, notice: str) -> None:
+        """Send a message for the user to the nodes whose runs have results here. Can be called on any thread."""
+        with self._lock:
+            for peer in {origin.peer for origin in self._origins.values()}:
+                if peer is not None:
+                    self._lock.send(partial(peer.post, Notice(notice)))
+
+    def _return_memory_soon(self) -> None:
+        if (now_s := runtime.monotonic()) >= self._next_trim_s:
+            self._next_trim_s = now_s + _TRIM_S
+            self._lock.send(lambda: self._lock.loop.call_later(_TRIM_S, self._return_memory))
+
+    def _return_memory(self) -> None:
+        return_freed_memory()
+        self._busy()
 
     def closed(self, peer: Peer) -> None:
         """Handle the end of a connection: cancel the calls that came over it. They can be retried on another node.
@@ -299,7 +313,7 @@ class NodeCalls:
                 if step in fetches and (error := await fetches[step]) is not None:
                     job.unfetched = _failed(call, self._explained(error, call, calls.held[step]))
                     break
-            if self._values.get(calls.run) is not values:  # The run was forgotten in the meantime.
+            if not self.values.is_current(calls.run, values):  # The run was forgotten in the meantime.
                 job.dropped = frozenset(call.key for call in job.calls)
             to.submit_expected([job])
 
@@ -309,19 +323,13 @@ class NodeCalls:
         """Fetch a result and add it to the values of the run. Return the error if it is not available."""
         held = calls.held[step]
         try:
-            value = await self._fetch(held, calls.items.get(step, ()))
+            async with self.values.room_for(0 if step in calls.items else held.packed_bytes):
+                value = await self._fetch(held, calls.items.get(step, ()))
+                with self._lock:
+                    if self.values.is_current(calls.run, values):  # Otherwise, the result would never be discarded.
+                        self.values.put_fetched(calls.run, step, held, value)
         except MpregError as error:
             return error
-        with self._lock:
-            if self._values.get(calls.run) is not values:
-                return None  # The run was forgotten, so the result would never be discarded.
-            known = values.get(step)
-            if type(value) is not SomeItems:
-                values[step] = self.values(held.run)[held.step] = value
-            elif type(known) is SomeItems:
-                known.value().update(value.value())
-            elif known is None:
-                values[step] = value
         return None
 
     def _explained(self, error: MpregError, call: Call, held: RemoteResult) -> MpregError:
@@ -340,8 +348,7 @@ class NodeCalls:
         Args:
             items: The positions of the items that are needed. Empty: the whole result.
         """
-        here = self._values.get(held.run, {}).get(held.step)
-        if here is not None and type(here) is not SomeItems:
+        if (here := self.values.get(held.run, held.step)) is not None:
             return here
         if items and held.node != self._name:
             with suppress(ReferenceValueError):  # The call that refers to a missing item fails, but not the others.
@@ -358,24 +365,6 @@ class NodeCalls:
         origin = self._origins.get(run)
         if origin is not None:
             origin.report(outcomes)
-
-
-class SomeItems(Payload):
-    """Some items of a list, as a dict by position. References to these items work as for the whole list."""
-
-    __slots__ = ()
-
-
-def _missing(calls: Calls, values: Mapping[StepName, Payload]) -> list[StepName]:
-    """Return the results that must be fetched before the calls can begin."""
-
-    def is_here(step: StepName) -> bool:
-        known, items = values.get(step), calls.items.get(step, ())
-        return known is not None and (
-            type(known) is not SomeItems or (bool(items) and known.value().keys() >= {*items})
-        )
-
-    return [step for step in calls.held if not is_here(step)]
 
 
 def failed_calls(calls: Calls, error: MpregError) -> list[Outcome]:
@@ -397,9 +386,3 @@ def _report_to(peer: Peer, done: CallsDone) -> None:
                 _report_to(peer, CallsDone(done.run, (outcome,)))
             return
         peer.post(CallsDone(done.run, (_failed(done.outcomes[0], error),)))
-
-
-def _return_memory() -> None:
-    """Return the memory of discarded results to the system. Otherwise, glibc keeps most of it."""
-    if sys.platform == "linux" and (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
-        trim(0)

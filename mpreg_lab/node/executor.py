@@ -15,6 +15,7 @@ from msgspec.structs import force_setattr
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.interrupt import interrupt
+from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture, install, uninstall
 from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.protocol.messages import (
@@ -62,6 +63,7 @@ class Executor:
         cache: The cache for results of equal calls. None: nothing is cached.
         share_values: Whether functions receive the original values instead of copies.
         dispatcher: Gives sync functions to threads. None: the node has its own.
+        memory: Counts the results. None: they have no limit.
 
     Attributes:
         caller: Makes each call.
@@ -81,6 +83,7 @@ class Executor:
         cache: Cache | None = None,
         share_values: bool = False,
         dispatcher: Dispatcher | None = None,
+        memory: Memory | None = None,
     ) -> None:
         self.ended = 0
         self.late = 0
@@ -93,7 +96,8 @@ class Executor:
         self._dispatcher = Dispatcher(WorkerThreads(), StateLock()) if dispatcher is None else dispatcher
         self._dispatcher.workers.open()
         self._lock = self._dispatcher.lock
-        self.caller = Caller(node, self._lock, self._was_alone, cache=cache, share_values=share_values)
+        self._memory = memory = memory or Memory()
+        self.caller = Caller(node, self._lock, self._was_alone, cache=cache, share_values=share_values, memory=memory)
         self._jobs: dict[Job, None] = {}  # jobs that have a thread
         self._waiting: deque[Job] = deque()  # jobs that wait for a slot
         self._taking = runtime.Lock()  # held while a thread moves a job from `_waiting` to `_jobs`
@@ -313,6 +317,8 @@ class Executor:
         while job.position < len(job.calls):
             call = job.calls[job.position]
             function, is_async = self.find(call.function) or (None, False)
+            if self._memory.is_tight and not is_async:
+                self._memory.wait(partial(self._can_yield, job, call))
             if is_async or (began_s := self._begin(job, call)) is None:
                 break
             if began_s >= meter.due_s:
@@ -344,6 +350,8 @@ class Executor:
     def report_running(self) -> None:
         """Report the calls that have started since the last report, and the output of those that are running."""
         self._ticks += 1
+        if self._ticks % _REPORT_TICKS == 0:
+            self._memory.check()
         now_s = runtime.monotonic()
         for job in self._started_jobs():
             if (running := job.current) is None:
@@ -398,6 +406,8 @@ class Executor:
             function, is_coroutine = self.find(call.function) or (None, False)
             if function is None or not is_coroutine:
                 return call.key in job.dropped
+            if self._memory.is_tight:
+                await self._memory.wait_async(partial(self._can_yield, job, call))
             if (began_s := self._begin(job, call)) is None:
                 break
             enter_step(job.run, call.step, call.attempt, self._node, printed)
@@ -409,6 +419,10 @@ class Executor:
                 job.since_s = None
                 break
         return True
+
+    def _can_yield(self, job: Job, call: Call) -> bool:
+        """Whether a call has no inputs, and can wait for running calls, which may free memory."""
+        return not call.refers and call.key not in job.dropped and self.under_way > 0
 
     def _was_alone(self, since_s: float) -> bool:
         """Whether only one slot has been in use since this time."""

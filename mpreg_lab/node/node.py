@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.errors import (
     ProtocolError,
@@ -80,6 +81,7 @@ class Node:
         mpreg_servers: The MPREG servers that the runs of this node can use.
         run_observers: Called for runs of clients that do not share their record with this node.
         neighbours: The nodes of this process, and their network, if steps can be passed to them without messages.
+        memory: Counts the results of all nodes in this process. None: the node has its own, without a limit.
 
     Attributes:
         peers: The other nodes of the cluster.
@@ -108,6 +110,7 @@ class Node:
         mpreg_servers: MpregServers | None = None,
         run_observers: Iterable[RunObserver] = (),
         neighbours: Neighbours | None = None,
+        memory: Memory | None = None,
     ) -> None:
         node_loops.add(asyncio.get_running_loop())
         self.name = name
@@ -119,6 +122,7 @@ class Node:
         self._lock = self.dispatcher.lock
         self.router = Router(lock=self._lock)
         self.background = Background()
+        self.memory = memory or Memory()
         generation = runtime.time_ns() // 1000
         itself = Member(name, "", tuple(sorted(resources)), self._functions.infos(), slots, 1, generation, process)
         self.watchers = Watchers(self._condition, self._is_busy)
@@ -146,6 +150,7 @@ class Node:
             fetch=lambda node, run, step, items: self.sender.fetch(node, run, step, items),
             coordinates=lambda run: run in self.runs,
             busy=self._got_busy,
+            memory=self.memory,
             neighbours=() if neighbours is None else neighbours[0],
             share_values=share_values,
         )
@@ -308,6 +313,7 @@ class Node:
             load.waiting,
             load.ended,
             load.late + self.runs.late,
+            **self.memory.use_per_node()._asdict(),
         )
 
     # --- messages ---

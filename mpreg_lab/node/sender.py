@@ -182,7 +182,7 @@ class Sender:
         if isinstance(message, CancelCalls):
             self._mpreg.cancel(message)
             return
-        values = self._calls.update_values(message)
+        values = self._calls.values.update(message)
         self._mpreg.send_calls(node, message, values, self._reporter(message.run, node))
 
     async def _end_cancelled_calls(

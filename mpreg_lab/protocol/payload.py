@@ -17,8 +17,11 @@ from .copying import IMMUTABLE, StepMemo, copied, copied_arguments
 from .differences import received
 from .error_pickling import _load_error, _set_state, add_note, message_of, notes_of, pack_error
 from .fingerprint import Fingerprint, fingerprint, from_trailer, trailer_of
+from .mappings import place_of
+from .moved_values import LocalPickle, MovedValue, NoRoomError, Write
 from .pickling import pack_by_value, pack_value
 from .reducers import _new_error, _variable
+from .sizes import SCALARS, estimated_bytes
 from .unpickling import Packed, loads
 
 __all__ = [
@@ -46,10 +49,14 @@ class Payload:
     functions and notebooks may modify. The value is packed once, so later changes to the object are not sent. An
     exception that cannot be pickled becomes a RemoteError. All methods are thread-safe; concurrent calls may each load
     the value.
+
+    `move()` replaces both forms by a file, which all methods then read.
     """
 
-    __slots__ = ("_fingerprint", "_packed", "_value")
-    _fingerprint: Fingerprint  # It is only set when it is needed.
+    __slots__ = ("__weakref__", "_fingerprint", "_moved", "_packed", "_value")
+    # These two are only set when they are needed.
+    _fingerprint: Fingerprint
+    _moved: MovedValue
 
     def __init__(self, value: Any, packed: Packed | None = None) -> None:
         self._value = value
@@ -78,25 +85,32 @@ class Payload:
         """Return the value. All callers get the same object and must not modify it. Raises UnserialisableResultError if
         the bytes cannot be unpickled here.
         """
-        if self._value is _NOT_LOADED:
-            self._value = _load(self._packed)
-        return self._value
+        value = self._value
+        if value is _NOT_LOADED:
+            value = self._load()
+            if self._packed is not None:
+                self._value = value
+            elif (moved := self._moved).head_bytes > _QUICK_BYTES:
+                self._value = value
+                if moved.on_load is not None:
+                    moved.on_load(self)
+        return value
 
     def take(self) -> Any:
         """Return the value, and release it here, so that others who have the payload do not keep it alive. Raises
         UnserialisableResultError if the bytes cannot be unpickled here.
         """
-        value, packed = self._value, self._packed
-        self._value = self._packed = None
-        return _load(packed) if value is _NOT_LOADED else value
+        try:
+            return self.value()
+        finally:
+            self._value = self._packed = None
 
     def copy(self) -> Any:
         """Return a copy that the caller may modify. Objects that cannot be copied are shared. Raises
         UnserialisableResultError if the bytes cannot be unpickled here.
         """
-        if self._value is _NOT_LOADED:
-            return _load(self._packed)
-        return copied(self._value)
+        value = self._value
+        return self._load() if value is _NOT_LOADED else copied(value)
 
     def arguments(self, results: Mapping[StepName, Payload] | None, share: bool) -> tuple[Any, dict[str, Any]]:
         """Return the value, which is (args, kwargs), as a function receives it.
@@ -135,13 +149,69 @@ class Payload:
 
     def pack(self) -> Packed:
         """Return the value as bytes. Raises CannotTravelError if a part of it cannot be pickled."""
-        if self._packed is None:
+        packed = self._packed
+        if packed is None:
             value = self._value
+            if value is _NOT_LOADED:
+                return self._pack_moved()
             packed = pack_error(value) if isinstance(value, BaseException) else pack_value(value)
             known = getattr(self, "_fingerprint", None)
             trailer = b"" if known is None or type(value) in IMMUTABLE else trailer_of(known)
-            self._packed = (b"".join((packed[0], trailer)), packed[1]) if trailer else packed
-        return self._packed
+            self._packed = packed = (b"".join((packed[0], trailer)), packed[1]) if trailer else packed
+        return packed
+
+    def _pack_moved(self) -> Packed:
+        if self._moved.kept is None:
+            return self._read()
+        loaded, known = Payload(self._load()), getattr(self, "_fingerprint", None)
+        return (loaded if known is None else loaded.with_fingerprint(known)).pack()
+
+    def move(self, write: Write, on_load: Callable[[Payload], object] | None = None) -> bool:
+        """Move the value to a file. Return False if it stays, because it cannot be pickled and unpickled.
+
+        Args:
+            on_load: Called when `value()` has loaded the value and keeps it. Moving it again writes nothing.
+
+        Raises:
+            NoRoomError: If there is no room in the file. The payload is unchanged.
+        """
+        value, packed, packed_bytes = self._value, self._packed, self.packed_bytes
+        moved: MovedValue | None = getattr(self, "_moved", None)
+        try:
+            if packed is not None and not hasattr(self, "_fingerprint") and (known := from_trailer(packed[0])):
+                self._fingerprint = known
+            if moved is None and value is not _NOT_LOADED:
+                moved = self._moved_value(value, write)
+            elif moved is None or moved.region.in_memory:
+                head, buffers = self._read()
+                moved = MovedValue([head], buffers, moved and moved.kept, write)
+        except NoRoomError:
+            raise
+        except (Exception, SystemExit):  # noqa: BLE001 - pickling runs code of the value's class
+            return False
+        moved.packed_bytes, moved.on_load = packed_bytes or moved.packed_bytes, on_load
+        # In this order, because other threads read them in the opposite one.
+        self._moved = moved
+        self._value = _NOT_LOADED
+        self._packed = None
+        return True
+
+    def _moved_value(self, value: Any, write: Write) -> MovedValue:
+        pickled, known = LocalPickle(value), getattr(self, "_fingerprint", None)
+        head = pickled.head if known is None else [*pickled.head, trailer_of(known)]
+        moved = MovedValue(head, pickled.buffers, pickled.kept, write)
+        if not pickled.is_reliable:
+            loads(moved.read())
+        return moved
+
+    def _read(self) -> Packed:
+        try:
+            return self._packed or self._moved.read()
+        except (MemoryError, OSError) as exc:
+            raise _not_loadable(exc) from exc
+
+    def _load(self) -> Any:
+        return _load(self._packed or self._read())
 
     def fingerprint(self) -> Fingerprint:
         """Return the fingerprint of the value. If it is known before the value is packed, it travels with it.
@@ -149,8 +219,9 @@ class Payload:
         Raises:
             UnserialisableResultError: If the value must be unpickled for this, and that fails.
         """
-        found = getattr(self, "_fingerprint", None) or (self._packed and from_trailer(self._packed[0]))
-        found = found or fingerprint(_load(self._packed) if self._value is _NOT_LOADED else self._value)
+        value, packed = self._value, self._packed
+        found = getattr(self, "_fingerprint", None) or (packed and from_trailer(packed[0]))
+        found = found or fingerprint(self._load() if value is _NOT_LOADED else value)
         if not found.has_files:
             self._fingerprint = found
         return found
@@ -164,13 +235,33 @@ class Payload:
     @property
     def size_bytes(self) -> int:
         """The size of the packed form. Packs the value if necessary."""
-        head, buffers = self._packed or self.pack()
+        packed = self._packed
+        if packed is None and self._value is _NOT_LOADED:
+            return self._moved.size_bytes
+        head, buffers = packed or self.pack()
         return len(head) + sum(map(len, buffers)) if buffers else len(head)
 
     @property
     def packed_bytes(self) -> int:
         """Like size_bytes, but 0 if the value has not been packed."""
-        return 0 if self._packed is None else self.size_bytes
+        if self._packed is not None:
+            return self.size_bytes
+        return self._moved.packed_bytes if self._value is _NOT_LOADED else 0
+
+    @property
+    def memory_bytes(self) -> int:
+        """An estimate of the memory that the payload occupies. 0 while the value is on disk."""
+        value, packed = self._value, self._packed
+        if type(value) in SCALARS:
+            return 0
+        if packed is None and value is _NOT_LOADED:
+            return self._moved.size_bytes if self._moved.region.in_memory else 0
+        if packed is None:
+            return estimated_bytes(value)
+        size_bytes = self.size_bytes
+        if value is _NOT_LOADED or len(packed[0]) < _FEW_OBJECTS_BYTES:
+            return size_bytes
+        return max(size_bytes, len(packed[0]) + estimated_bytes(value))  # Both forms share the buffers.
 
     def __repr__(self) -> str:
         return f"Payload({'packed' if self._value is _NOT_LOADED else type(self._value).__name__})"
@@ -180,18 +271,29 @@ def _with_results(
     args: tuple[Any, ...], kwargs: dict[str, Any], results: Mapping[StepName, Payload], memo: StepMemo | None
 ) -> tuple[Any, dict[str, Any]]:
     taken: dict[Ref, Any] = {}
+    loaded: dict[StepName, Any] = {}
 
     def resolve(ref: Ref) -> Any:
         if ref not in taken:
             payload = results[ref.step]
-            if ref.path or memo is None or payload._value is not _NOT_LOADED:
+            if memo is None or payload._value is not _NOT_LOADED or (ref.path and not _is_quick(payload)):
                 part = follow(payload.value(), ref)
                 taken[ref] = part if memo is None else copied(part, memo)
             else:
-                taken[ref] = payload.copy()
+                if ref.step not in loaded:
+                    loaded[ref.step] = payload.copy()
+                taken[ref] = follow(loaded[ref.step], ref)
         return taken[ref]
 
     return [substitute(value, resolve) for value in args], {name: substitute(kwargs[name], resolve) for name in kwargs}
+
+
+def _is_quick(payload: Payload) -> bool:
+    """Whether a value that is not loaded consists of a few mapped arrays, so that loading it takes no time."""
+    packed = payload._packed
+    if packed is None:
+        return payload._moved.head_bytes <= _QUICK_BYTES
+    return len(packed[0]) <= _QUICK_BYTES and bool(packed[1]) and place_of(max(packed[1], key=len)) is not None
 
 
 def loaded_error(payload: Payload) -> Exception:
@@ -235,6 +337,10 @@ _NUMBER_BYTES = 24
 """Pickled numbers are no longer than this."""
 _FEW_NUMBERS_BYTES = 300
 """Pickled random generators are longer than this."""
+_FEW_OBJECTS_BYTES = 4 << 10
+"""The objects of a shorter pickle occupy little memory."""
+_QUICK_BYTES = 16 << 10
+"""A pickle up to this length is loaded again for each use, if its buffers are mapped."""
 
 
 def _load(packed: Packed | None) -> Any:
@@ -242,4 +348,8 @@ def _load(packed: Packed | None) -> Any:
     try:
         return loads(packed)
     except (Exception, SystemExit) as exc:  # SystemExit would end the event loop of a client.
-        raise UnserialisableResultError(f"the value cannot be loaded here: {type(exc).__name__}: {exc}") from exc
+        raise _not_loadable(exc) from exc
+
+
+def _not_loadable(error: BaseException) -> UnserialisableResultError:
+    return UnserialisableResultError(f"the value cannot be loaded here: {type(error).__name__}: {error}")

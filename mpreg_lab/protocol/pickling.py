@@ -19,7 +19,7 @@ def pack_value(value: Any) -> Packed:
     if type(value) in LEAVES:
         return pickle.dumps(value, 5), ()
     try:
-        packed = _dump(value, _ValuePickler)
+        packed = _dump(value, ValuePickler)
         if max(map(packed[0].find, unimportable)) < 0:
             return packed
     except Exception:  # noqa: BLE001 - runs code of the value's class; it may be possible to send it as code
@@ -44,7 +44,7 @@ class _WithTracebacks:
         return super().reducer_override(obj)  # type: ignore[misc]  # the next base class is a pickler
 
 
-class _ValuePickler(pickle.Pickler):
+class ValuePickler(pickle.Pickler):
     """Does what `_WithTracebacks` and `CarefulPickler` do, in one call for each object."""
 
     def reducer_override(self, obj: Any) -> Any:

@@ -14,7 +14,6 @@ from types import FunctionType
 from typing import Any, Literal
 
 from .libraries import is_library
-from .shared_memory import is_frame
 
 _kept_for: ContextVar[str | None] = ContextVar("mpreg_kept_for", default=None)
 _MAPPED = re.compile(b"mapped_array")
@@ -86,7 +85,7 @@ def is_mapped(array: Any) -> bool:
     while array is not None:
         user, array = array, _owner(array)
         if isinstance(array, mmap.mmap):
-            return not is_frame(array) and getattr(user, "mode", None) != "c"
+            return getattr(user, "mode", None) != "c"
         if is_shared_ctypes(array):
             return True
     return False

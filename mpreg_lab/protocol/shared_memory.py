@@ -11,22 +11,20 @@ Each use of a value maps its arrays again. They are only copied where they are m
 
 from __future__ import annotations
 
-import mmap
 import os
 import weakref
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from pathlib import Path
 
 from mpreg_lab.errors import ProtocolError
 
+from .mappings import Region
+
 _PREFIX = "mpreg-"
 _PIECE_BYTES = 4 << 20
 _PARTS_AT_ONCE = 512
-_MOST_MAPPINGS = 128
-"""The maximum number of mappings of this process, each of which needs two open files."""
-_SMALL = 8
-"""A buffer that is this many times smaller than its frame is copied, so that it does not keep the frame in memory."""
+_MOST_FRAMES = 1024
+"""Further frames are copied, because each one needs an open file."""
 
 
 def available() -> bool:
@@ -106,7 +104,7 @@ def pieces(parts: Sequence[bytes | memoryview], size_bytes: int) -> Iterator[lis
 # --- receiver -----------------------------------------------------------------------------------------------------
 
 
-class IncomingFrame:
+class IncomingFrame(Region):
     """A frame that another process writes.
 
     Args:
@@ -127,67 +125,36 @@ class IncomingFrame:
             # A process in another container can have the same id.
             if str(path.readlink()).removesuffix(" (deleted)") != f"/memfd:{_PREFIX}{name}":
                 raise OSError(f"{path} is something else")
-            self._descriptor = os.open(path, os.O_RDONLY)
+            super().__init__(os.open(path, os.O_RDONLY), size_bytes)
         except OSError as exc:
             raise ProtocolError(f"the shared memory of a frame is not accessible: {exc}") from exc
-        weakref.finalize(self, os.close, self._descriptor)
-        fcntl.flock(self._descriptor, fcntl.LOCK_SH)
-        self.u = u
-        self.size_bytes = size_bytes
+        self._may_stay = len(_sizes) < _most_frames()
+        _sizes[self.descriptor] = size_bytes
+        weakref.finalize(self, _close, self.descriptor).atexit = False
+        fcntl.flock(self.descriptor, fcntl.LOCK_SH)
+        self.u, self.name = u, name
 
     def read(self) -> memoryview:
         """Return the frame. Raises ProtocolError if it is not complete."""
-        if os.fstat(self._descriptor).st_size != self.size_bytes:
+        if os.fstat(self.descriptor).st_size != self.size_bytes:
             raise ProtocolError("a frame in shared memory is not complete")
-        if _may_map():
-            with suppress(OSError):  # There are too many open files.
-                mapping = _Mapping(self._descriptor, self.size_bytes, access=mmap.ACCESS_COPY)
-                mapping.frame = self
-                _mappings.add(mapping)
-                return memoryview(mapping)
-        frame = memoryview(bytearray(self.size_bytes))
-        at = 0
-        while count := os.preadv(self._descriptor, [frame[at:]], at):
-            at += count
-        return frame
+        return super().read() if self._may_stay else self.copy()
 
 
-class _Mapping(mmap.mmap):
-    """The memory of a frame. Changes are not visible to others."""
-
-    frame: IncomingFrame
-
-
-_mappings: weakref.WeakSet[_Mapping] = weakref.WeakSet()
+def _close(descriptor: int) -> None:
+    del _sizes[descriptor]
+    os.close(descriptor)
 
 
-def is_frame(mapping: mmap.mmap) -> bool:
-    """Whether a memory map holds a received frame. Its arrays are ordinary values."""
-    return type(mapping) is _Mapping
+_sizes: dict[int, int] = {}
+"""The sizes of the frames by their descriptors."""
 
 
-def _may_map() -> bool:
-    """Return whether there is room for another mapping. Mappings use at most a quarter of the allowed open files."""
-    return len(_mappings) < min(_MOST_MAPPINGS, os.sysconf("SC_OPEN_MAX") // 8)
+def held_bytes() -> int:
+    """Return the size of the shared memory that this process keeps alive."""
+    return sum(_sizes.copy().values())
 
 
-def writable(buffers: Sequence[bytes | memoryview]) -> list[bytearray | memoryview]:
-    """Return copies of buffers that the caller may modify."""
-    again: dict[int, memoryview] = {}
-    copies: list[bytearray | memoryview] = []
-    for buffer in buffers:
-        original = buffer.obj if type(buffer) is memoryview else None
-        if type(original) is not _Mapping or _SMALL * len(buffer) < len(original) or not _may_map():
-            copies.append(bytearray(buffer))
-            continue
-        if id(original) not in again:
-            again[id(original)] = original.frame.read()
-        at = _address(buffer) - _address(original)
-        copies.append(again[id(original)][at : at + len(buffer)])
-    return copies
-
-
-def _address(buffer: bytes | memoryview | mmap.mmap) -> int:
-    import ctypes
-
-    return ctypes.addressof(ctypes.c_char.from_buffer(buffer))
+def _most_frames() -> int:
+    """Return how many frames may stay open. They use at most a quarter of the allowed open files."""
+    return min(_MOST_FRAMES, os.sysconf("SC_OPEN_MAX") // 4)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pickle
 from typing import Any
 
-from .shared_memory import writable
+from .mappings import writable
 
 Packed = tuple[bytes | memoryview, tuple[bytes | memoryview, ...]]
 """A pickled value: its head and its buffers. A named tuple would take longer to create than most pickles."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ctypes
-import functools
 import mmap
 import os
 import stat
@@ -11,10 +10,10 @@ import weakref
 from collections.abc import Sequence
 from itertools import accumulate
 from pathlib import Path
-from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import StoreError
+from mpreg_lab.protocol.mappings import c_library
 from mpreg_lab.protocol.payload import Packed
 
 LARGE_BYTES = 64 << 10
@@ -99,7 +98,7 @@ def _mapped(path: Path, descriptor: int, size_bytes: int) -> memoryview | None:
 
     Before Python 3.13, each `mmap.mmap` keeps its file open, and macOS allows 256 open files.
     """
-    if (libc := _libc()) is None:
+    if (libc := c_library()) is None:
         return None
     address = libc.mmap(None, size_bytes, mmap.PROT_READ, mmap.MAP_SHARED, descriptor, 0)
     if address == ctypes.c_void_p(-1).value:
@@ -113,16 +112,4 @@ def _mapped(path: Path, descriptor: int, size_bytes: int) -> memoryview | None:
 
 def _unmap(memory_id: int, address: int, size_bytes: int) -> None:
     del _paths[memory_id]
-    _libc().munmap(address, size_bytes)
-
-
-@functools.cache
-def _libc() -> Any:
-    """Return the C library. None on 32-bit systems such as a browser tab, where the type of an offset varies."""
-    if ctypes.sizeof(ctypes.c_long) != 8:
-        return None
-    libc = ctypes.CDLL(None)
-    libc.mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long)
-    libc.mmap.restype = ctypes.c_void_p
-    libc.munmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t)
-    return libc
+    c_library().munmap(address, size_bytes)

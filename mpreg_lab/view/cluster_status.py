@@ -70,6 +70,11 @@ class NodeStatus(msgspec.Struct, frozen=True):
         late: The number of results that arrived too late and were discarded.
         beliefs: The states of the other nodes, as seen by this node.
         connected: The nodes that it is connected to.
+        memory_bytes: The memory that counts towards its limit: that of its process, or that of its large results if it
+            runs in the program's process. Nodes of one process have equal shares of this and the next three.
+        memory_limit_bytes: 0: there is no limit.
+        results_bytes: Its large results in memory.
+        spilled_bytes: Its results on disk.
     """
 
     name: NodeName
@@ -84,6 +89,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
     late: int = 0
     beliefs: dict[NodeName, Belief] = {}
     connected: frozenset[NodeName] = frozenset()
+    memory_bytes: int = 0
+    memory_limit_bytes: int = 0
+    results_bytes: int = 0
+    spilled_bytes: int = 0
 
     @property
     def speaks(self) -> bool:
@@ -151,7 +160,20 @@ class ClusterStatus(msgspec.Struct, frozen=True):
 
     def at_rest(self) -> ClusterStatus:
         """Return a copy without steps, which only changes when nodes or links change."""
-        idle = (msgspec.structs.replace(node, running=0, waiting=0, ended=0, late=0) for node in self.nodes)
+        idle = (
+            msgspec.structs.replace(
+                node,
+                running=0,
+                waiting=0,
+                ended=0,
+                late=0,
+                memory_bytes=0,
+                memory_limit_bytes=0,
+                results_bytes=0,
+                spilled_bytes=0,
+            )
+            for node in self.nodes
+        )
         return msgspec.structs.replace(self, nodes=tuple(idle))
 
     def thinking(self, name: str, *beliefs: Belief) -> tuple[NodeName, ...]:

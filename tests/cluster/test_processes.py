@@ -64,7 +64,7 @@ def first_byte(row: Row) -> int:
 
 def shared_sizes(*_: object) -> list[int]:
     """The sizes of the values in shared memory, in MB."""
-    return [len(mapping) // 1_000_000 for mapping in shared_memory._mappings]
+    return [size // 1_000_000 for size in shared_memory._sizes.values()]
 
 
 def count_rows(*_: object) -> int:

@@ -116,7 +116,7 @@ def test_nodes_keep_nothing_of_a_call(cluster):
     cluster.call("echo", "x" * 100_000)
     nodes = [entry.node for entry in cluster._launcher.entries if isinstance(entry, InProcessHandle)]
     assert nodes
-    until(lambda: not any(node.runs._single._calls or node.calls._values or node.calls._origins for node in nodes))
+    until(lambda: not any(node.runs._single._calls or node.calls.values or node.calls._origins for node in nodes))
 
 
 def test_a_call_ends_when_its_node_is_killed(fragile, tmp_path):

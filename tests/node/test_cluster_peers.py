@@ -132,7 +132,7 @@ def in_virtual_time(work: Coroutine[Any, Any, None]) -> None:
 def test_a_result_is_requested_again_after_the_connection_was_lost():
     async def scenario() -> None:
         async with Pair() as pair:
-            pair.b.calls.values(RUN)[STEP] = VALUE
+            pair.b.calls.values.put(RUN, STEP, VALUE)
             pair.on_frame = at_first(Fetch, breaks)
 
             assert await pair.a.sender.fetch(B, RUN, STEP) == VALUE
@@ -143,7 +143,7 @@ def test_a_result_is_requested_again_after_the_connection_was_lost():
 def test_a_result_is_fetched_though_the_new_connection_closes_after_its_handshake():
     async def scenario() -> None:
         async with Pair() as pair:
-            pair.b.calls.values(RUN)[STEP] = VALUE
+            pair.b.calls.values.put(RUN, STEP, VALUE)
             faults = at_first(Fetch, breaks), at_first(Welcome, ends)
             pair.on_frame = lambda wire, message: any(on_frame(wire, message) for on_frame in faults)
 
@@ -184,7 +184,7 @@ def test_results_are_kept_after_a_lost_connection_but_not_after_the_death_of_the
     async def scenario() -> None:
         async with Pair() as pair:
             pair.a.sender.send_calls(B, Calls(RUN, ()))
-            pair.b.calls.values(RUN)[STEP] = VALUE
+            pair.b.calls.values.put(RUN, STEP, VALUE)
             await pair.a.peers.ask(B, Announce("1", pair.a.member))  # When the reply arrives, b has received the calls.
             for wire in pair.wires:
                 wire.abort()

@@ -14,7 +14,8 @@ import pytest
 
 from mpreg_lab.errors import ProtocolError
 from mpreg_lab.protocol import shared_memory
-from mpreg_lab.protocol.shared_memory import IncomingFrame, OutgoingMemory, writable
+from mpreg_lab.protocol.mappings import writable
+from mpreg_lab.protocol.shared_memory import IncomingFrame, OutgoingMemory
 
 pytestmark = pytest.mark.skipif(not shared_memory.available(), reason="only on Linux")
 
@@ -117,13 +118,13 @@ sys.stdin.read()
 
 def test_many_frames_need_few_files(monkeypatch):
     gc.collect()
-    monkeypatch.setattr(shared_memory, "_MOST_MAPPINGS", len(shared_memory._mappings) + 3)
+    monkeypatch.setattr(shared_memory, "_MOST_FRAMES", len(shared_memory._sizes) + 3)
     before = files()
 
     frames = [passed(b"%d" % i) for i in range(10)]  # Copied when there are too many.
 
     assert list(map(bytes, frames)) == [b"%d" % i for i in range(10)]
-    assert files() == before + 6
+    assert files() == before + 3
 
 
 def test_frames_leave_most_files_to_others_if_the_limit_is_low():

@@ -1,0 +1,156 @@
+"""The files for results that have left memory.
+
+They have no names. Other users therefore cannot open them, and the system removes them when the last result in them is
+released or the process ends in any way.
+"""
+
+from __future__ import annotations
+
+import errno
+import mmap
+import os
+import shutil
+import sys
+import tempfile
+import weakref
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from mpreg_lab import runtime
+from mpreg_lab.protocol.mappings import Region
+
+from .machine import is_in_memory
+
+_RESERVE_BYTES = 200_000_000
+"""This much of a disk always stays free."""
+_FEW_FILES = 40
+"""While fewer files are open, runs do not share one."""
+
+
+class Disk:
+    """Writes results to a folder. One thread at a time may write.
+
+    The files never take more space than they leave free.
+
+    Args:
+        folder: The preferred folder. None, or one that is unsuitable: that for temporary files, or another one on disk.
+    """
+
+    def __init__(self, folder: str | None = None) -> None:
+        self._preferred = folder
+        self.folder: Path | None = None
+        """The folder that was last used."""
+        self._files: weakref.WeakSet[_File] = weakref.WeakSet()
+        self._last: weakref.ref[_File] | None = None
+        self._sizes: dict[int, int] = {}
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the results on disk. Can be read on any thread."""
+        return sum(self._sizes.copy().values())
+
+    def write(self, run: str, parts: Sequence[bytes | memoryview]) -> Region:
+        """Write a result of a run. Raises OSError if there is no room for it."""
+        size_bytes = sum(map(len, parts))
+        file = self._file(run)
+        free_bytes = shutil.disk_usage(file.folder).free - size_bytes
+        if free_bytes < max(_RESERVE_BYTES, size_bytes + sum(each.size_bytes for each in self._files)):
+            raise OSError(errno.ENOSPC, "too little space is left")
+        try:
+            region = file.append(parts)
+        except OSError as error:
+            if error.errno != errno.EFBIG or not file.size_bytes:
+                raise
+            self._last = None
+            return self.write(run, parts)
+        self._sizes[id(region)] = size_bytes
+        weakref.finalize(region, self._sizes.pop, id(region)).atexit = False
+        return region
+
+    def _file(self, run: str) -> _File:
+        """Return the file for the next result. The more files are open, the larger they get: 60 hold 200 GB."""
+        file, count = self._last and self._last(), len(self._files)
+        if file is None or file.size_bytes >= 2 ** (20 + count / 4) or (file.run != run and count < _FEW_FILES):
+            file = self._open(run)
+            self._files.add(file)
+            self._last = weakref.ref(file)
+        return file
+
+    def _open(self, run: str) -> _File:
+        error = OSError(errno.ENOENT, "all folders for temporary files are in memory")
+        for folder in self._folders():
+            try:
+                if folder.is_dir() and not is_in_memory(folder):
+                    file, self.folder = _File(folder, run), folder
+                    return file
+            except OSError as exc:
+                error = exc
+        raise error
+
+    def _folders(self) -> list[Path]:
+        folders = []
+        if self._preferred is not None:
+            folders.append(Path(self._preferred))
+            with suppress(OSError):
+                folders[0].mkdir(mode=0o700, parents=True, exist_ok=True)
+        with suppress(OSError, RuntimeError):  # There may be no such folders.
+            folders += [Path(tempfile.gettempdir()), Path("/var/tmp")]
+            folders.append(Path.home())
+        return folders
+
+
+def has_disk() -> bool:
+    """Whether files can be outside of memory on this system. In a browser tab, they cannot."""
+    return sys.platform != "emscripten"
+
+
+class _File:
+    def __init__(self, folder: Path, run: str) -> None:
+        self.folder, self.run = folder, run
+        self.size_bytes = 0
+        self.file = tempfile.TemporaryFile(buffering=0, prefix="mpreg-", dir=folder)  # noqa: SIM115 - see below
+        weakref.finalize(self, self.file.close).atexit = False
+        self._lock = runtime.Lock()
+
+    def append(self, parts: Sequence[bytes | memoryview]) -> Region:
+        begin = at = self.size_bytes + -self.size_bytes % mmap.ALLOCATIONGRANULARITY
+        try:
+            for part in parts:
+                view = memoryview(part)
+                while len(view):
+                    count = self._write(view, at)
+                    view, at = view[count:], at + count
+        except OSError:
+            with suppress(OSError):
+                self.file.truncate(self.size_bytes)
+            raise
+        self.size_bytes = at
+        return DiskRegion(self, at - begin, begin)
+
+    def _write(self, view: memoryview, offset: int) -> int:
+        if hasattr(os, "pwrite"):  # Forks share the position in the file.
+            return os.pwrite(self.file.fileno(), view[: 1 << 30], offset)
+        with self._lock:
+            self.file.seek(offset)
+            return self.file.write(view)
+
+    def read_into(self, buffer: memoryview, offset: int) -> int:
+        if hasattr(os, "preadv"):
+            return os.preadv(self.file.fileno(), [buffer[: 1 << 30]], offset)
+        with self._lock:
+            self.file.seek(offset)
+            return self.file.readinto(buffer) or 0
+
+
+class DiskRegion(Region):
+    """The place of a result on disk."""
+
+    in_memory = False
+
+    def __init__(self, file: _File, size_bytes: int, offset: int) -> None:
+        super().__init__(file.file.fileno(), size_bytes, offset)
+        self._file = file
+
+    def read_into(self, buffer: memoryview, offset: int) -> int:
+        return self._file.read_into(buffer, offset)

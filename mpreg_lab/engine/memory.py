@@ -1,0 +1,264 @@
+"""Decides which results of a process stay in memory, and moves the others to disk on a thread of its own.
+
+A result is *needed* while a waiting step may use it, and then *idle*. The oldest idle results leave memory first.
+Needed ones only leave it near the limit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import weakref
+from collections import OrderedDict, deque
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from mpreg_lab import runtime
+from mpreg_lab.protocol import shared_memory
+from mpreg_lab.protocol.moved_values import NoRoomError
+from mpreg_lab.protocol.payload import Payload
+
+from .disk import Disk, has_disk
+from .machine import private_bytes, return_freed_memory
+
+IDLE_BYTES = 128_000_000
+"""How much of the newest idle results stays in memory."""
+SMALL_BYTES = 16 << 10
+"""Smaller results always stay in memory, and are not counted."""
+_BACKLOG_BYTES = 16_000_000
+"""Steps wait while more than this is due to be written."""
+_SPILL_SHARE = 0.6
+"""Needed results leave memory above this share of the limit. The rest is for the steps that are running."""
+_WAIT_SHARE = 0.8
+"""Above this share, steps without inputs wait for those that are running."""
+_WAIT_FOR_STEPS_S = 5.0
+_WAIT_FOR_DISK_S = 60.0
+_TRY_AGAIN_S = 2.0
+"""The pause after a write has failed."""
+_TRIM_BYTES = 32_000_000
+
+_logger = logging.getLogger("mpreg_lab.memory")
+
+
+class MemoryUse(NamedTuple):
+    """See `Watched`."""
+
+    memory_bytes: int
+    memory_limit_bytes: int
+    results_bytes: int
+    spilled_bytes: int
+
+
+class _Entry(weakref.ref[Payload]):
+    __slots__ = ("is_idle", "key", "run", "size_bytes")
+    key: int
+    run: str
+    size_bytes: int
+    is_idle: bool
+
+
+class Memory:
+    """The large results of the nodes in one process. Methods can be called on any thread, and do not block.
+
+    It refers to results weakly. They leave memory and disk when their last holder releases them.
+
+    Args:
+        limit_bytes: None: there is no limit.
+        folder: See Disk.
+        owns_process: Whether the process only runs steps. All of its memory then counts, and not only the results.
+        spills: Whether results may leave memory.
+
+    Attributes:
+        nodes: The number of nodes that share it.
+        is_tight: Whether steps may have to wait before they begin: see `must_wait`.
+        on_notice: Called with each message for the user, on any thread.
+    """
+
+    def __init__(
+        self,
+        limit_bytes: int | None = None,
+        folder: str | None = None,
+        *,
+        owns_process: bool = False,
+        spills: bool = True,
+    ) -> None:
+        self.limit_bytes = limit_bytes
+        self.nodes = 1
+        self.is_tight = False
+        self.on_notice: Callable[[str], object] = lambda _: None
+        self._owns_process = owns_process
+        self._spills = spills and has_disk()
+        self._disk = Disk(folder)
+        self._lock = runtime.Lock()
+        self._entries: dict[int, _Entry] = {}
+        self._needed: OrderedDict[int, _Entry] = OrderedDict()
+        self._idle: OrderedDict[int, _Entry] = OrderedDict()
+        """These two contain the results that can leave memory, the oldest first."""
+        self._released: deque[_Entry] = deque()
+        """The garbage collector adds entries at any time, so it cannot take the lock."""
+        self._held_bytes = 0
+        self._idle_bytes = 0
+        self._is_writing = False
+        self._is_behind = False
+        self._is_near_limit = False
+        self._paused_until_s = float("-inf")
+        self._progress = runtime.Event()
+        self._notices: set[str] = set()
+
+    def add(self, payload: Payload, run: str) -> None:
+        """Count a result that steps may need. One that is idle remains so."""
+        if (size_bytes := payload.memory_bytes) >= SMALL_BYTES:
+            self._add(payload, run, size_bytes, is_idle=False)
+
+    def idle(self, payload: Payload, run: str) -> None:
+        """Note that no waiting step needs a result. It need not have been added."""
+        entry = self._entries.get(id(payload))
+        size_bytes = entry.size_bytes if entry is not None and entry() is payload else payload.memory_bytes
+        if size_bytes >= SMALL_BYTES:
+            self._add(payload, run, size_bytes, is_idle=True)
+
+    def check(self) -> None:
+        """Compare the memory of the process with the limit again. Running steps may have allocated more."""
+        if self.is_tight or (self._owns_process and self._entries):
+            with self._lock:
+                self._update()
+
+    def use_per_node(self) -> MemoryUse:
+        """Return the share of each node, in whole megabytes, so that it does not change all the time."""
+        with self._lock:
+            self._forget_released()
+            sizes = self._used_bytes(), self.limit_bytes or 0, self._held_bytes, self._disk.size_bytes
+        return MemoryUse(*[round(size_bytes // self.nodes, -6) for size_bytes in sizes])
+
+    def must_wait(self, waited_s: float, *, can_yield: bool = False) -> bool:
+        """Whether a step or a transfer must wait for room.
+
+        Args:
+            waited_s: How long it has waited so far.
+            can_yield: Whether it is a step without inputs, and others are running that may free memory.
+        """
+        self.check()
+        if self._is_behind:
+            return waited_s < _WAIT_FOR_DISK_S
+        return can_yield and self._is_near_limit and waited_s < _WAIT_FOR_STEPS_S
+
+    def wait(self, can_yield: Callable[[], bool]) -> None:
+        """Block while a step must wait for room."""
+        began_s = runtime.monotonic()
+        while self.must_wait(runtime.monotonic() - began_s, can_yield=can_yield()):
+            self._progress.wait(0.02)
+            self._progress.clear()
+
+    async def wait_async(self, can_yield: Callable[[], bool]) -> None:
+        """Like `wait`, for a step on an event loop."""
+        began_s = runtime.monotonic()
+        while self.must_wait(runtime.monotonic() - began_s, can_yield=can_yield()):  # noqa: ASYNC110 - a thread frees it
+            await asyncio.sleep(0.005)
+
+    def tell(self, notice: str) -> None:
+        """Show a message to the user, unless it was shown before."""
+        if notice not in self._notices:
+            self._notices.add(notice)
+            _logger.warning("%s", notice)
+            self.on_notice(notice)
+
+    def _add(self, payload: Payload, run: str, size_bytes: int, *, is_idle: bool) -> None:
+        with self._lock:
+            self._forget_released()
+            if (known := self._entries.get(id(payload))) is not None:
+                if known.is_idle or not is_idle:
+                    return
+                self._remove(known)
+            entry = _Entry(payload, self._released.append)
+            entry.key, entry.run, entry.size_bytes, entry.is_idle = id(payload), run, size_bytes, is_idle
+            self._entries[entry.key] = (self._idle if is_idle else self._needed)[entry.key] = entry
+            self._held_bytes += size_bytes
+            self._idle_bytes += size_bytes * is_idle
+            self._update()
+
+    # --- the caller has the lock ---
+
+    def _forget_released(self) -> None:
+        while self._released:
+            self._remove(self._released.popleft())
+
+    def _remove(self, entry: _Entry) -> None:
+        if self._entries.get(entry.key) is entry:
+            self._pin(entry)
+            del self._entries[entry.key]
+            self._held_bytes -= entry.size_bytes
+
+    def _pin(self, entry: _Entry) -> None:
+        """Leave a result in memory."""
+        if self._entries.get(entry.key) is entry:
+            self._needed.pop(entry.key, None)
+            if self._idle.pop(entry.key, None) is not None:
+                self._idle_bytes -= entry.size_bytes
+
+    def _used_bytes(self) -> int:
+        own_bytes = private_bytes() if self._owns_process else None
+        return self._held_bytes if own_bytes is None else own_bytes + shared_memory.held_bytes()
+
+    def _update(self) -> _Entry | None:
+        """Decide whether steps wait. Return the next result to write, and start the thread if there is one."""
+        self._forget_released()
+        due_bytes, over_bytes = self._idle_bytes - IDLE_BYTES, 0.0
+        if self.limit_bytes is not None:
+            used_bytes = self._used_bytes()
+            over_bytes = used_bytes - _SPILL_SHARE * self.limit_bytes
+            self._is_near_limit = used_bytes > _WAIT_SHARE * self.limit_bytes
+        oldest = None
+        if max(due_bytes, over_bytes) > 0 and self._spills and runtime.monotonic() >= self._paused_until_s:
+            oldest = next(iter((self._idle or self._needed).values()), None)
+        self._is_behind = oldest is not None and (max(due_bytes, over_bytes) > _BACKLOG_BYTES or self._is_near_limit)
+        if oldest is not None and not self._is_writing:
+            try:
+                runtime.Thread(target=self._write_all, name="mpreg-spills", daemon=True).start()
+                self._is_writing = True
+            except RuntimeError:  # Python is shutting down, or there is no memory for a thread.
+                self._is_behind = False
+        self.is_tight = self._is_behind or self._is_near_limit
+        return oldest
+
+    # --- the thread ---
+
+    def _write_all(self) -> None:
+        freed_bytes = 0
+        while True:
+            with self._lock:
+                entry = self._update()
+                self._is_writing = entry is not None
+            self._progress.set()
+            if entry is None:
+                return
+            freed_bytes += self._write(entry)
+            # The memory of the process decides about the next result, so it must be up to date near the limit.
+            if freed_bytes >= _TRIM_BYTES or (freed_bytes and not entry.is_idle):
+                freed_bytes = 0
+                return_freed_memory()
+
+    def _write(self, entry: _Entry) -> int:
+        """Move a result to disk, and return the number of bytes that have left memory."""
+        payload = entry()
+        try:
+            on_load = partial(self.idle, run=entry.run)
+            has_moved = payload is None or payload.move(partial(self._disk.write, entry.run), on_load)
+        except NoRoomError as error:
+            self._paused_until_s = runtime.monotonic() + _TRY_AGAIN_S
+            where = "" if self._disk.folder is None else f" to {self._disk.folder}"
+            self.tell(
+                f"results cannot be written{where}: {error}. They stay in memory, and none is lost. "
+                'Free some disk space, set TMPDIR to a folder on another disk, or use keep="returned"'
+            )
+            return 0
+        with self._lock:
+            # It may have become idle in the meantime.
+            now = entry if payload is None else self._entries.get(entry.key, entry)
+            (self._remove if has_moved else self._pin)(now)
+        if has_moved and payload is not None and not now.is_idle and self.limit_bytes is not None:
+            self.tell(
+                f"a node is near its memory limit of {self.limit_bytes / self.nodes / 1e6:,.0f} MB. Results that steps "
+                "still need move to disk, and steps without inputs may wait. To avoid this, raise memory_limit"
+            )
+        return entry.size_bytes * has_moved
