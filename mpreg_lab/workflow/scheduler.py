@@ -418,7 +418,8 @@ class RunScheduler:
             self._lent.add(key)
         else:
             self._lent.discard(key)
-            self._placer.began(node, self._steps[key])
+            if not self._missing[key]:  # Otherwise, it gets the slot of the step before it in its chain.
+                self._placer.began(node, self._steps[key])
 
     def _reported(self, event: Reported) -> None:
         key, table = event.key, self._table
@@ -485,7 +486,7 @@ class RunScheduler:
         follower = self._next[key]
         self._release_slot(key, event.ended_s - event.started_s)
         self._is_sent[key] = False
-        if follower >= 0 and self._is_sent[follower]:
+        if follower >= 0 and self._is_sent[follower] and follower not in self._lent:
             self._placer.began(node, self._steps[follower])
         dependents: Sequence[int] = self.rows.dependents[key]
         if self._lost_results:
@@ -704,6 +705,10 @@ class RunScheduler:
                 if self._next[need] == key:
                     self._next[need] = -1
             table.status[key] = _WAITING
+            self.record.changed(key, now_s)
+            for need in self.rows.needs[key]:
+                if table.status[need] in _WITHOUT_RESULT:  # That result was lost on its way.
+                    self._share_fate(key, need, now_s)
             return
         if not self._patience or (key, self._attempt[key]) not in self._patience:
             table.ready_s[key] = now_s
@@ -848,10 +853,12 @@ class RunScheduler:
     def _unchain(self, key: int) -> None:
         """Reset the steps that follow in the chain, as if they had not been sent."""
         follower, self._next[key] = self._next[key], -1
-        while follower >= 0:
+        # If the outcome of a follower has arrived, the steps after it may have started.
+        while follower >= 0 and not self._table.status[follower].succeeded:
             if self._is_sent[follower]:
                 self._unsend(follower)
                 self._begun_s.pop(follower, None)
+                self._lent.discard(follower)
             # Two statements, as a single assignment would evaluate its second target with the new follower.
             after, self._next[follower] = self._next[follower], -1
             follower = after
@@ -896,7 +903,9 @@ class RunScheduler:
         """Skip steps and all that depend on them, because a step has failed."""
         table, below = self._table, list(steps)
         for key in below:  # The loop extends this list.
-            if table.status[key] is _WAITING and not self._is_sent[key]:
+            # A step of a chain can fail before the outcome of the previous one is known.
+            waits = table.status[key] is _WAITING or (table.status[key] is _RETRYING and self._missing[key])
+            if waits and not self._is_sent[key]:
                 table.because[key] = table.names[failed]
                 self._end(key, StepStatus.SKIPPED, now_s)
                 below.extend(self.rows.dependents[key])
