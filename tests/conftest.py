@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+from collections.abc import Iterator
 
 import pytest
 from hypothesis import settings
@@ -24,3 +25,14 @@ def pytest_configure(config: pytest.Config) -> None:
     # A shell ignores SIGINT in processes that it starts in the background, and Python inherits that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.fixture(autouse=True)
+def _scheduler_invariants() -> Iterator[None]:
+    """Fail a test during which a scheduler of this process violates an invariant."""
+    from tests import checked_scheduler  # It imports the package, which must happen after `pytest_configure`.
+
+    checked_scheduler.install()
+    yield
+    if found := checked_scheduler.take_violations():
+        pytest.fail("\n".join(found[:5]), pytrace=False)

@@ -19,6 +19,7 @@ from mpreg_lab.node import dispatcher
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import Beat, Hello
 from mpreg_lab.testing.faults import Action, Cut, Heal, Kill, Restart
+from tests import checked_scheduler
 
 from .computing import compute, compute_async, split
 from .leftovers import leftovers
@@ -91,13 +92,15 @@ class History:
         # Earlier histories must neither run their finalizers in this one, nor count as its leftovers.
         gc.collect()
         gc.freeze()
+        checked_scheduler.install()
         try:
             with patch.object(dispatcher, "BRIEF_S", self.scenario.brief_s):
                 self._simulation.run(self._play)
         except DeadlockError as error:
             self._break(f"hangs: {error}")
         finally:
-            self.broken[:0] = [text for player in self._players for text in player.broken]
+            of_programs = [text for player in self._players for text in player.broken]
+            self.broken[:0] = [*checked_scheduler.take_violations(), *of_programs]
             for context in self._simulation.errors:
                 self._break(
                     f"an error that nobody handles: {context.get('message')}: {context.get('exception')!r:.200}"
