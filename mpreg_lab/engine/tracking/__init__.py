@@ -1,0 +1,13 @@
+"""Finds the files that a cached step depends on, and tells later whether they have changed.
+
+`FileWatch` encloses a call. It starts with the paths that the values of the call name (`named.py`), and receives what
+the call does through Python (`hooks.py`) and through libraries that open files in native code (`native.py`).
+`ledger.py` turns this into states, `states.py` compares them with the file system, and `digests.py` avoids reading a
+file twice.
+"""
+
+from .digests import keep_digests_in
+from .states import file_changes
+from .watch import FileWatch
+
+__all__ = ["FileWatch", "file_changes", "keep_digests_in"]

@@ -1,0 +1,370 @@
+"""Tells the ledger of the current call what Python does with files, sockets, processes and threads.
+
+Most of it arrives as audit events. The functions that raise none, such as `os.stat`, are replaced while a watched call
+is running. An audit hook cannot be removed, so it is added only for the first such call.
+"""
+
+from __future__ import annotations
+
+import functools
+import glob
+import os
+import shlex
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import ContextVar
+from types import CodeType, FrameType
+from typing import Any, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+from mpreg_lab import runtime
+from mpreg_lab.import_hook import after_import
+from mpreg_lab.protocol.bytecode import mentions
+from mpreg_lab.protocol.file_states import Aspect
+from mpreg_lab.protocol.libraries import is_library
+
+from .ledger import NETWORK, SUBPROCESS, Ledger
+
+_current: ContextVar[Ledger | None] = ContextVar("mpreg_ledger", default=None)
+
+_is_reporting = ContextVar("mpreg_is_reporting", default=False)
+_OF_THREAD = "_mpreg_ledger"
+_HOUSEKEEPING = ("importlib._bootstrap", "importlib.metadata", "zipimport", "linecache", "inspect", "platform")
+_BOOKKEEPING = tuple(f"{__package__}.{name}" for name in ("digests", "states", "ledger", "watch"))
+_CALLERS = ("mpreg_lab.engine.", "mpreg_lab.node.caller", "mpreg_lab.examples")
+"""The modules of this package that call functions of the user. The files and sockets of the others do not count."""
+_TESTS = frozenset(("exists", "lexists", "isfile", "isdir", "islink", "is_file", "is_dir", "is_symlink", "realpath"))
+_READS_STATUS = frozenset(
+    ("pathlib", "pathlib._local", "pathlib._abc", "stat", "lstat", "genericpath", "getsize", "getmtime", "getctime")
+)
+_TIMES = frozenset(("st_mtime", "st_mtime_ns", "st_ctime", "st_ctime_ns", "getmtime", "getctime"))
+
+
+class Origin(NamedTuple):
+    """Where an operation comes from.
+
+    Attributes:
+        through: The functions and modules of the standard library that it has passed.
+        frame: The innermost frame outside of the standard library.
+        own: Whether that frame runs code of the user.
+    """
+
+    through: frozenset[str]
+    frame: FrameType | None
+    own: bool
+
+    @property
+    def is_glob(self) -> bool:
+        """Whether it is part of the expansion of a pattern, which is recorded as a whole."""
+        return not self.through.isdisjoint(("glob", "rglob"))
+
+    @property
+    def code(self) -> CodeType | None:
+        """The code of the user that has caused it."""
+        return self.frame.f_code if self.own and self.frame is not None else None
+
+
+Handler = Callable[..., object]
+"""Receives a ledger, an origin and the arguments of an operation."""
+
+_lock = runtime.Lock()
+_open: list[Ledger] = []
+_replacements: list[tuple[Any, str, Any, Any]] = []
+"""An object, the name of its attribute, the original value and the replacement."""
+
+
+def begin(ledger: Ledger) -> None:
+    """Let a ledger receive the operations of the current context, and of the threads that it starts."""
+    with _lock:
+        _install()
+        _open.append(ledger)
+        if len(_open) == 1:
+            _swap(forth=True)
+    _current.set(ledger)
+
+
+def end(ledger: Ledger) -> None:
+    """Stop reporting to a ledger."""
+    with _lock:
+        ledger.is_open = False
+        if ledger in _open:
+            _open.remove(ledger)
+            if not _open:
+                _swap(forth=False)
+
+
+def report(handler: Handler, frame: FrameType | None, *args: Any) -> None:
+    """Pass an operation to the ledger of the current call, if there is one."""
+    ledgers = () if _is_reporting.get() else _ledgers()
+    if not ledgers or (origin := _origin(frame)) is None:
+        return
+    token = _is_reporting.set(True)
+    try:
+        for ledger in ledgers:
+            handler(ledger, origin, *args)
+    except Exception as error:  # noqa: BLE001 - the function of the user must not fail because it is observed
+        for ledger in ledgers:
+            ledger.problem = f"its files could not be observed: {error!r}"
+    finally:
+        _is_reporting.reset(token)
+
+
+def replace_while_watching(owner: Any, name: str, handler: Handler) -> None:
+    """Report the calls of a function of a module, with their positional and keyword arguments."""
+    if (original := getattr(owner, name, None)) is not None:
+        _add_replacement(owner, name, original, _Reporting(owner, name, original, handler))
+
+
+def path_of(value: Any) -> str:
+    """Return a path as a string. Empty for other values, such as file descriptors."""
+    return os.fsdecode(value) if isinstance(value, (str, bytes, os.PathLike)) else ""
+
+
+def _ledgers() -> tuple[Ledger, ...]:
+    if not _open:
+        return ()
+    ledger = _current.get() or getattr(runtime.current_thread(), _OF_THREAD, None)
+    if ledger is None:
+        return ()
+    # A thread that has outlived its call can be working for any other.
+    return (ledger,) if ledger.is_open else () if _current.get() else tuple(_open)
+
+
+def _origin(frame: FrameType | None) -> Origin | None:
+    """Return where an operation comes from. None if it belongs to an import, or to the work of this package."""
+    through: set[str] = set()
+    first, own = None, False
+    while frame is not None:
+        module = frame.f_globals.get("__name__")
+        module = module if type(module) is str else ""
+        if module.startswith(_HOUSEKEEPING) and is_library(module):
+            return None
+        if module == __name__:
+            pass
+        elif module.startswith("mpreg_lab."):
+            if module.startswith(_BOOKKEEPING) or not (own or module.startswith(_CALLERS)):
+                return None
+            break
+        elif first is None:
+            is_standard = module.partition(".")[0] in sys.stdlib_module_names or module.startswith("IPython.core")
+            if is_standard and is_library(module):
+                through.update((module, frame.f_code.co_name))
+            else:
+                first, own = frame, not is_library(module)
+        frame = frame.f_back
+    return Origin(frozenset(through), first, own or first is None)
+
+
+# --- audit events ---
+
+
+def _on_event(event: str, args: tuple[Any, ...]) -> None:
+    if _open and event in _EVENTS:
+        report(_EVENTS[event], sys._getframe().f_back, *args)
+
+
+def _on_open(ledger: Ledger, origin: Origin, file: Any, _mode: object, flags: int) -> None:
+    path, access = path_of(file), flags & (os.O_WRONLY | os.O_RDWR)
+    if "rmtree" in origin.through or os.path.isdir(path):
+        return
+    if not flags & (os.O_TRUNC | os.O_EXCL) and access != os.O_WRONLY:
+        ledger.read(path, own=origin.own)
+    if access:
+        ledger.write(path, "kind" if flags & os.O_APPEND else "content", own=origin.own)
+
+
+def _on_list(ledger: Ledger, origin: Origin, folder: Any) -> None:
+    if origin.is_glob or "rmtree" in origin.through:
+        return
+    if isinstance(folder, int):
+        ledger.untracked["a folder that it lists by its descriptor"] = None
+        return
+    path = "." if folder is None else path_of(folder)
+    names = ledger.look(path, "names", own=origin.own)
+    # The entries of `os.scandir` read their status in native code.
+    if origin.code is not None and not origin.through and {"stat", "scandir"} <= mentions(origin.code).names:
+        for name in names:
+            ledger.look(os.path.join(path, name), _status_aspect(origin), own=True)
+
+
+def _on_glob(ledger: Ledger, origin: Origin, pattern: Any, recursive: bool, root: Any, _descriptor: object) -> None:
+    text, frame = path_of(pattern), sys._getframe()
+    while frame.f_back is not None and frame.f_globals.get("__name__") != "glob":
+        frame = frame.f_back
+    text = os.path.join(glob.escape(path_of(root)), text if recursive else text.replace("**", "*"))
+    ledger.look(text, "all matches" if frame.f_locals.get("include_hidden") else "matches", own=origin.own)
+
+
+def _on_path_glob(prefix: str, ledger: Ledger, origin: Origin, folder: Any, pattern: Any) -> None:
+    text = os.path.join(glob.escape(path_of(folder)), prefix, path_of(pattern))
+    ledger.look(text, "all matches", own=origin.own)
+
+
+def _on_change(ledger: Ledger, origin: Origin, path: Any, *_: object) -> None:
+    if not any(name.startswith("_rmtree") for name in origin.through):  # Those paths are relative to a descriptor.
+        ledger.write(path_of(path), "kind", own=origin.own)
+
+
+def _on_link(ledger: Ledger, origin: Origin, _source: object, target: Any, *_: object) -> None:
+    ledger.write(path_of(target), "kind", own=origin.own)
+
+
+def _on_database(ledger: Ledger, _: Origin, database: Any) -> None:
+    path = path_of(database)
+    path = unquote(urlsplit(path).path) if path.startswith("file:") else path
+    if path and path != ":memory:":
+        ledger.connect(path)
+
+
+def _on_network(ledger: Ledger, *_: object) -> None:
+    ledger.untracked[NETWORK] = None
+
+
+def _on_process(ledger: Ledger, _: Origin, *args: Any) -> None:
+    ledger.untracked[SUBPROCESS] = None
+    ledger.lose_sight()
+    for command in args[:2]:
+        for part in map(path_of, command if isinstance(command, (list, tuple)) else [command]):
+            words = [part]
+            with suppress(ValueError):
+                words += shlex.split(part)
+            for word in dict.fromkeys(word.rpartition("=")[2].lstrip("<>") for word in words):
+                ledger.name(word, own=not os.path.isabs(word) or not os.access(word, os.X_OK) or os.path.isdir(word))
+
+
+_EVENTS: dict[str, Handler] = {
+    "open": _on_open,
+    "glob.glob/2": _on_glob,
+    "pathlib.Path.glob": functools.partial(_on_path_glob, ""),
+    "pathlib.Path.rglob": functools.partial(_on_path_glob, "**"),
+    "os.rename": lambda ledger, _, source, target, *__: ledger.move(path_of(source), path_of(target)),
+    "os.truncate": lambda ledger, _, path, __: ledger.write(path_of(path)),
+    "sqlite3.connect": _on_database,
+    **dict.fromkeys(("os.listdir", "os.scandir"), _on_list),
+    **dict.fromkeys(("os.mkdir", "os.remove", "os.rmdir", "shutil.rmtree"), _on_change),
+    **dict.fromkeys(("os.link", "os.symlink"), _on_link),
+    **dict.fromkeys(("socket.connect", "socket.sendto", "socket.getaddrinfo", "http.client.send"), _on_network),
+    **dict.fromkeys(("subprocess.Popen", "os.system", "os.posix_spawn", "os.fork", "os.forkpty"), _on_process),
+}
+
+
+# --- functions without audit events ---
+
+
+class _Reporting:
+    """Reports the calls of a function. It is no function itself, so that it does not become a method of a class."""
+
+    def __init__(self, owner: Any, name: str, original: Callable[..., Any], handler: Handler) -> None:
+        functools.update_wrapper(self, original)
+        self._original, self._handler = original, handler
+        self.__module__, self._name = owner.__name__, name
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        if _open:
+            report(self._handler, sys._getframe().f_back, args, kwargs)
+        return self._original(*args, **kwargs)
+
+    def __eq__(self, other: object) -> bool:  # for `os.stat in os.supports_fd`
+        return other is self or other is self._original
+
+    def __hash__(self) -> int:
+        return hash(self._original)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return getattr, (sys.modules[self.__module__], self._name)
+
+
+def _on_status(ledger: Ledger, origin: Origin, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    if (
+        kwargs.get("dir_fd") is None
+        and not origin.is_glob
+        and origin.through.isdisjoint(("makedirs", "mkdir", "rmtree"))
+    ):
+        is_test = not origin.own or not origin.through <= _READS_STATUS
+        own = origin.own and (not is_test or (not origin.through.isdisjoint(_TESTS) and "shutil" not in origin.through))
+        aspect = "kind" if is_test else _status_aspect(origin)
+        ledger.look(path_of(args[0] if args else kwargs.get("path")), aspect, own=own)
+
+
+def _status_aspect(origin: Origin) -> Aspect:
+    names = origin.through | (mentions(origin.code).names if origin.code is not None else frozenset())
+    only_size = "getsize" in origin.through or ("st_size" in names and names.isdisjoint(_TIMES))
+    return "size" if only_size else "time"
+
+
+def _on_access(ledger: Ledger, origin: Origin, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    ledger.look(path_of(args[0] if args else kwargs.get("path")), "kind", own=origin.own)
+
+
+def _on_directory(ledger: Ledger, *_: object) -> None:
+    ledger.asked_directory = True
+
+
+def _on_thread(ledger: Ledger, _: Origin, thread: object) -> None:
+    setattr(thread, _OF_THREAD, ledger)
+
+
+def _in_thread_pool(module: Any) -> None:
+    """Let the tasks that a call gives to a pool report to its ledger. The threads can be older than the call."""
+    original = module.ThreadPoolExecutor.submit
+
+    def run(ledger: Ledger, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        token = _current.set(ledger)
+        try:
+            return function(*args, **kwargs)
+        finally:
+            _current.reset(token)
+
+    @functools.wraps(original)
+    def submit(self: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        ledgers = _ledgers()
+        if len(ledgers) == 1:
+            return original(self, run, ledgers[0], function, *args, **kwargs)
+        return original(self, function, *args, **kwargs)
+
+    _add_replacement(module.ThreadPoolExecutor, "submit", original, submit)
+
+
+def _replace_method(kind: str, name: str, handler: Handler, module: Any) -> None:
+    """Report the calls of a method, with its object."""
+    original = getattr(getattr(module, kind, None), name, None)
+    if original is not None:
+
+        @functools.wraps(original)
+        def method(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+            report(handler, sys._getframe().f_back, self)
+            return original(self, *args, **kwargs)
+
+        _add_replacement(getattr(module, kind), name, original, method)
+
+
+def _add_replacement(owner: Any, name: str, original: Any, replacement: Any) -> None:
+    _replacements.append((owner, name, original, replacement))
+    if _open:
+        setattr(owner, name, replacement)
+
+
+def _swap(*, forth: bool) -> None:
+    for owner, name, original, replacement in _replacements:
+        old, new = (original, replacement) if forth else (replacement, original)
+        if getattr(owner, name) is old:  # Otherwise, the program has replaced it too.
+            setattr(owner, name, new)
+
+
+@functools.cache
+def _install() -> None:
+    sys.addaudithook(_on_event)
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=_open.clear)
+    for name, handler in (("stat", _on_status), ("lstat", _on_status), ("access", _on_access)):
+        replace_while_watching(os, name, handler)
+    replace_while_watching(os, "getcwd", _on_directory)
+    after_import("threading", functools.partial(_replace_method, "Thread", "start", _on_thread))
+    after_import("concurrent.futures.thread", _in_thread_pool)
+    for module, kind, name in (
+        ("multiprocessing.process", "BaseProcess", "start"),
+        ("concurrent.futures.process", "ProcessPoolExecutor", "submit"),
+        ("joblib.externals.loky.process_executor", "ProcessPoolExecutor", "submit"),
+    ):
+        after_import(module, functools.partial(_replace_method, kind, name, _on_process))

@@ -1,0 +1,355 @@
+"""The record of what one call does with files, and the rules that make inputs and outputs of it.
+
+An input is recorded before the call reads it, and checked when the call has ended. An output is recorded at the end.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+import sys
+from collections.abc import Iterable
+from itertools import islice
+from types import CodeType, FrameType
+from typing import Literal
+
+from msgspec.structs import replace
+
+from mpreg_lab import runtime
+from mpreg_lab.protocol.file_states import Aspect, FileState, Observed, Stamp, escaped, readable
+
+from .digests import databases, is_in_store, known_digest, stamp_of
+from .states import (
+    FILE,
+    FOLDER,
+    OTHER,
+    changes_of,
+    files_below,
+    kind_of,
+    matches_of,
+    state_of,
+    status_of,
+    working_directory,
+)
+
+NETWORK, SUBPROCESS = "the network", "a subprocess"
+Inputs = dict[tuple[str, Aspect], FileState]
+Writing = Literal["content", "kind", "tree"]
+"""What counts of an output: its content; only that it exists, as for logs; or also the new files below it."""
+
+_MOST_FILES, _MOST_BYTES = 10_000, 4 << 30
+"""The limits for a folder or pattern that a step names, but is not seen to read."""
+_URL = re.compile(r"[a-zA-Z][\w+.-]+://")
+_OF_LIBRARIES = ("/site-packages/", "/dist-packages/", "/__pycache__/")
+_NO_DATA = ("/proc/", "/sys/", "/dev/", os.path.dirname(os.__file__) + os.sep)
+_PREFIXES = {"", "/usr", "/usr/local", sys.prefix, sys.base_prefix}
+_OF_SYSTEM = (
+    *[f"{prefix}/{name}/" for prefix in _PREFIXES for name in ("bin", "sbin", "etc", "lib", "lib64", "share")],
+    *[os.path.expanduser(f"~/{name}/") for name in (".cache", ".config", ".local", ".matplotlib", ".fonts", "Library")],
+    *("/System/", "/Library/", "/var/cache/"),
+)
+"""Folders with fonts, time zones and settings. They count only if the step itself opens or names a file in them."""
+
+
+class Ledger:
+    """What a call has done with files so far. Any thread can add to it.
+
+    Methods take paths as the call has given them. `own` says that the code of the user has done so, and no library.
+
+    Attributes:
+        is_open: Whether the call is still running.
+        untracked: See `Observed`.
+        problem: See `Observed`.
+        asked_directory: Whether the call has asked for the working directory, for example to make a path absolute.
+        memoized: Receives the inputs that are added while one of these functions is running.
+    """
+
+    def __init__(self) -> None:
+        self.is_open = True
+        self.untracked: dict[str, None] = {}
+        self.problem: str | None = None
+        self.asked_directory = False
+        self.memoized: dict[CodeType | None, Inputs] = {}
+        self._directory = working_directory()
+        self._inputs: Inputs = {}
+        self._outputs: dict[str, Writing] = {}
+        self._named: dict[str, FileState] = {}  # files that the call may read or write unseen
+        self._certain: set[str] = set()  # those that it does
+        self._probed: set[str] = set()  # paths whose existence only libraries have tested
+        self._broad: list[str] = []  # texts that can be folders, patterns or the start of a path
+        self._stamps: dict[str, dict[str, Stamp]] = {}  # the files of such folders and patterns
+        self._trees: dict[str, dict[str, Stamp]] = {}  # the files in folders that are written, before that
+        self._created: set[str] = set()
+        self._is_opaque = False
+        self._lock = runtime.RLock()
+
+    # --- what the call is seen to do ---
+
+    def read(self, path: str, *, own: bool = False) -> None:
+        """Note that a file is about to be read."""
+        if (name := self._name(path, own=own)) is not None and self._outputs.get(name, "kind") == "kind":
+            state = self._add(name, "content")
+            if state.value == OTHER:
+                self.untracked[f"the pipe or device {name}"] = None
+
+    def read_all(self, path: str, *, own: bool = False) -> None:
+        """Note that a file, all files below a folder or all matches of a pattern are about to be read."""
+        if _URL.match(path) and not path.startswith("file:"):
+            self.untracked[NETWORK] = None
+        elif (name := self._name(path := path.removeprefix("file://"), own=own)) is None:
+            return
+        elif (kind := kind_of(status_of(path))) == FOLDER:
+            for inner in self._add(name, "tree").names:
+                self.read(os.path.join(path, inner), own=own)
+        elif not kind and glob.has_magic(path):
+            for match in self._add(name, "all matches").names:
+                self.read_all(self._place(match), own=own)
+        else:
+            self.read(path, own=own)
+
+    def connect(self, path: str) -> None:
+        """Note that a database is about to be opened."""
+        if (status := status_of(path)) is not None:
+            databases.add(status.st_ino)
+        self.read(path, own=True)
+        for log in (f"{path}-wal", f"{path}.wal"):
+            self.read(log, own=True)
+
+    def look(self, path: str, aspect: Aspect, *, own: bool = False) -> tuple[str, ...]:
+        """Note that a folder is listed, a pattern is expanded, or a status is read. Return the names that it has."""
+        if (name := self._name(path, own=own)) is None or (name in self._outputs and aspect != "names"):
+            return ()
+        if aspect == "kind" and own:
+            self._probed.discard(name)
+        elif aspect == "kind" and (name, aspect) not in self._inputs:
+            self._probed.add(name)
+            self.name(path, own=False)  # Libraries test a file before their native code opens it.
+        return self._add(name, aspect).names
+
+    def write(self, path: str, what: Writing = "content", *, own: bool = False) -> None:
+        """Note that a path is about to be written, created or removed."""
+        if _URL.match(path):
+            self.untracked[NETWORK] = None
+        elif (name := self._name(path, own=own)) is not None:
+            with self._lock:
+                if name not in self._outputs and not os.path.lexists(path):
+                    self._created.add(name)
+                if what == "tree" and name not in self._trees:
+                    self._trees[name] = self._stamps_of(os.path.join(name, each) for each in files_below(path))
+                if self._outputs.get(name, "kind") == "kind" or what == "tree":
+                    self._outputs[name] = what
+
+    def move(self, source: str, target: str) -> None:
+        """Note that a file or a folder is about to be renamed."""
+        if self._name(source, own=True) not in self._created:
+            self.read_all(source)
+        self.write(source, "kind")
+        self.write(target, "tree")
+
+    def use(self, path: str) -> None:
+        """Note that native code is about to read or write a path."""
+        if (name := self._name(path, own=True)) is not None and kind_of(status_of(path)) in (FILE, ""):
+            self._certain.add(name)
+            self._named.setdefault(name, self._state(name, "content"))
+        else:
+            self.read_all(path)
+
+    def inherit(self, inputs: Inputs) -> None:
+        """Add inputs that an earlier call has read and left in memory."""
+        for key, state in inputs.copy().items():
+            if not changes_of(state):  # Otherwise, `close` reports that the result is based on an earlier version.
+                state = self._state(*key)
+            self._inputs.setdefault(key, state)
+
+    # --- what the call names ---
+
+    def name(self, text: str, *, own: bool = True, is_argument: bool = False) -> None:
+        """Note a text that can be a path. A file counts in any case, and so does a folder or pattern that is given."""
+        kind = kind_of(status_of(text))
+        if kind == FILE:
+            if (name := self._name(text, own=own)) is not None and name not in self._named:
+                self._named[name] = self._state(name, "content")
+        elif own and text.strip("./~*? ") and (kind or os.sep in text or "." in text) and not _URL.match(text):
+            self._broad.append(text)
+            if self._is_opaque or (is_argument and (kind or glob.has_magic(text))):
+                self._expand(text)
+
+    def lose_sight(self) -> None:
+        """Note that the call can open files unseen, in a subprocess or a native library. All that it names counts."""
+        with self._lock:
+            if not self._is_opaque:
+                self._is_opaque = True
+                for text in self._broad:
+                    self._expand(text)
+                for state in [*self._inputs.values()]:
+                    self._expand_listing(state)
+
+    def _expand(self, text: str) -> None:
+        """Note the files that a text can stand for, without reading them yet."""
+        if (name := self._name(text, own=True)) is None or name in self._stamps:
+            return
+        files: Iterable[str]
+        if os.path.isdir(text):
+            files = (os.path.join(name, each) for each in files_below(text))
+        elif glob.has_magic(text):
+            files = matches_of(text, hidden=True) if "**" not in text or os.sep in text.partition("*")[0] else ()
+        else:
+            self._named.setdefault(name, FileState(name, "content", kind_of(status_of(text))))
+            if os.sep in text and "." not in os.path.basename(text):  # It can be the start of an f-string.
+                self._expand(glob.escape(text) + "*")
+            return
+        stamps = self._stamps_of(islice(files, _MOST_FILES + 1))
+        if len(stamps) > _MOST_FILES or sum(stamp[0] for stamp in stamps.values()) > _MOST_BYTES:
+            self.untracked[f"the files in {name}"] = None
+        else:
+            self._stamps[name] = stamps
+
+    def _expand_listing(self, state: FileState) -> None:
+        if state.aspect in ("names", "matches", "all matches"):
+            self._expand(self._place(state.path))
+
+    # --- the result ---
+
+    def close(self) -> Observed:
+        """Return the inputs and outputs of the call, which has ended."""
+        with self._lock:
+            self.is_open = False
+            self._settle_broad()
+            self._settle_named()
+            gone = {name for name in self._created if not os.path.lexists(self._place(name))}
+            inside = tuple(name + os.sep for name in gone)
+            states = [each for each in [*self._inputs.values()] if self._is_input(each)] + self._output_states()
+            states = [each for each in states if each.path not in gone and not each.path.startswith(inside)]
+            written = {self._absolute(name) for name in [*self._outputs]}
+            for state in states:
+                if not state.is_output and self.problem is None:
+                    self.problem = self._disturbed(state, written)
+            if self.asked_directory and any(os.path.isabs(each.path) for each in states):
+                states.append(FileState(self._directory, "directory", "here"))
+            files = tuple([state.converted(escaped) for state in states])
+            return Observed(files, tuple(map(readable, [*self.untracked])), self.problem and readable(self.problem))
+
+    def _settle_broad(self) -> None:
+        """Count all files of a named folder or pattern, unless the call was seen to choose among them."""
+        if not self._stamps:
+            return
+        opened = [name for name, aspect in [*self._inputs] if aspect == "content"]
+        listed = [name for name, aspect in [*self._inputs] if aspect != "content" and not self._is_opaque]
+        seen = {self._absolute(name) for name in (*opened, *listed, *self._outputs, *self._certain)}
+        for name, before in self._stamps.items():
+            absolute = self._absolute(name)
+            if any((each + os.sep).startswith(absolute + os.sep) for each in seen):
+                continue
+            if not seen.isdisjoint(map(self._absolute, before)):
+                continue
+            is_folder = os.path.isdir(self._place(name))
+            listing = self._add(name, "tree" if is_folder else "all matches")
+            paths = [os.path.join(name, each) for each in listing.names] if is_folder else listing.names
+            for path in sorted({*self._stamps_of(paths), *before}):
+                state = self._add(path, "content")
+                stamp = before.get(path)
+                if stamp is None or stamp != self._stamps_of([path]).get(path):
+                    was = stamp and known_digest(self._place(path), stamp)
+                    self.problem = self.problem or (None if was == state.value else _changed(path))
+
+    def _settle_named(self) -> None:
+        """Decide for each named file whether it is an input or an output."""
+        known = {self._absolute(name) for name, aspect in [*self._inputs] if aspect == "content"}
+        known.update(map(self._absolute, self._outputs))
+        for name, before in [*self._named.items()]:
+            if self._absolute(name) in known:
+                continue
+            is_used = self._is_opaque or name in self._certain
+            now = self._state(name, "content")
+            if now.value == before.value:
+                self._inputs[name, "content"] = now
+            elif is_used and not before.value:
+                self._outputs[name], self._trees[name] = "tree", {}
+            elif is_used:
+                self.problem = self.problem or _changed(name)
+
+    def _is_input(self, state: FileState) -> bool:
+        if state.aspect != "kind":
+            return True
+        if state.path in self._probed:
+            return state.value not in (FOLDER, FILE) and state.path not in self._outputs
+        # Otherwise, a step that creates its folder if it is missing would run twice.
+        return state.path not in self._outputs or not os.path.isdir(self._place(state.path))
+
+    def _output_states(self) -> list[FileState]:
+        found: dict[str, FileState] = {}
+        for name, what in [*self._outputs.items()]:
+            kind = kind_of(status_of(self._place(name)))
+            if kind == FOLDER and what == "tree":
+                now = self._stamps_of(os.path.join(name, each) for each in files_below(self._place(name)))
+                for path in [path for path, stamp in now.items() if self._trees[name].get(path) != stamp]:
+                    found[path] = self._state(path, "content", wait=False)
+            if kind != OTHER:
+                found[name] = self._state(name, "content" if kind == FILE and what != "kind" else "kind", wait=False)
+        return [replace(state, is_output=True) for state in found.values()]
+
+    def _disturbed(self, state: FileState, written: set[str]) -> str | None:
+        """Return how an input has changed while the call ran, unless a later check is sure to notice it."""
+        place = self._place(state.path)
+        is_written = self._absolute(state.path) in written
+        if state.stamp is not None and not is_written:
+            # Not by its content: the file may have been changed and restored.
+            status = status_of(place)
+            return None if status is not None and stamp_of(status) == state.stamp else _changed(state.path)
+        if state.aspect in ("matches", "all matches") and place != state.path:
+            return None
+        changes = changes_of(state, place)
+        if changes and is_written and state.aspect == "content":
+            return f"the step changes {state.path}, which it also reads"
+        others = [change.path for change in changes if self._absolute(change.path) not in written]
+        return _changed(others[0]) if others else None
+
+    # --- paths ---
+
+    def _add(self, name: str, aspect: Aspect) -> FileState:
+        state = self._inputs.get((name, aspect))
+        if state is None:
+            state = self._inputs.setdefault((name, aspect), self._state(name, aspect))
+            if self._is_opaque and self.is_open:
+                self._expand_listing(state)
+        frame: FrameType | None = sys._getframe() if self.memoized and aspect != "kind" else None
+        while frame is not None:
+            self.memoized.get(frame.f_code, {})[name, aspect] = state
+            frame = frame.f_back
+        return state
+
+    def _state(self, name: str, aspect: Aspect, *, wait: bool = True) -> FileState:
+        state = state_of(self._place(name), aspect, wait=wait)
+        return state if state.path == name else replace(state, path=name)
+
+    def _stamps_of(self, names: Iterable[str]) -> dict[str, Stamp]:
+        found = [(name, status_of(self._place(name))) for name in names]
+        return {name: stamp_of(status) for name, status in found if status is not None and kind_of(status) == FILE}
+
+    def _name(self, path: str, *, own: bool) -> str | None:
+        """Return the path under which a file is recorded. None if it is no data of the user."""
+        if not path or "\0" in path:
+            return None
+        # Not `normpath`: "link/.." is not the folder that contains the link.
+        name = os.path.normpath(path) if ".." not in path else path
+        if not os.path.isabs(name) and (directory := working_directory()) != self._directory:
+            name = os.path.relpath(os.path.join(directory, name), self._directory)
+        absolute = self._absolute(name) + os.sep
+        if absolute.startswith(_NO_DATA) and not absolute.startswith("/dev/shm/"):
+            return None
+        if any(part in absolute for part in _OF_LIBRARIES) or is_in_store(absolute):
+            return None
+        is_near = not os.path.isabs(name) or (self._directory + os.sep).startswith(_OF_SYSTEM)
+        return name if own or is_near or not absolute.startswith(_OF_SYSTEM) else None
+
+    def _absolute(self, name: str) -> str:
+        return os.path.normpath(os.path.join(self._directory, name))
+
+    def _place(self, name: str) -> str:
+        """Return the path that leads to a recorded file now."""
+        return name if working_directory() == self._directory else os.path.join(self._directory, name)
+
+
+def _changed(path: str) -> str:
+    return f"{path} changed while the step ran"

@@ -1,0 +1,100 @@
+"""The texts in a value that can be paths, including those of objects that read their files later."""
+
+from __future__ import annotations
+
+import functools
+import os
+import re
+import sys
+from collections import deque
+from collections.abc import Iterable
+from itertools import islice
+from pathlib import PurePath
+from types import FunctionType, MethodType, ModuleType, SimpleNamespace
+from typing import Any
+
+import msgspec
+
+from mpreg_lab.protocol.libraries import is_library, module_of
+
+from .native import literals_in
+
+_MOST_ITEMS, _MOST_TEXTS = 20_000, 1_000
+_LONGEST_PATH, _LONGEST_QUERY = 1_000, 100_000
+_QUERY = re.compile(r"\b(from|copy|attach)\b", re.I)
+_NO_PATHS = frozenset((int, float, bool, complex, bytes, type(None), FunctionType, ModuleType))
+_OF_DATA = ("numpy", "pandas", "polars", "pyarrow", "scipy", "sklearn", "mpreg_lab")
+
+
+class Named:
+    """What some values name.
+
+    Attributes:
+        texts: Strings and paths that can name a file, a folder or a pattern.
+        sources: The paths that lazy tables read when they are used.
+        has_unknown_sources: Whether there is a lazy table whose paths could not be found.
+    """
+
+    def __init__(self, *values: Any) -> None:
+        self.texts: dict[str, None] = {}
+        self.sources: list[str] = []
+        self.has_unknown_sources = False
+        todo, seen = [*values], set()
+        for value in islice(todo, _MOST_ITEMS):
+            if isinstance(value, str):
+                if len(self.texts) < _MOST_TEXTS and len(value) < _LONGEST_QUERY:
+                    self._add_text(value)
+            elif type(value) not in _NO_PATHS and (address := id(value)) not in seen:
+                seen.add(address)
+                room = max(0, _MOST_ITEMS - len(todo))
+                inner = [*islice(self._inside(value), room)]
+                todo += () if {*map(type, inner)} <= _NO_PATHS else inner
+
+    def _add_text(self, text: str) -> None:
+        text = str.__str__(text)
+        found = [literal for literal, _ in literals_in(text)] if " " in text and _QUERY.search(text) else []
+        for each in (text, *found):
+            if 0 < len(each) < _LONGEST_PATH and "\n" not in each:
+                self.texts[os.path.expanduser(each) if each.startswith("~/") else each] = None
+
+    def _inside(self, value: Any) -> Iterable[Any]:
+        kind = type(value)
+        if issubclass(kind, (PurePath, os.DirEntry)):
+            return [os.fsdecode(value)]
+        if issubclass(kind, dict):
+            return (each for pair in tuple(islice(dict.items(value), _MOST_ITEMS)) for each in pair)
+        if issubclass(kind, (list, tuple, set, frozenset, deque)):
+            return value  # type: ignore[no-any-return]
+        if kind is functools.partial:
+            return value.func, value.args, value.keywords
+        if kind is MethodType:
+            return [value.__self__]
+        package = module_of(kind).partition(".")[0]
+        if package == "polars" and kind.__name__ == "LazyFrame":
+            self._add_plan(value)
+        elif package == "pyarrow" and kind.__name__ in ("FileSystemDataset", "ParquetDataset"):
+            self.sources += value.files
+        elif package == "pyarrow" and kind.__name__ == "ParquetFileFragment":
+            self.sources.append(value.path)
+        is_opaque = package in _OF_DATA or (package in sys.stdlib_module_names and kind is not SimpleNamespace)
+        if issubclass(kind, type) or (is_opaque and is_library(package)):
+            return ()
+        state = object.__getstate__(value)
+        return state if type(state) is tuple else [state]
+
+    def _add_plan(self, frame: Any) -> None:
+        """Add the paths of a lazy frame of polars. Its plan is a header of ASCII characters and MessagePack."""
+        try:
+            plan = frame.serialize()
+            start = re.search(rb"[\x80-\x8f\xde]", plan)
+            todo = [(msgspec.msgpack.decode(plan[start.start() if start else 0 :]), False)] if b"Paths" in plan else []
+        except Exception:  # noqa: BLE001 - runs code of the user's functions in the plan
+            self.has_unknown_sources = True
+            return
+        for item, is_path in todo:
+            if type(item) is dict:
+                todo += [(inner, is_path or key == "Paths") for key, inner in item.items()]
+            elif type(item) is list:
+                todo += [(inner, is_path) for inner in item if type(inner) is not int]
+            elif is_path and type(item) is str:
+                self.sources.append(item)

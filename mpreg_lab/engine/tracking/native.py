@@ -1,0 +1,169 @@
+"""Observes pyarrow, polars and DuckDB, which open files in native code and so raise no audit events.
+
+pyarrow and polars pass each path to `os.path.expanduser` first, however their functions were imported. The functions of
+DuckDB are wrapped, and the paths are taken from their arguments and from the SQL.
+"""
+
+from __future__ import annotations
+
+import dis
+import functools
+import glob
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator
+from types import CodeType, FrameType
+from typing import Any
+
+from mpreg_lab.import_hook import after_import
+from mpreg_lab.protocol.texts import texts_in
+
+from .hooks import Handler, Origin, path_of, replace_while_watching, report
+from .ledger import Ledger
+
+_PREPARES_PATH = ("_stringify_path", "normalize_filepath")
+_PACKAGES = ("pyarrow", "polars", "pandas")
+_WRITES = re.compile(r"write|Writer|sink|^new_(file|stream)$|^output_stream$|^create_memory_map$|\.serialize$")
+_READS = re.compile(r"read|Reader|scan|^open_|^input_stream$|dataset$|Dataset|ParquetFile|ORCFile|deserialize")
+_LITERAL = re.compile(r"""--[^\n]*|'((?:[^']|'')*)'?|"([^"]*)"?|\b(?:from|join)\s+([\w./]+\.\w+)""", re.I)
+_SOURCE = re.compile(r"(\b(from|join|database)|\b(read_\w+|\w+_scan|parquet_\w+|glob)\s*\([\s\[]*)\s*$", re.I)
+_TARGET = re.compile(r"\b(copy\b.*\bto|export\s+database)\s*$", re.I | re.S)
+_ATTACH = re.compile(r"\battach\b[\w\s]*$", re.I)
+_CALL = compile("__function__(*__args__, **__kwargs__)", "<duckdb>", "eval")
+
+
+@functools.cache
+def install() -> None:
+    """Observe the libraries from now on, including those that are imported later."""
+    replace_while_watching(os.path, "expanduser", _on_expand)
+    after_import("pyarrow.lib", lambda module: replace_while_watching(module, "encode_file_path", _on_encode))
+    after_import("duckdb", _wrap_duckdb)
+
+
+def literals_in(sql: str) -> Iterator[tuple[str, str]]:
+    """Yield the quoted texts of a query, each with the text before it."""
+    for found in _LITERAL.finditer(sql):
+        if found.lastindex is not None:
+            start = found.start() if found.lastindex < 3 else found.start(3)
+            yield found[found.lastindex].replace("''", "'"), sql[max(0, start - 2000) : start]
+
+
+# --- pyarrow and polars ---
+
+
+def _on_expand(ledger: Ledger, origin: Origin, args: tuple[Any, ...], _: object) -> None:
+    if args and origin.frame is not None and origin.frame.f_code.co_name in _PREPARES_PATH:
+        _on_path(ledger, origin.frame, os.path.expanduser(path_of(args[0])))
+
+
+def _on_encode(ledger: Ledger, origin: Origin, args: tuple[Any, ...], _: object) -> None:
+    _on_path(ledger, origin.frame, path_of(args[0]))
+
+
+def _on_path(ledger: Ledger, frame: FrameType | None, path: str) -> None:
+    """Note a path as read or written, according to the names of the functions that it was given to."""
+    names = []
+    while frame is not None and str(frame.f_globals.get("__name__")).startswith(_PACKAGES):
+        names.append(frame.f_code.co_qualname)
+        frame = frame.f_back
+    if frame is not None and {*names} <= {*_PREPARES_PATH}:  # Native functions have no frames.
+        names.append(_callee(frame.f_code, frame.f_lasti))
+    for name in names:
+        if _WRITES.search(name):
+            return ledger.write(path, "tree")
+        if _READS.search(name):
+            return ledger.read_all(path)
+    return ledger.use(path)
+
+
+@functools.lru_cache(1024)
+def _callee(code: CodeType, offset: int) -> str:
+    """Return the last name in the expression that an instruction calls: "read" in `csv.read(path)`."""
+    found = [each for each in dis.get_instructions(code) if each.offset <= offset and each.positions is not None]
+    starts = [(each.positions.lineno, each.positions.col_offset) for each in found if each.positions is not None]
+    names = [each.argval for each, start in zip(found, starts, strict=True) if start == starts[-1]]
+    return next((name for name in reversed(names) if type(name) is str and name), "")
+
+
+# --- DuckDB ---
+
+
+def _wrap_duckdb(duckdb: Any) -> None:
+    queries = dict.fromkeys(("sql", "query", "from_query", "execute", "executemany", "query_df"), _on_query)
+    readers = ("read_csv", "from_csv_auto", "read_json", "read_parquet", "from_parquet", "table_function")
+    writers = dict.fromkeys(("write_csv", "to_csv", "write_parquet", "to_parquet"), _on_target)
+    handlers: dict[str, Handler] = {**queries, **dict.fromkeys(readers, _on_source), **writers, "connect": _on_connect}
+    kinds = [getattr(duckdb, name) for name in ("DuckDBPyConnection", "DuckDBPyRelation") if hasattr(duckdb, name)]
+    for owner in (duckdb, *kinds):
+        for name, handler in handlers.items():
+            if name in vars(owner):
+                wrapper = _wrapped(getattr(owner, name), handler)
+                wrapper.__module__ = "duckdb"  # Pickle finds functions by their names.
+                wrapper.__qualname__ = name if owner is duckdb else f"{owner.__name__}.{name}"
+                setattr(owner, name, wrapper)
+
+
+def _wrapped(original: Callable[..., Any], handler: Handler) -> Callable[..., Any]:
+    @functools.wraps(original, updated=())
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        caller = sys._getframe(1)
+        report(handler, caller, (*args, *kwargs.values()))
+        # DuckDB looks for the tables of a query among the variables of the calling frame.
+        variables = {**caller.f_locals, "__function__": original, "__args__": args, "__kwargs__": kwargs}
+        return eval(_CALL, caller.f_globals, variables)  # noqa: S307 - the code is a constant
+
+    return wrapper
+
+
+def _paths_in(values: Any) -> list[str]:
+    lists = [value if type(value) in (list, tuple) else [value] for value in values]
+    return [os.path.expanduser(path) for items in lists for path in map(path_of, items) if path]
+
+
+def _on_query(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
+    queries = [value for value in values if type(value) is str]
+    for text, before in (found for query in queries for found in literals_in(query)):
+        path = os.path.expanduser(text)
+        if _TARGET.search(before.rpartition(";")[2]):
+            ledger.write(path, "tree")
+        elif _ATTACH.search(before[-40:]):
+            _on_connect(ledger, _, (path,))
+        elif _is_source(path, is_expected=_SOURCE.search(before[-60:]) is not None):
+            ledger.read_all(path, own=True)
+    parameters = [value for value in values if type(value) in (list, tuple, dict)]
+    if any(re.search(r"\bcopy\b.*\bto\s*[?$(]", query, re.I | re.S) for query in queries):
+        for text in texts_in(parameters):
+            ledger.use(text)
+    else:
+        is_expected = any(re.search(r"\b(read_\w+|\w+_scan)\s*\([\s\[]*[?$]", query, re.I) for query in queries)
+        for path in {*_paths_in(parameters), *texts_in(parameters)}:
+            if _is_source(path, is_expected=is_expected and (os.sep in path or "." in path)):
+                ledger.read_all(path, own=True)
+
+
+def _is_source(path: str, *, is_expected: bool) -> bool:
+    """Whether a text of a query is a path. Other texts can equal the name of a folder, or contain a star."""
+    if not path.strip("./*"):
+        return False
+    if is_expected and (os.sep in path or "." in path):
+        return True
+    is_pattern = glob.has_magic(path) and re.search(r"[\w*]\.\w+$", path) is not None
+    return is_pattern or os.path.isfile(path) or (path.endswith(os.sep) and os.path.isdir(path))
+
+
+def _on_source(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
+    for path in _paths_in(values):
+        if _is_source(path, is_expected=True) or (os.path.isdir(path) and path.strip("./")):
+            ledger.read_all(path, own=True)
+
+
+def _on_target(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
+    for path in _paths_in(values)[:1]:
+        ledger.write(path, "tree")
+
+
+def _on_connect(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
+    for path in _paths_in(values)[:1]:
+        if not path.startswith(":"):
+            ledger.connect(path)

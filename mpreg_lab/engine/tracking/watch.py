@@ -1,0 +1,112 @@
+"""Observes the files of one call."""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import PurePath
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+from weakref import WeakKeyDictionary, WeakSet
+
+from mpreg_lab.protocol.bytecode import mentions
+from mpreg_lab.protocol.file_states import Observed
+from mpreg_lab.protocol.libraries import is_library, module_of
+from mpreg_lab.protocol.parts import Parts
+
+from . import hooks, native
+from .ledger import Inputs, Ledger
+from .named import Named
+
+_OBSERVED = frozenset(
+    (
+        *("builtins", "mpreg_lab", "numpy", "pandas", "pyarrow", "polars", "duckdb", "PIL", "scipy", "sklearn"),
+        *("matplotlib", "joblib", "tqdm", "yaml", "pydantic", "pydantic_core", "msgspec", "attr", "attrs", "IPython"),
+        *sys.stdlib_module_names - {"ctypes", "_ctypes", "dbm", "shelve"},
+    )
+)
+"""The packages whose use of files is seen, except for the functions in _UNSEEN."""
+_UNSEEN = frozenset(("read_hdf", "to_hdf", "HDFStore", "open_input_file", "open_input_stream", "get_file_info"))
+
+_in_memory: WeakKeyDictionary[Any, Inputs] = WeakKeyDictionary()
+"""The files that functions with `functools.cache` have read. Later calls use their contents without reading them."""
+_filled_unseen: WeakSet[Any] = WeakSet()
+"""Those of the functions that had values before they were first observed."""
+
+
+class FileWatch:
+    """Finds the files that a call reads and writes. Enclose the call in `start` and `stop`.
+
+    Args:
+        parts: The parts of the call. Their constants and variables can name files, as the arguments can.
+        declared: Files, folders and patterns that count in any case.
+    """
+
+    def __init__(
+        self, parts: Parts, args: Sequence[Any], kwargs: Mapping[str, Any], declared: Iterable[str] = ()
+    ) -> None:
+        self._ledger = Ledger()
+        # Only texts are kept, because a further reference to an argument would cause a copy if it is returned.
+        self._arguments = [Named(value) for value in (*args, *kwargs.values())]
+        self._given = {os.fspath(value) for value in (*args, *kwargs.values()) if isinstance(value, (str, PurePath))}
+        self._parts, self._declared = parts, declared
+        self._memoized = {
+            part.value: (part.name, part.value.cache_info())
+            for part in parts.found
+            if type(part.value) is functools._lru_cache_wrapper and not is_library(module_of(part.value))
+        }
+
+    def start(self) -> None:
+        """Record the files that the call names, and observe the current context from now on."""
+        ledger, parts = self._ledger, self._parts
+        for path in self._declared:
+            ledger.read_all(os.path.expanduser(path), own=True)
+        functions = [each for each in parts.references if type(each) is FunctionType]
+        codes = [each.__code__ for each in functions if not is_library(each.__globals__.get("__name__"))]
+        if _can_read_unseen(parts, codes):
+            ledger.lose_sight()
+        variables = [Named(part.value) for part in parts.found if not isinstance(part.value, (CodeType, ModuleType))]
+        for named in (*self._arguments, *variables, *map(_named_by, codes)):
+            for path in named.sources:
+                ledger.read_all(path, own=True)
+            for text in named.texts:
+                ledger.name(text, is_argument=text in self._given)
+            if named.has_unknown_sources:
+                ledger.untracked["the sources of a lazy table"] = None
+        for function, (_, before) in self._memoized.items():
+            if not before.currsize:
+                _filled_unseen.discard(function)
+            elif function not in _in_memory:
+                _filled_unseen.add(function)
+            ledger.memoized[getattr(function.__wrapped__, "__code__", None)] = _in_memory.setdefault(function, {})
+        native.install()
+        hooks.begin(ledger)
+
+    def stop(self) -> None:
+        """Stop observing. It can be called repeatedly, and in any context."""
+        hooks.end(self._ledger)
+
+    def result(self) -> Observed:
+        """Return what the call has read and written."""
+        self.stop()
+        for function, (name, before) in self._memoized.items():
+            if function.cache_info().hits > before.hits:
+                self._ledger.inherit(_in_memory[function])
+                if function in _filled_unseen:
+                    self._ledger.untracked[f"what {name} has kept in memory"] = None
+        return self._ledger.close()
+
+
+@functools.lru_cache(4096)
+def _named_by(code: CodeType) -> Named:
+    return Named(*mentions(code).texts)
+
+
+def _can_read_unseen(parts: Parts, codes: list[CodeType]) -> bool:
+    """Whether a call uses a library that can open files in native code, and is not observed."""
+    if not parts.libraries <= _OBSERVED or any(not _UNSEEN.isdisjoint(mentions(code).names) for code in codes):
+        return True
+    # A function that was imported from DuckDB by its name can be the original one.
+    return any(callable(part.value) and "duckdb" in module_of(part.value) for part in parts.found)
