@@ -895,7 +895,7 @@ def _earlier_steps(
 
 
 def _caching(step: Step, *, fresh: bool) -> Caching:
-    return Caching(tuple(sorted(step.resources)), step.cache_ttl_s, fresh)
+    return Caching(tuple(sorted(step.resources)), step.cache_ttl_s, fresh, step.cache_files or ())
 
 
 def _sources(reuse: Reuse | None) -> frozenset[RunId]:

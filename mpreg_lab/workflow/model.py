@@ -6,6 +6,7 @@ import ast
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import compress
 from operator import attrgetter, index, is_not
+from os import PathLike
 from typing import TYPE_CHECKING, Any, NoReturn, SupportsIndex
 
 import msgspec
@@ -17,7 +18,7 @@ from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 from .containers import SCALARS, TooDeepError, find, is_container, replaced
 from .limits import limited
 from .names import known_name, normal_name
-from .step_options import STEP_OPTIONS
+from .step_options import STEP_OPTIONS, paths_in
 
 
 class Attr(msgspec.Struct, frozen=True, tag_field="$", tag="attr"):
@@ -107,6 +108,8 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the step fails instead of calling its function if the cache has no current result."""
     always_run: bool = False
     """Whether the step stays out of the cache if the cell or the cluster caches all steps."""
+    cache_files: tuple[str, ...] | None = None
+    """Files, folders and patterns that are inputs of a cached step, in addition to those that it is seen to read."""
 
     if TYPE_CHECKING:
 
@@ -126,6 +129,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
             cache_ttl_s: float | None = None,
             cache_only: bool = False,
             always_run: bool = False,
+            cache_files: str | PathLike[str] | Iterable[str | PathLike[str]] | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -163,6 +167,8 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
                 raise _wrong(self.name, field, value.expected, given)
             if switch and not getattr(self, switch):
                 raise _wrong(self.name, field, f"given together with {switch}=True", given)
+        if self.cache_files is not None:
+            force_setattr(self, "cache_files", paths_in(self.cache_files))
         if self.cache and self.always_run:
             raise InvalidStepError(f"step {self.name!r} has both cache and always_run. Remove one", step=self.name)
 

@@ -6,6 +6,7 @@ is in `scheduler.py`, `on` in `node/router.py`, and `cache` in `node/cached_call
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
@@ -76,6 +77,19 @@ def _is_bool(value: object) -> bool:
     return isinstance(value, bool)
 
 
+def paths_in(value: object) -> tuple[str, ...] | None:
+    """Return one path or a collection of paths as strings. None if the value is something else."""
+    items = value if isinstance(value, (list, tuple, set, frozenset)) else [value]
+    paths = [os.fspath(item) if isinstance(item, os.PathLike) else item for item in items]
+    if not all(isinstance(path, str) and path and path.isprintable() for path in paths):
+        return None
+    return tuple(sorted(paths))
+
+
+def _paths(field: str) -> OptionValue:
+    return OptionValue(field, "paths", "a path or a list of paths", lambda value: paths_in(value) is not None)
+
+
 def _count(field: str) -> OptionValue:
     def accepts(value: object) -> bool:
         return isinstance(value, int) and not isinstance(value, bool) and value >= 0
@@ -117,9 +131,14 @@ STEP_OPTIONS: dict[str, StepOption] = {
     ),
     "cache": StepOption(
         "Reuse the result of an equal step that ran before, and store this one. With `ttl`, a stored result is used "
-        "for that many seconds only. With `only=True`, the step fails if there is none.",
+        "for that many seconds only. With `only=True`, the step fails if there is none. `files` adds files, "
+        "folders and patterns to the inputs that are found automatically.",
         _switch("cache"),
-        {"ttl": _seconds("cache_ttl_s"), "only": OptionValue("cache_only", "True", "True or False", _is_bool)},
+        {
+            "ttl": _seconds("cache_ttl_s"),
+            "only": OptionValue("cache_only", "True", "True or False", _is_bool),
+            "files": _paths("cache_files"),
+        },
     ),
     "always_run": StepOption(
         "Run the step each time, even if the cell or the cluster caches. `cache(False)` means the same.",

@@ -343,7 +343,9 @@ IMPORT = "imports are not allowed here. Use a separate cell"
 FUNCTION = "functions cannot be defined here. Use a separate cell"
 LOOP = "loops are not allowed here. To call a function repeatedly, write name = [function(x) for x in xs]"
 MAGIC = "magics, shell commands and ? are not allowed in a workflow. Use a separate cell"
-OPTIONS = 'retry(n, backoff=s), timeout(s), wait_for(s), cache(ttl=s, only=True), always_run() or on("node")'
+OPTIONS = (
+    'retry(n, backoff=s), timeout(s), wait_for(s), cache(ttl=s, only=True, files=paths), always_run() or on("node")'
+)
 BRACKETS = "@ and | belong to the call, inside the brackets: [function(x) @ ... for x in xs]"
 OPERATOR = "only @ and | can follow the call. Put expressions with other operators in parentheses"
 NO_RESULT = "an expression is a step only if it uses a result. Write the call as a separate step"

@@ -66,3 +66,13 @@ def test_cache_false_exempts_a_step():
 def test_a_step_cannot_be_both_cached_and_exempt():
     with pytest.raises(WorkflowError, match="both cache and always_run"):
         parse_workflow("a = f() | cache() | always_run()", {})
+
+
+def test_a_cached_step_can_declare_files():
+    text = 'a = f() | cache(files=folder)\nb = [f(x) | cache(files=[f"{x}.h5", "*.ini"]) for x in "pq"]'
+    made = parse_workflow(text, {"folder": Path("data")}).workflow
+
+    assert [step.cache_files for step in made.steps] == [("data",), ("*.ini", "p.h5"), ("*.ini", "q.h5")]
+    assert parse_workflow(to_notation(made), {}).workflow.steps == made.steps
+    with pytest.raises(WorkflowError, match="a path or a list of paths"):
+        parse_workflow("a = f() | cache(files=[3])", {})

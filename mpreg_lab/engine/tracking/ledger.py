@@ -148,12 +148,14 @@ class Ledger:
         self.write(target, "tree")
 
     def use(self, path: str) -> None:
-        """Note that native code is about to read or write a path."""
-        if (name := self._name(path, own=True)) is not None and kind_of(status_of(path)) in (FILE, ""):
+        """Note that a path is about to be read or written in a way that cannot be seen."""
+        kind = kind_of(status_of(path))
+        is_one_file = kind == FILE or not (kind or glob.has_magic(path) or _URL.match(path))
+        if is_one_file and (name := self._name(path, own=True)) is not None:
             self._certain.add(name)
             self._named.setdefault(name, self._state(name, "content"))
         else:
-            self.read_all(path)
+            self.read_all(path, own=True)
 
     def inherit(self, inputs: Inputs) -> None:
         """Add inputs that an earlier call has read and left in memory."""

@@ -62,7 +62,7 @@ class FileWatch:
         """Record the files that the call names, and observe the current context from now on."""
         ledger, parts = self._ledger, self._parts
         for path in self._declared:
-            ledger.read_all(os.path.expanduser(path), own=True)
+            ledger.use(os.path.expanduser(path))
         functions = [each for each in parts.references if type(each) is FunctionType]
         codes = [each.__code__ for each in functions if not is_library(each.__globals__.get("__name__"))]
         if _can_read_unseen(parts, codes):
