@@ -55,9 +55,9 @@ class NotebookFrontend:
     def show_run(self, run: Run) -> bool:
         if notebook_shell() is None:
             return False
-        from .run_display import CellOutput
+        from .run_display import show_running
 
-        CellOutput().show_run(run)
+        show_running(run)
         return True
 
     def run_view(self, run: Run) -> RunView:

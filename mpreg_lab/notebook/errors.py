@@ -18,6 +18,7 @@ from mpreg_lab.errors import (
     UnknownNodeError,
 )
 from mpreg_lab.types import StepName
+from mpreg_lab.view.failures import failure_groups
 from mpreg_lab.view.style import listed
 from mpreg_lab.workflow.notation import format_error
 from mpreg_lab.workflow.record import StepRecord
@@ -76,10 +77,12 @@ def _failed(run: Run, cell: str, lines: Mapping[StepName, int]) -> list[str]:
     shown = []
     if isinstance(error, RunFailedError) or len(failed) > 1:
         shown += [f"{_RED}{len(failed)} steps failed{_END}: {listed((plain(s.name) for s in failed), 8)}", ""]
-    for step in failed[:_SHOWN]:
-        shown += [*_failed_step(run, step, cell, lines), ""]
-    if len(failed) > _SHOWN:
-        shown += [f"... and {len(failed) - _SHOWN} more: run.record.failed", ""]
+    groups = failure_groups(run.record)
+    for group in groups[:_SHOWN]:
+        shown += [*_failed_step(run, StepRecord(run.record.table, group.steps[0]), cell, lines), ""]
+        shown += [*group.others, ""] if group.others else []
+    if others := sum(len(group.steps) for group in groups[_SHOWN:]):
+        shown += [f"... and {others} more: run.record.failed", ""]
     if skipped := run.record.skipped:
         shown.append(f"Skipped as a result: {listed((plain(step.name) for step in skipped), 8)}")
     return [*shown, _kept(run)]

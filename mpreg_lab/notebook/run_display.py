@@ -7,12 +7,14 @@ import contextlib
 import contextvars
 import shlex
 import threading
+import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from html import escape
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, cast
 
+from IPython.core.getipython import get_ipython
 from IPython.display import display
 
 from mpreg_lab.client.history import DRAWING, OtherRun
@@ -75,6 +77,7 @@ class RunDisplay:
 
     Attributes:
         view: The widget.
+        has_static_output: Whether `show_running` has added the output for saved notebooks below the view.
     """
 
     def __init__(self, run: Run | WorkflowPreview, out: str = "", names: dict[str, Any] | None = None) -> None:
@@ -90,8 +93,11 @@ class RunDisplay:
             fetch=self._fetch,
             rerun=self._rerun,
             debug=self._debug_command,
+            rerun_failed=self._rerun_failed,
         )
         self._again = CellOutput()
+        self._cell: int | None = None
+        self.has_static_output = False
         if isinstance(run, Run):
             self.follow(run)
         else:
@@ -122,7 +128,17 @@ class RunDisplay:
         return self._feed.wait(timeout_s)
 
     def display(self) -> None:
+        """Add the view to the current cell, which keeps it until the cell runs again."""
         release_with_cell(self.release)
+        self._cell = _execution()
+        _displayed.add(self)
+        self.add_output()
+
+    def is_in_cell(self, run: Run) -> bool:
+        """Return whether this view shows the run, and was displayed by the cell that is executing."""
+        return self._run is run and self._cell == _execution()
+
+    def add_output(self) -> None:
         bundle, metadata = self.view._repr_mimebundle_()  # type: ignore[misc]  # anywidget has no hints here
         # Omit the text, because the static output below already contains it.
         display(bundle | {"text/plain": ""}, metadata=metadata, raw=True)  # type: ignore[no-untyped-call]
@@ -130,15 +146,21 @@ class RunDisplay:
     def release(self) -> Run:
         """Close the view, which is no longer displayed. Otherwise, it would keep the results of the run."""
         run = self._run
+        _displayed.discard(self)
         self.view.close()
         vars(self).clear()  # The view refers to this object, so the run would remain until the next garbage collection.
         return run
 
     def _rerun(self, step: str) -> None:
-        run = self._run.rerun(from_step=step, wait=False)
+        self._replace(self._run.rerun(from_step=step, wait=False), f"Re-run from {line(step)}")
+
+    def _rerun_failed(self) -> None:
+        self._replace(self._run.rerun(from_failed=True, wait=False), "Re-run of the failed steps")
+
+    def _replace(self, run: Run, said: str) -> None:
+        run.cell = self._run.cell
         if self._out:
             self._names[self._out] = run
-        said = f"Re-run from {line(step)}"
         named = f" {self._out} is now this run." if self._out else ""
         self.view.begin_again(f"{said}.{named}")
         self.follow(run)
@@ -154,6 +176,34 @@ class RunDisplay:
                 number = cluster.runs.index(self._run)
                 return shlex.join(["%mpreg", "debug", step, str(number), "-c", cluster.name])
         raise MpregError("the notebook has no name for this run. Keep it in a variable: %%mpreg_workflow -o run")
+
+
+_displayed = weakref.WeakSet[RunDisplay]()
+
+
+def _execution() -> int | None:
+    shell = get_ipython()
+    return None if shell is None else shell.execution_count
+
+
+def show_running(run: Run) -> None:
+    """Display a run that is in progress: live, and as an output for saved notebooks that is updated at its end."""
+    if not run.plain and settings.current.view == "live":
+        live = next((live for live in tuple(_displayed) if live.is_in_cell(run)), None)
+        if live is None:
+            live = RunDisplay(run, *_variable_of(run))
+            live.display()
+        elif live.has_static_output:
+            live.add_output()  # The cell displays the run again, perhaps after `clear_output`.
+        live.has_static_output = True
+    CellOutput().show_run(run)
+
+
+def _variable_of(run: Run) -> tuple[str, dict[str, Any]]:
+    """Return the name of the notebook's variable that holds a run, or an empty name, and all variables."""
+    shell = get_ipython()
+    names: dict[str, Any] = {} if shell is None else shell.user_ns
+    return next((name for name, value in tuple(names.items()) if value is run and name[:1] != "_"), ""), names
 
 
 _views: list[Callable[[], object]] = []

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from heapq import heappop, heappush
 from html import escape
+from itertools import groupby
 from statistics import quantiles
 from typing import Any, Literal
 
@@ -25,6 +26,7 @@ from mpreg_lab.workflow.record import (
     lasts,
 )
 
+from .layout import topological
 from .style import MARK_PATH, PALETTE, duration, function_colours, line, shorten, text_width
 
 SpanKind = Literal["waiting", "travelling", "running"]
@@ -63,6 +65,20 @@ class Bar(msgspec.Struct, frozen=True):
         return held[0].start_s, held[-1].end_s
 
 
+class LoadLayer(msgspec.Struct, frozen=True):
+    """A layer of the area chart that a folded lane shows instead of its bars.
+
+    Attributes:
+        function: The function whose attempts it counts. Empty for attempts that did not succeed.
+        status: How those attempts ended. `done` if there is a function.
+        heights: For equal parts of the time axis, the mean number of running attempts in this and all lower layers.
+    """
+
+    function: str
+    status: StepStatus
+    heights: tuple[float, ...]
+
+
 class Lane(msgspec.Struct, frozen=True):
     """The attempts on one node. `node` is None for attempts without a node."""
 
@@ -71,6 +87,8 @@ class Lane(msgspec.Struct, frozen=True):
     bars: tuple[Bar, ...]
     outages: tuple[Outage, ...] = ()
     """The times when the node was unavailable."""
+    load: tuple[LoadLayer, ...] = ()
+    """The layers from the highest to the lowest if the lane is folded, because it has too many rows."""
 
 
 class Tick(msgspec.Struct, frozen=True):
@@ -111,21 +129,35 @@ def timeline(record: RunRecord) -> Timeline:
         return node is None, places.get(node, len(places)) if node else 0, parts
 
     packed = tuple(_packed(node, lanes[node], outages(record, node, end_s)) for node in sorted(lanes, key=order))
+    if sum(lane.rows for lane in packed) > _PAGE_ROWS and end_s > 0:
+        packed = tuple(_folded(record, lane, end_s) if lane.rows > _UNFOLDED_ROWS else lane for lane in packed)
     return Timeline(end_s, packed, critical, ticks(end_s), fault_bands(record, end_s))
 
 
 def critical_path(record: RunRecord) -> tuple[StepName, ...]:
-    """Return the chain of steps that determined the duration of the run, in the order in which they ran.
+    """Return the chain of dependent steps that took the longest, in the order in which they ran.
 
-    It ends with the step that ended last. Each step is preceded by the one of its dependencies that ended last. If
-    several ended at the same time, the first one in the workflow is used. The result is empty if no step has ended.
+    More slots could not make the run shorter than this chain. A step counts from its first start until its outcome was
+    known, so the time in which it waited for a slot is left out. The result is empty if no step has ended.
     """
-    ends = {name: end for name, s in record.steps.items() if (end := _known_end(s)) is not None}
+    table, steps = record.table, list(record.steps.values())
+    edges = [(need, row) for row, needs in enumerate(table.needs) for need in needs]
+    longest: dict[int, tuple[float, int]] = {}  # The duration and the length of the chain that ends with each step.
+
+    def last_of(rows: Iterable[int]) -> int | None:
+        return max((row for row in rows if row in longest), key=longest.__getitem__, default=None)
+
+    for row in topological(len(table), edges):
+        if (end_s := _known_end(step := steps[row])) is not None:
+            starts_s = (*(attempt.started_s for attempt in step.earlier), step.started_s)
+            start_s = next((at_s for at_s in starts_s if at_s is not None), end_s)
+            before_s, count = (0.0, 0) if (need := last_of(table.needs[row])) is None else longest[need]
+            longest[row] = before_s + max(0.0, end_s - start_s), count + 1
     path: list[StepName] = []
-    candidates: Iterable[StepName] = ends
-    while step := max((c for c in candidates if c in ends), key=ends.__getitem__, default=None):
-        path.append(step)
-        candidates = record.steps[step].plan.needs
+    candidates: Iterable[int] = longest
+    while (last := last_of(candidates)) is not None:
+        path.append(table.names[last])
+        candidates = table.needs[last]
     return tuple(reversed(path))
 
 
@@ -198,6 +230,32 @@ def _packed(node: NodeName | None, bars: Sequence[Bar], outages: tuple[Outage, .
         heappush(held, (end_s, row))
         placed.append(msgspec.structs.replace(bar, row=row))
     return Lane(node, 1 + max(bar.row for bar in placed), tuple(placed), outages)
+
+
+_PAGE_ROWS = 16
+_UNFOLDED_ROWS = 3
+"""If all lanes together have more rows than a page, those with more rows than this are folded."""
+_LOAD_PARTS = 200
+
+
+def _folded(record: RunRecord, lane: Lane, end_s: float) -> Lane:
+    """Return the lane with its load."""
+    layers: dict[tuple[str, StepStatus], list[float]] = {}
+    for bar in sorted(lane.bars, key=lambda bar: _MARKED.index(bar.status) if bar.status in _MARKED else -1):
+        function = record.steps[bar.step].plan.function
+        key = ("", bar.status) if bar.status in _MARKED else (function, StepStatus.DONE)
+        parts = layers.setdefault(key, [0.0] * _LOAD_PARTS)
+        for span in bar.spans:
+            if span.kind == "running":
+                start, end = (max(0.0, at_s) / end_s * _LOAD_PARTS for at_s in (span.start_s, span.end_s))
+                for part in range(int(start), min(_LOAD_PARTS, math.ceil(end))):
+                    parts[part] += min(end, part + 1) - max(start, part)
+    load: list[LoadLayer] = []
+    heights = [0.0] * _LOAD_PARTS
+    for (name, status), parts in layers.items():
+        heights = [below + part for below, part in zip(heights, parts, strict=True)]
+        load.insert(0, LoadLayer(name, status, tuple([round(height, 2) for height in heights])))
+    return msgspec.structs.replace(lane, load=tuple(load))
 
 
 _MOST_ROWS = 12
@@ -449,11 +507,11 @@ class Chart:
     """An SVG document with a horizontal axis for the time from 0 to `end_s`, which ends at `right`."""
 
     def __init__(self, end_s: float, right: float) -> None:
-        self._end_s, self._right = end_s, right
+        self._end_s, self.right = end_s, right
         self._parts: list[str] = []
 
     def x(self, at_s: float) -> float:
-        return round(LEFT + (self._right - LEFT) * (at_s / self._end_s if self._end_s > 0 else 0.0), 1)
+        return round(LEFT + (self.right - LEFT) * (at_s / self._end_s if self._end_s > 0 else 0.0), 1)
 
     def add(self, kind: str, text: str = "", /, **attributes: float | str) -> None:
         """Add an element. An underscore in the name of an attribute stands for a hyphen, or follows a keyword."""
@@ -494,7 +552,7 @@ def timeline_svg(record: RunRecord) -> str:
     """Draw one lane per node and one bar per attempt, coloured by function, below the faults."""
     drawn, colours = timeline(record), _colours(record)
     lanes_top = fault_rows(drawn.faults) * _FAULT_ROW + 16 if drawn.faults else 4
-    bottom = lanes_top + sum(lane.rows * ROW + 8 for lane in drawn.lanes)
+    bottom = lanes_top + sum(_height(lane) + 8 for lane in drawn.lanes)
     chart = Chart(drawn.end_s, WIDTH - 16)
     chart.axis(0, bottom)
     if drawn.faults:
@@ -502,9 +560,27 @@ def timeline_svg(record: RunRecord) -> str:
     top = lanes_top
     for lane in drawn.lanes:
         _draw_lane(chart, record, lane, top, colours)
-        top += lane.rows * ROW + 8
-    chart.legend({line(function): colour for function, colour in list(colours.items())[:6]}, bottom + 40)
+        top += _height(lane) + 8
+    marked = {layer.status for lane in drawn.lanes for layer in lane.load if not layer.function}
+    legend = {line(function): colour for function, colour in list(colours.items())[: 6 - len(marked)]}
+    chart.legend(legend | {str(s): PALETTE[s].light.stroke for s in _MARKED if s in marked}, bottom + 40)
     return chart.document(bottom + 48, "Timeline")
+
+
+def _height(lane: Lane) -> int:
+    return (_UNFOLDED_ROWS if lane.load else lane.rows) * ROW
+
+
+def _draw_load(chart: Chart, lane: Lane, top: float, colours: Mapping[str, str]) -> None:
+    chart.add("text", f"up to {lane.rows:,} at once", x=0, y=top + 30)
+    bottom, part_px = top + _height(lane), (chart.right - LEFT) / _LOAD_PARTS
+    for layer in lane.load:
+        pieces, parts = [], 0
+        for y, run in groupby(round(bottom - height / lane.rows * _height(lane)) for height in layer.heights):
+            parts += len(list(run))
+            pieces.append(f"V{y}H{LEFT + parts * part_px:.0f}")
+        colour = colours[layer.function] if layer.function else PALETTE[layer.status].light.stroke
+        chart.add("path", d=f"M{LEFT} {bottom:g}{''.join(pieces)}V{bottom:g}Z", fill=colour)
 
 
 def _draw_faults(chart: Chart, bands: Sequence[FaultBand], bottom: float) -> None:
@@ -520,7 +596,7 @@ def _draw_faults(chart: Chart, bands: Sequence[FaultBand], bottom: float) -> Non
 
 
 def _draw_lane(chart: Chart, record: RunRecord, lane: Lane, top: float, colours: Mapping[str, str]) -> None:
-    height = lane.rows * ROW + 2
+    height = _height(lane) + 2
     chart.label("no node" if lane.node is None else line(lane.node), top)
     chart.add("path", class_="g", d=f"M0 {top + height:g}H{WIDTH}")
     for outage in lane.outages:
@@ -531,6 +607,9 @@ def _draw_lane(chart: Chart, record: RunRecord, lane: Lane, top: float, colours:
         # The bars of a paused node would cover the text.
         if outage.kind != "paused" and text_width(outage.kind, _TEXT_PX) < right - x - 8:
             chart.add("text", outage.kind, class_="o", x=right - 4, y=top + height - 3)
+    if lane.load:
+        _draw_load(chart, lane, top, colours)
+        return
     # A single path per style keeps the file small. Waiting comes first, because another bar of the row may cover it.
     lines: dict[tuple[int, str, str], list[str]] = {}
     bars: list[tuple[Bar, float, float]] = []

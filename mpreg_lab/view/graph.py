@@ -18,9 +18,9 @@ from mpreg_lab.workflow.text import plain
 
 from .charts import INK, ink_on
 from .layout import Box, Direction, Edge, Layout, Point, Size, depths, extended, layers, layout, topological
-from .legend import LOOKS, Shape, State, explained, tally
+from .legend import EARLIER_OUTDATED, LOOKS, Shape, State, explained, shown_states, tally
 from .outlook import Freshness
-from .style import BOLD, MARK_PATH, counted, function_colours, line, shorten, shorten_end, state_css, text_width, wrap
+from .style import BOLD, counted, function_colours, line, shorten_end, state_css, text_width, wrap
 from .values import Argument, arguments
 
 # --- boxes --------------------------------------------------------------------------------------------------------
@@ -140,6 +140,8 @@ _WIDTHS = (140.0, 172.0, 204.0)
 _NARROW_WIDTHS = (92.0, 108.0, 124.0, 140.0, 156.0, 172.0, 188.0, 204.0)
 """The same for each layer, in a graph that would otherwise be wider than the page."""
 _NARROW_GAP = 28.0
+_MEMBER_PX = 124.0
+"""The minimum width of a step of an expanded fan-out, whose name is displayed above it."""
 _HEIGHT = 44.0
 """The minimum height of a box."""
 _ABOVE_TEXT = 14.0
@@ -334,6 +336,7 @@ class _Content(msgspec.Struct, frozen=True):
     below: tuple[str, ...]
     columns: int = 0
     rows: int = 0
+    least_px: float = 0.0
 
     def lines(self, width: float) -> tuple[str, ...]:
         return wrap(self.name, width - TEXT_LEFT - (_SIGN_PX if self.columns else _TEXT_RIGHT), LABEL_PX * BOLD)
@@ -341,6 +344,8 @@ class _Content(msgspec.Struct, frozen=True):
     def fits(self, width: float) -> bool:
         """Return whether the name is neither shortened nor broken within a word, and the lines below are whole."""
         first, *second = self.lines(width)
+        if width < self.least_px:
+            return False
         if second and (first + second[0]).replace(" ", "") != self.name.replace(" ", ""):
             return False
         if second and first[-1:].isalnum() and self.name[len(first) : len(first) + 1].isalnum():
@@ -385,8 +390,9 @@ def _content(record: RunRecord, box: Fold) -> _Content:
     elif name.startswith(below):  # A call without a name of its own: `load`, `load 2`.
         below = ""
     lines = below, "@ " + ", ".join(resources[:3]) if resources else ""
+    least_px = _MEMBER_PX if len(plans) == 1 and box.name.endswith("]") else 0.0
     grid = _grid(record, box) if len(plans) > 1 else (0, 0)
-    return _Content(line(name, 500), tuple(line(text, 500) for text in lines if text), *grid)
+    return _Content(line(name, 500), tuple(line(text, 500) for text in lines if text), *grid, least_px)
 
 
 def _grid(record: RunRecord, box: Fold) -> tuple[int, int]:
@@ -491,7 +497,7 @@ def svg(scene: Scene, record: RunRecord, *, title: str = "Workflow", states: Seq
     Args:
         states: The state of each step. None: its status in the record.
     """
-    states = record.table.status if states is None else states
+    states = shown_states(record) if states is None else states
     total = Counter(states)
     legend, legend_px = _svg_legend(explained(total), scene.height + _LEGEND_PX, any(n.tiles for n in scene.nodes))
     width = _number(max(scene.width, legend_px) + 2 * _MARGIN)
@@ -589,18 +595,18 @@ def _svg_tiles(tiles: Tiles, of_steps: Sequence[State]) -> Iterable[str]:
             yield f'<path class="{kind}" stroke-width="{size:.4g}" stroke-dasharray="{dashes}" d="{path}"/>'
 
 
-def _svg_legend(states: Sequence[State], bottom: float, has_tiles: bool) -> tuple[list[str], float]:
+def _svg_legend(texts: Mapping[State, str], bottom: float, has_tiles: bool) -> tuple[list[str], float]:
     """Return the elements of the legend, and its width."""
     parts: list[str] = []
     x = 0.0
-    for state in states:
+    for state, text in texts.items():
         parts.append(_svg_mark(state, (x, bottom - 14)))
         x += 19
         if has_tiles:
             parts += _svg_tiles(Tiles(x, bottom - 11, 1, _TILE_PX - 2, 2.0, 1), [state])
             x += 15
-        parts.append(f'<text class="n" x="{_number(x)}" y="{_number(bottom - 2)}">{LOOKS[state].text}</text>')
-        x += text_width(LOOKS[state].text, SUBLABEL_PX) + 16
+        parts.append(f'<text class="n" x="{_number(x)}" y="{_number(bottom - 2)}">{text}</text>')
+        x += text_width(text, SUBLABEL_PX) + 16
     return parts, x
 
 
@@ -618,6 +624,7 @@ def _states(counts: Counter[State]) -> str:
 
 # --- the data of the live view ------------------------------------------------------------------------------------
 
+LIVE_STATES: tuple[State, ...] = (*StepStatus, Freshness.OUTDATED)
 _ARGUMENT_CHARS = 100_000
 """The approximate maximum number of characters for the arguments of all steps."""
 _AROUND, _ABOVE = 8.0, 19.0
@@ -670,15 +677,16 @@ class Picture(Scene, frozen=True):
     Attributes:
         text_left: The distance in px between the left border of a box and its text.
         line_px: The height of a line of text.
+        marks, shapes, legend: The Look of each status, and of `outdated` results of earlier runs.
     """
 
     text_left: float
     line_px: float
     folds: list[PictureFold]
     steps: list[PictureStep]
-    marks: dict[StepStatus, str]
-    shapes: dict[StepStatus, Shape]
-    legend: dict[StepStatus, str]
+    marks: dict[str, str]
+    shapes: dict[str, Shape]
+    legend: dict[str, str]
 
 
 def picture(record: RunRecord, workflow: Workflow | None = None, scene: Drawing | None = None) -> dict[str, Any]:
@@ -705,9 +713,9 @@ def picture(record: RunRecord, workflow: Workflow | None = None, scene: Drawing 
                 if len(fold.steps) <= _MOST_BOXES - PAGE_BOXES
             ],
             steps=_steps(record, workflow),
-            marks=MARK_PATH,
-            shapes={status: LOOKS[status].shape for status in StepStatus},
-            legend={status: LOOKS[status].text for status in StepStatus},
+            marks={state: LOOKS[state].mark for state in LIVE_STATES},
+            shapes={state: LOOKS[state].shape for state in LIVE_STATES},
+            legend={**{status: LOOKS[status].text for status in StepStatus}, Freshness.OUTDATED: EARLIER_OUTDATED},
         )
     )
     return values
@@ -715,7 +723,7 @@ def picture(record: RunRecord, workflow: Workflow | None = None, scene: Drawing 
 
 def _fold(fold: Fold, nodes: set[int], scene: Scene) -> PictureFold:
     label = f"{line(fold.name)} \N{MULTIPLICATION SIGN}{len(fold.steps)}"
-    label = shorten(label, min(scene.nodes[i].width for i in nodes) - _BESIDE_LABEL, SUBLABEL_PX)
+    label = shorten_end(label, min(scene.nodes[i].width for i in nodes) - _BESIDE_LABEL, SUBLABEL_PX)
     frame = None if len(nodes) == 1 else _frame(nodes, scene)
     return PictureFold(fold.name, label, fold.steps, len(nodes) == 1, frame)
 

@@ -14,12 +14,16 @@ from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepStat
 from mpreg_lab.workflow.text import plain, whole
 
 from .charts import FAULT_MARK, latency_svg, timeline_svg, when
+from .failures import FailureGroup, failure_groups
+from .full_tables import MOST_COLUMNS, MOST_ROWS, full_table
 from .graph import page_scene, svg
+from .legend import shown_states
 from .outlook import FRESHNESS_MARK, Outlook, reason_rows
+from .reasons import reason_of, reasons_line
 from .state import headline, planned
 from .style import MARK, clip, counted, duration, line, listed
 from .tables import data_frame, event_rows, labelled_results
-from .values import POLICY, Preview, data_uri, is_picture, rendered, result_preview
+from .values import PICTURES, POLICY, Preview, data_uri, is_picture, rendered, result_preview
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -50,15 +54,33 @@ _PAGE = """<!doctype html>
 _STYLE = (
     ":root{color-scheme:light dark}"
     "body{max-width:960px;margin:24px auto;padding:0 16px;font:14px/1.5 system-ui,sans-serif}"
-    "img{max-width:100%}iframe{width:100%;border:0}th,td{padding:2px 16px 2px 0}"
+    "h1{margin:0;font-size:22px}header{margin-bottom:12px}header p{margin:0;opacity:.7}"
+    "header pre{padding:8px 10px;border-radius:4px;background:rgb(128 128 128/12%);overflow:auto}"
+    "img{max-width:100%}iframe{width:100%;border:0}table{border-collapse:collapse;font-variant-numeric:tabular-nums}"
+    "th,td{padding:2px 16px 2px 0;border-bottom:1px solid rgb(128 128 128/25%)}"
+    "th{position:sticky;top:0;background:Canvas}"
+    "@media print{div{max-height:none!important}}"
 )
+_OPEN_LINES = 15
+"""A longer source is collapsed."""
 
 
-def run_page(record: RunRecord, results: Mapping[str, object]) -> str:
-    """Return an HTML document that shows a run and its results, with tables and figures. It needs no other files."""
-    title = line(record.name) or "Workflow"
-    body = run_html(record, results, rich=True)
-    return _PAGE.format(policy=escape(POLICY), title=escape(title), style=_STYLE, body=body)
+def run_page(record: RunRecord, results: Mapping[str, object], source: str = "") -> str:
+    """Return an HTML document that shows a run and its results, with tables and figures. It needs no other files.
+
+    Args:
+        source: The text of the workflow. May be empty.
+    """
+    title = escape(line(record.name) or "Workflow")
+    head = [f"<h1>{title}</h1>"]
+    if record.began_at is not None:
+        began = datetime.fromtimestamp(int(record.began_at), UTC).astimezone()
+        head.append(f'<p>Run on <time datetime="{began.isoformat()}">{began:%Y-%m-%d at %H:%M %Z}</time></p>')
+    if text := plain(source).strip("\n"):
+        is_open = " open" * (text.count("\n") < _OPEN_LINES)
+        head.append(f"<details{is_open}><summary>Source</summary><pre>{escape(text)}</pre></details>")
+    body = f"<header>{''.join(head)}</header>{run_html(record, results, rich=True)}"
+    return _PAGE.format(policy=escape(POLICY), title=title, style=_STYLE, body=body)
 
 
 def run_html(
@@ -76,7 +98,7 @@ def run_html(
         results: The results to show, by name of step or group.
         begun: False if the record is the plan of a run that has not started.
         rich: Whether each result is displayed in its own way, with tables and figures. Otherwise, results are shown as
-            previews to save space, except the last one if it is a figure.
+            previews to save space, except figures.
         outlook: Which steps would run, if the run has not begun.
 
     Returns:
@@ -85,20 +107,17 @@ def run_html(
     """
     steps = list(record.steps.values())
     labelled = labelled_results(record, results)
-    last = next(reversed(labelled), None)
+    failures = failure_groups(record)
     took = "" if record.duration_s is None else f" {timing(duration(record.duration_s))}"
     head = outlook.headline if outlook else headline(record) if begun else planned(record)
     parts = [
         f"<div><b>{escape(head)}</b>{took}</div>",
+        _why(record) if begun else "",
         _graph(record, outlook) if steps else "",
         _reasons(record, outlook.reasons) if outlook else "",
-        *(_error(record, step) for step in record.failed[:_RESULTS]),
-        *(
-            _rich_result(name, value)
-            if rich or (name == last and is_picture(value))
-            else _result(name, result_preview(value, _TEXT))
-            for name, value in islice(labelled.items(), _RESULTS)
-        ),
+        *(_error(record, group) for group in failures[:_RESULTS]),
+        _more(len(failures) - _RESULTS, "error"),
+        *(_shown(name, value, rich=rich) for name, value in islice(labelled.items(), _RESULTS)),
         _more(len(results) - _RESULTS, "result"),
         _steps_table(record, steps, outlook),
         _printed(record, steps),
@@ -116,10 +135,16 @@ def timing(text: str) -> str:
 
 
 def _graph(record: RunRecord, outlook: Outlook | None) -> str:
-    states = outlook.states if outlook else record.table.status
+    states = outlook.states if outlook else shown_states(record)
     told = listed((f"{line(name)} {state}" for name, state in zip(record.table.names, states, strict=True)), 50, "step")
     picture = data_uri(svg(page_scene(record), record, states=states))
     return f'<div style="margin-top:4px"><img alt="Dependency graph: {escape(told)}" src="{picture}"></div>'
+
+
+def _why(record: RunRecord) -> str:
+    # The time that the cache has saved differs between runs.
+    reasons, saved, time = reasons_line(record).partition("the cache saved ")
+    return f"<div>{_with_code(reasons)}{saved}{time and timing(time)}</div>" if reasons or saved else ""
 
 
 def _reasons(record: RunRecord, reasons: Sequence[str]) -> str:
@@ -134,12 +159,11 @@ def _with_code(text: str) -> str:
     return re.sub(r"`([^`]+)`", r"<code>\1</code>", escape(text))
 
 
-def _error(record: RunRecord, step: StepRecord) -> str:
-    failure = step.failure
-    if failure is None:
-        return ""
-    head = f"{MARK[StepStatus.FAILED]} {escape(line(record.title(step.name)))}</b> {escape(line(failure.type_name))}: "
+def _error(record: RunRecord, group: FailureGroup) -> str:
+    name, failure = record.table.names[group.steps[0]], record.table.failure[group.steps[0]]
+    head = f"{MARK[StepStatus.FAILED]} {escape(line(record.title(name)))}</b> {escape(line(failure.type_name))}: "
     text = f'<div style="margin-top:8px"><b>{head}{escape(clip(plain(failure.message), _TEXT))}</div>'
+    text += f'<div style="white-space:pre-wrap">{escape(chr(10).join(group.others))}</div>' if group.others else ""
     return text + (_folded("Traceback", _pre(plain(failure.traceback)[-_TEXT:])) if failure.traceback else "")
 
 
@@ -148,15 +172,24 @@ def _titled(name: str, preview: Preview, body: str) -> str:
     return f'<div style="margin-top:8px"><b>{escape(line(name))}</b> <small>{escape(about)}</small></div>{body}'
 
 
-def _result(name: str, preview: Preview) -> str:
+def _shown(name: str, value: object, *, rich: bool) -> str:
+    if rich and (table := full_table(value)) is not None:
+        limit = f"A report shows the first {MOST_ROWS:,} rows and {MOST_COLUMNS} columns of a table."
+        return _result(name, table, limit) + _pictures(name, value)
+    if rich or is_picture(value):
+        return _rich_result(name, value)
+    return _result(name, result_preview(value, _TEXT)) + _pictures(name, value)
+
+
+def _result(name: str, preview: Preview, cut: str = "Only the beginning is shown.") -> str:
     if preview.kind == "text":
         body = _pre(preview.text)
     else:
         align = ["right" if number else "left" for number in preview.numeric]
         body = html_table(preview.columns, (map(escape, row) for row in preview.rows), align)
-        if len(preview.rows) > _UNSCROLLED:
+        if len(preview.rows) > _UNSCROLLED or len(preview.columns) > _UNSCROLLED:
             body = f'<div style="max-height:380px;overflow:auto">{body}</div>'
-    return _titled(name, preview, body + "<small>Only the beginning is shown.</small>" * preview.cut)
+    return _titled(name, preview, body + f"<small>{cut}</small>" * preview.cut)
 
 
 def _rich_result(name: str, value: object) -> str:
@@ -167,14 +200,17 @@ def _rich_result(name: str, value: object) -> str:
     if shown.html:
         frame = f'<iframe sandbox height="{shown.height_px}" srcdoc="{escape(shown.html)}"></iframe>'
         return _titled(name, shown.preview, frame)
-    pictures = (rendered(picture).image for picture in islice(_pictures_in(value), _RESULTS))
-    images = "".join(f'<img alt="{escape(line(name))}" src="{picture}">' for picture in pictures if picture)
-    return _result(name, shown.preview) + images
+    return _result(name, shown.preview) + _pictures(name, value)
+
+
+def _pictures(name: str, value: object) -> str:
+    pictures = (rendered(picture).image for picture in islice(_pictures_in(value), PICTURES))
+    return "".join(f'<img alt="{escape(line(name))}" src="{picture}">' for picture in pictures if picture)
 
 
 def _pictures_in(value: object) -> Iterator[object]:
     """Yield the figures and images in a list, such as the results of a fan-out with their parameters."""
-    for item in value if isinstance(value, (list, tuple)) else ():
+    for item in value[:PICTURES] if isinstance(value, (list, tuple)) else ():
         yield from filter(is_picture, item.values() if isinstance(item, Mapping) else (item,))
 
 
@@ -223,7 +259,7 @@ def _steps_table(record: RunRecord, steps: list[StepRecord], outlook: Outlook | 
         # The node can differ between runs, because it depends on which node was free.
         "Node": ["" if step.node is None else timing(line(step.node)) for step in shown],
         "Attempts": [str(step.attempts or "") for step in shown],
-        "Why": [escape(line(reason, 200)) for reason in outlook.reasons[:_STEPS]] if outlook else [],
+        "Why": [_with_code(line(why, 200)) for why in (outlook.reasons[:_STEPS] if outlook else map(reason_of, shown))],
     }
     columns = {name: cells for name, cells in every.items() if any(cells)}
     align = ["right" if name == "Attempts" else "left" for name in columns]

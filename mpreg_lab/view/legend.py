@@ -10,7 +10,7 @@ from typing import Literal
 
 import msgspec
 
-from mpreg_lab.workflow.record import StepStatus
+from mpreg_lab.workflow.record import RunRecord, StepStatus
 
 from .outlook import FRESHNESS_MARK_PATH, FRESHNESS_PALETTE, Freshness
 from .style import MARK_PATH, PALETTE, Colours, text_width
@@ -56,10 +56,31 @@ LOOKS: dict[State, Look] = {
 }
 
 
-def explained(states: Collection[State]) -> list[State]:
-    """Return the states for the legend of a picture. Empty unless it shows which steps need not run."""
-    needed = any(state in HOLLOW or isinstance(state, Freshness) for state in states)
-    return [state for state in LOOKS if state in states] if needed else []
+EARLIER_OUTDATED = "outdated result of an earlier run"
+
+
+def outdated_results(record: RunRecord) -> list[int]:
+    """Return the rows of results of earlier runs whose code or files have changed since."""
+    table = record.table
+    return [row for row, note in table.cache.items() if note.is_outdated and table.status[row] is StepStatus.REUSED]
+
+
+def shown_states(record: RunRecord) -> list[State]:
+    """Return the state in which each step of a run is drawn."""
+    states: list[State] = list(record.table.status)
+    for row in outdated_results(record):
+        states[row] = Freshness.OUTDATED
+    return states
+
+
+def explained(states: Collection[State]) -> dict[State, str]:
+    """Return the texts for the legend of a picture. Empty unless it shows which steps need not run."""
+    if not any(state in HOLLOW or isinstance(state, Freshness) for state in states):
+        return {}
+    texts = {state: look.text for state, look in LOOKS.items() if state in states}
+    if Freshness.OUTDATED in texts and any(isinstance(state, StepStatus) for state in states):
+        texts[Freshness.OUTDATED] = EARLIER_OUTDATED
+    return texts
 
 
 def tally(counts: Mapping[State, int], limit_px: float, size_px: float) -> str:

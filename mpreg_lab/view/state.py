@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from itertools import groupby
+from heapq import nlargest
+from itertools import groupby, islice
 from statistics import fmean
 from typing import Any
 
@@ -16,11 +17,14 @@ from mpreg_lab.workflow.record import Attempt, Progress, RunRecord, RunStatus, S
 from mpreg_lab.workflow.text import plain
 
 from .charts import Latency, Timeline, fault_before, latency, timeline
+from .failures import FailureGroup, failure_groups
 from .graph import box_tally, group_status
 from .layout import neighbours, topological
+from .legend import outdated_results
+from .reasons import cache_texts, changed_lines, reason_of, reasons_line
 from .style import clip, counted, line
 from .tables import EventRow, attempts, event_rows, labelled_results, results_of_steps, usage_texts
-from .values import Preview, result_preview
+from .values import PICTURES, Preview, is_picture, result_preview
 
 _TEXT_LIMIT = 400_000
 """The approximate maximum number of characters of all steps, and of all results, in one message to a widget."""
@@ -88,6 +92,8 @@ class RunState(msgspec.Struct, frozen=True):
     """The progress that running steps have reported, by the index of the step as a string."""
     folded: dict[str, StepStatus]
     tallies: dict[str, str]
+    outdated: list[int]
+    """The rows of results of earlier runs that are outdated."""
 
 
 class AttemptDetail(msgspec.Struct, frozen=True):
@@ -126,14 +132,25 @@ class StepDetail(msgspec.Struct, frozen=True, omit_defaults=True):
     usage: tuple[tuple[str, str], ...] = ()
     """The title and the text of each known field of `Usage`."""
     result: Preview | None = None
+    why: str = ""
+    """Why the step ran although it uses the cache."""
+    cache: tuple[tuple[str, str], ...] = ()
+    """The title and the text of each fact about its use of the cache."""
+    changes: str = ""
+    """The lines of code that have changed since it last ran."""
 
 
 class Result(msgspec.Struct, frozen=True):
-    """A result that the run returned. `key` is the name of the step or group, and `name` its printable form."""
+    """A result that the run returned. `key` is the name of the step or group, and `name` its printable form.
+
+    Attributes:
+        pictures: The rows of its first steps whose results are figures or images.
+    """
 
     name: str
     key: str
     preview: Preview
+    pictures: list[int]
 
 
 class RunDetail(msgspec.Struct, frozen=True):
@@ -141,12 +158,16 @@ class RunDetail(msgspec.Struct, frozen=True):
 
     Attributes:
         steps: The details of the steps, by index as a string. Steps without details are omitted.
+        reasons: Why steps ran, for the header. Empty if the run uses no cache.
         results: The first 50 results.
+        failures: The first 50 groups of equal errors.
         events: The last 500 events. `earlier_events` is the number of omitted ones.
     """
 
     steps: dict[str, StepDetail]
+    reasons: str
     results: list[Result]
+    failures: list[FailureGroup]
     timeline: Timeline
     latency: Latency
     events: tuple[EventRow, ...]
@@ -185,6 +206,7 @@ def state(
             ),
             progress={str(key): Progress(p.share, line(p.text, 80)) for key, p in record.table.progress.items()},
             folded={str(box): group_status(inside) for box, inside in boxes.items()},
+            outdated=outdated_results(record),
             tallies={str(box): box_tally(inside, widths[box]) for box, inside in boxes.items() if widths},
         )
     )
@@ -200,7 +222,12 @@ def detail(record: RunRecord, results: Mapping[str, object]) -> dict[str, Any]:
     return _plain_json(
         RunDetail(
             steps={str(i): found for i, found in steps if found is not None},
-            results=[Result(line(n), n, result_preview(v, 4000)) for n, v in list(shown.items())[:_RESULTS]],
+            reasons=reasons_line(record),
+            results=[
+                Result(line(name), name, result_preview(value, 4000), _pictures(record, name, of_step))
+                for name, value in islice(shown.items(), _RESULTS)
+            ],
+            failures=failure_groups(record)[:_RESULTS],
             timeline=timeline(record),
             latency=latency(record),
             events=tuple(
@@ -211,9 +238,14 @@ def detail(record: RunRecord, results: Mapping[str, object]) -> dict[str, Any]:
     )
 
 
+def _pictures(record: RunRecord, name: str, results: Mapping[str, object]) -> list[int]:
+    steps = [step for step in islice(record.members(StepName(name)), PICTURES) if is_picture(results.get(step))]
+    return [record.table.names.index(step) for step in steps]
+
+
 def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, object], limit: int) -> StepDetail | None:
     has_result, usage = step.name in results, usage_texts(step)
-    if not (step.failure or step.because or step.printed or step.earlier or usage or has_result):
+    if not (step.failure or step.because or step.printed or step.earlier or usage or has_result or step.cache):
         return None
     text, failure = plain(step.printed), None
     if step.failure is not None:
@@ -230,6 +262,9 @@ def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, obje
         printed_chars=len(text) if len(text) > limit else 0,
         attempts=tuple(_attempt(record, *each) for each in attempts(step)) if step.earlier else (),
         usage=usage,
+        why=reason_of(step),
+        cache=tuple([(title, clip(text, limit)) for title, text in cache_texts(step)]),
+        changes=clip(changed_lines(step), limit),
         result=result_preview(results[step.name], limit) if has_result else None,
     )
 
@@ -257,8 +292,10 @@ def _plain_json(struct: msgspec.Struct) -> dict[str, Any]:
     return values
 
 
-_MOST_STEPS = 10_000
-"""Larger runs are not estimated, because that would take longer than the interval between two updates."""
+_RECENT = 200
+"""The pace of a function is measured over its last steps, at most this many."""
+_ROUNDS = 4
+"""It is only measured after each slot has ended about this many steps, because steps tend to end in bursts."""
 
 
 class Estimate(msgspec.Struct, frozen=True):
@@ -276,28 +313,51 @@ class Estimate(msgspec.Struct, frozen=True):
 def estimate(record: RunRecord) -> Estimate | None:
     """Estimate the remaining time. None if the run has ended, or if no remaining function has a measured duration.
 
-    Each step is assumed to take the average time of its function. The estimate is the duration of the longest remaining
-    chain, or the total remaining work divided by the maximum number of parallel steps so far, whichever is longer.
+    Each step is assumed to take the average time of its function. The estimate is the longest of three times: the
+    longest remaining chain, the remaining work divided by the maximum number of parallel steps so far, and the time
+    that the remaining steps of a function need at its recent pace. The pace includes rate limits and overhead.
     """
-    steps = record.steps.values()
-    if record.status is not RunStatus.RUNNING or len(steps) > _MOST_STEPS:
+    if record.status is not RunStatus.RUNNING:
         return None
-    runs: dict[FunctionName, list[float]] = {}
-    for step in steps:
-        if step.status is StepStatus.DONE and step.ran_s is not None:
-            runs.setdefault(step.plan.function, []).append(step.ran_s)
-    mean_s = {function: fmean(ran_s) for function, ran_s in runs.items()}
-    rest = [step for step in steps if not step.status.ended]
-    left_s = {}
-    for step in rest:
-        if step.plan.function in mean_s:
-            is_running = step.status is StepStatus.RUNNING and step.started_s is not None
-            passed_s = record.now_s - (step.started_s or 0.0) if is_running else 0.0
-            left_s[step.name] = max(0.0, mean_s[step.plan.function] - passed_s)
+    table = record.table
+    ran_s: dict[FunctionName, list[float]] = {}
+    ends_s: dict[FunctionName, list[float]] = {}
+    rest: list[int] = []
+    for row, status in enumerate(table.status):
+        started_s, ended_s = table.started_s[row], table.ended_s[row]
+        if status is StepStatus.DONE and started_s is not None and ended_s is not None:
+            ran_s.setdefault(table.functions[row], []).append(max(0.0, ended_s - started_s))
+            ends_s.setdefault(table.functions[row], []).append(ended_s)
+        elif not status.ended:
+            rest.append(row)
+    mean_s = {function: fmean(times_s) for function, times_s in ran_s.items()}
+    left_s: dict[int, float] = {}
+    for row in rest:
+        if (usual_s := mean_s.get(table.functions[row])) is not None:
+            started_s = table.started_s[row] if table.status[row] is StepStatus.RUNNING else None
+            left_s[row] = max(0.0, usual_s - (0.0 if started_s is None else record.now_s - started_s))
     if not left_s:
         return None
-    work_s = sum(left_s.values()) / max(1, most_at_once(steps, record.now_s))
-    return Estimate(max(work_s, _longest_chain_s(rest, left_s)), record.can_grow or len(left_s) < len(rest))
+    at_once = max(1, most_at_once(record.steps.values(), record.now_s))
+    waiting = Counter(table.functions[row] for row in left_s)
+    paced_s = max(count * _pace_s(ends_s[function], at_once) for function, count in waiting.items())
+    longest_s = max(sum(left_s.values()) / at_once, _longest_chain_s(table.needs, rest, left_s), paced_s)
+    return Estimate(longest_s, record.can_grow or len(left_s) < len(rest))
+
+
+def time_left(record: RunRecord) -> float | None:
+    """Return the estimated seconds from the last change of a run to its end. 0 if it has ended, None if unknown."""
+    if record.status is not RunStatus.RUNNING:
+        return 0.0
+    return None if (found := estimate(record)) is None else found.left_s
+
+
+def _pace_s(ends_s: Sequence[float], at_once: int) -> float:
+    """Return the mean time between the ends of recent steps. 0 if too few have ended."""
+    if len(ends_s) < max(10, _ROUNDS * at_once):
+        return 0.0
+    recent = nlargest(max(_RECENT, _ROUNDS * at_once), ends_s)
+    return (recent[0] - recent[-1]) / (len(recent) - 1)
 
 
 def most_at_once(steps: Collection[StepRecord], now_s: float) -> int:
@@ -313,13 +373,13 @@ def most_at_once(steps: Collection[StepRecord], now_s: float) -> int:
     return most
 
 
-def _longest_chain_s(rest: Sequence[StepRecord], left_s: Mapping[StepName, float]) -> float:
-    number = {step.name: i for i, step in enumerate(rest)}
-    links = [(number[need], i) for i, step in enumerate(rest) for need in step.plan.needs if need in number]
+def _longest_chain_s(needs: Sequence[Sequence[int]], rest: Sequence[int], left_s: Mapping[int, float]) -> float:
+    number = {row: i for i, row in enumerate(rest)}
+    links = [(number[need], i) for i, row in enumerate(rest) for need in needs[row] if need in number]
     up, _ = neighbours(len(rest), links)
     end_s = [0.0] * len(rest)
     for i in topological(len(rest), links):
-        end_s[i] = max((end_s[u] for u in up[i]), default=0.0) + left_s.get(rest[i].name, 0.0)
+        end_s[i] = max((end_s[u] for u in up[i]), default=0.0) + left_s.get(rest[i], 0.0)
     return max(end_s, default=0.0)
 
 

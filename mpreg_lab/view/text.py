@@ -7,6 +7,7 @@ import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from itertools import chain, islice
+from textwrap import wrap
 
 import msgspec
 
@@ -14,8 +15,10 @@ from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus, consequ
 from mpreg_lab.workflow.text import plain
 
 from .charts import FAULT_MARK, fault_before, latency, timeline, when
+from .failures import FailureGroup, failure_groups
 from .graph import Fold, boxes, edges_between, folds, group_status
 from .layout import Edge, layers, neighbours
+from .reasons import reasons_line
 from .state import headline
 from .style import ANSI, MARK, clip, counted, duration, line, listed
 from .tables import labelled_results
@@ -38,9 +41,9 @@ def run_text(record: RunRecord, results: Mapping[str, object], width: int = 80, 
     width = max(60, width)
     took = "" if record.duration_s is None else f" in {duration(record.duration_s)}"
     sections = [
-        [headline(record) + took],
+        [headline(record) + took, *wrap(reasons_line(record), width)],
         _graph(record, width),
-        *(_error(record, step, width) for step in record.failed),
+        *(_error(record, group, width) for group in failure_groups(record)),
         *(
             _result(name, result_preview(value), width)
             for name, value in islice(labelled_results(record, results).items(), 20)
@@ -136,15 +139,15 @@ def _faults(record: RunRecord, width: int) -> list[str]:
     return [_painted("Faults", "2"), *(clip(text, width) for text in lines), *more]
 
 
-def _error(record: RunRecord, step: StepRecord, width: int) -> list[str]:
-    if step.failure is None:
-        return []
+def _error(record: RunRecord, group: FailureGroup, width: int) -> list[str]:
+    step = StepRecord(record.table, group.steps[0])
+    assert step.failure is not None
     kind, where = line(step.failure.type_name), "" if step.node is None else f" on {line(step.node)}"
     head = _painted(f"{MARK[StepStatus.FAILED]} {line(record.title(step.name))} failed{where}", ANSI[StepStatus.FAILED])
     head += f", after {blame}" if (blame := fault_before(record, step)) else ""
     trace = plain(step.failure.traceback).rstrip().splitlines()
     message = plain(f"{kind}: {step.failure.message}").splitlines()
-    return [head, *(f"  {clip(text, width - 2)}" for text in (trace[-20:] if trace else message[:20]))]
+    return [head, *(f"  {clip(text, width - 2)}" for text in (*(trace[-20:] or message[:20]), *group.others))]
 
 
 def _result(name: str, preview: Preview, width: int) -> list[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import re
 import reprlib
+import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from io import BytesIO
 from itertools import groupby, islice
@@ -32,6 +33,8 @@ _CELL = 80
 _COLUMNS = 12
 _ROWS = 10
 _SWEEP_ROWS = 200
+PICTURES = 12
+"""The most figures that are shown of one fan-out."""
 
 
 class Preview(msgspec.Struct, frozen=True):
@@ -91,13 +94,20 @@ def result_preview(value: object, limit: int = 2000) -> Preview:
 
 def is_rich(value: object) -> bool:
     """Return whether the value has an HTML or image representation."""
-    return any(callable(getattr(type(value), name, None)) for name in ("savefig", *RICH_METHODS.values()))
+    names = ("savefig", *RICH_METHODS.values())
+    return _is_axes(value) or any(callable(getattr(type(value), name, None)) for name in names)
 
 
 def is_picture(value: object) -> bool:
     """Return whether the value is a figure or an image."""
     names = ("savefig", *(name for kind, name in RICH_METHODS.items() if kind.startswith("image/")))
-    return any(callable(getattr(type(value), name, None)) for name in names)
+    return _is_axes(value) or any(callable(getattr(type(value), name, None)) for name in names)
+
+
+def _is_axes(value: object) -> bool:
+    """Return whether the value is a plot of matplotlib, as `DataFrame.plot` and seaborn return it."""
+    axes = getattr(sys.modules.get("matplotlib.axes"), "Axes", None)
+    return axes is not None and issubclass(type(value), axes)
 
 
 def encodable(value: Any) -> Any:
@@ -302,6 +312,8 @@ def _bundle(value: object) -> Mapping[str, str | bytes]:
     """Return the representations by MIME type, like IPython does. Matplotlib figures must be rendered explicitly."""
     if isinstance(value, type):
         return {}
+    if _is_axes(value):
+        value = value.figure.figure  # type: ignore[attr-defined]  # Twice, because the first may be a subfigure.
     found: dict[str, Any] = {}
     bundle = getattr(value, RICH_METHODS[""], None)
     if callable(bundle):

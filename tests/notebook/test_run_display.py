@@ -132,6 +132,31 @@ def test_a_run_from_a_step_on_takes_the_place_of_the_first(cluster: LocalCluster
     assert first.results == {"two": 2}
 
 
+def test_the_failed_steps_run_again_from_the_view(cluster: LocalCluster):
+    calls: list[int] = []
+
+    @cluster.function
+    def flaky(item: int) -> int:
+        calls.append(item)
+        if item % 2 and calls.count(item) == 1:
+            raise OSError("busy")
+        return item
+
+    steps = [Step(f"s{i}", "flaky", (i,)) for i in range(4)]
+    steps.append(Step("all", "echo", ([Ref(step.name) for step in steps],)))
+    names = {"run": cluster.submit(Workflow(steps))}
+    live = RunDisplay(names["run"], "run", names)
+    assert live.wait(30)
+    assert [tuple(group["steps"]) for group in live.view.detail["failures"]] == [(1, 3)]
+
+    assert ask(live, "rerun_failed", 0) == {"kind": "answer", "id": 7}
+    assert live.wait(30)
+
+    assert sorted(calls) == [0, 1, 1, 2, 3, 3]
+    assert names["run"]["all"] == [0, 1, 2, 3]
+    assert live.view.detail["failures"] == []
+
+
 def test_the_line_for_the_debugger_names_the_run_that_is_shown(cluster: LocalCluster):
     workflow = Workflow([Step("parts[0]", "echo", (1,))])
     names = {"run": cluster.run(workflow)}

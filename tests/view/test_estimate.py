@@ -3,7 +3,7 @@
 import pytest
 
 from mpreg_lab.types import NodeName, StepName
-from mpreg_lab.view.state import Estimate, estimate, most_at_once
+from mpreg_lab.view.state import Estimate, estimate, most_at_once, time_left
 from mpreg_lab.workflow.events import Ended, Event, Finished, Opened, Started, record_of
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepPlan
 from tests.view.runs import fan, pipeline, plan, running
@@ -80,9 +80,23 @@ def test_there_is_no_estimate_without_measured_durations(unknown: RunRecord):
     assert estimate(unknown) is None
 
 
-def test_very_large_runs_are_not_estimated():
-    assert estimate(fan(200, ended=False)) is not None
-    assert estimate(fan(10_000, ended=False)) is None
+def test_very_large_runs_are_estimated():
+    record = fan(12_000, ended=False)
+
+    assert time_left(record) == pytest.approx(record.now_s, rel=0.05)
+
+
+def test_steps_that_wait_for_a_rate_limit_end_at_their_recent_pace():
+    plans = [plan(f"s{i}", "f") for i in range(100)]
+
+    limited = record(plans, *(finished(f"s{i}", i / 2, i / 2 + 0.01) for i in range(20)))
+
+    assert time_left(limited) == pytest.approx(40.0)
+
+
+def test_a_run_that_has_ended_has_no_time_left():
+    assert time_left(pipeline()) == 0
+    assert time_left(running()) is None
 
 
 def test_how_many_ran_at_once():

@@ -11,6 +11,7 @@ from mpreg_lab.view.graph import page_scene, svg
 from mpreg_lab.view.html import run_html
 from mpreg_lab.view.legend import LOOKS, tally
 from mpreg_lab.view.outlook import Freshness, Outlook
+from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
@@ -107,3 +108,18 @@ def test_a_dry_run_shows_the_state_of_each_step_and_each_reason_once():
     assert "<b>tidy (40 steps)</b>: &lt;clean&gt; changed" in html
     assert "raw[0] current" in html
     assert ">Node<" not in html
+
+
+def test_an_outdated_result_of_an_earlier_run_is_drawn_as_outdated_with_its_reason():
+    record = pipeline(files=1)
+    record.table.status[:] = [StepStatus.REUSED] + [StepStatus.DONE] * 6
+    record.table.cache[0] = CacheNote(reasons=(Reason(ReasonKind.CODE, "`load` changed", "- a\n+ b"),))
+
+    view = RunView(record)
+
+    assert "outdated result of an earlier run" in texts(svg(page_scene(record), record))
+    assert "<code>load</code> changed" in run_html(record, {})
+    assert view.state["outdated"] == [0]
+    assert "`load` changed" in view.detail["reasons"]
+    assert view.detail["steps"]["0"]["changes"].endswith("- a\n+ b")
+    view.close()

@@ -7,6 +7,7 @@ from xml.etree import ElementTree
 
 import pandas as pd
 import pytest
+from IPython.display import HTML
 from matplotlib.figure import Figure
 
 from mpreg_lab.client.history import SavedRun
@@ -217,26 +218,26 @@ def test_a_run_is_one_html_document_with_tables_and_figures():
         "plot": figure,
         "plots": [{"city": "a", "plot": figure}, {"city": "b", "plot": figure}],
         "note": "<b>plain</b>",
+        "own": HTML("<i>2</i>"),
     }
 
     page = SavedRun(runs.pipeline(), results).to_html()
 
     assert page.startswith("<!doctype html>")
-    assert re.search(r'<iframe sandbox height="\d+" srcdoc="[^"]*&lt;td&gt;2&lt;/td&gt;', page)
+    assert re.search(r'<iframe sandbox height="\d+" srcdoc="[^"]*&lt;i&gt;2&lt;/i&gt;', page)
+    assert '<td style="text-align:right">2</td>' in page
     assert '<img alt="plot" src="data:image/png;base64,' in page
     assert page.count('<img alt="plots" src="data:image/png;base64,') == 2
     assert "&lt;b&gt;plain&lt;/b&gt;" in page
     assert re.findall(r'(?:src|href)="(?!data:)[^"]*"', page) == []
 
 
-def test_only_the_last_result_can_be_a_figure():
-    figures = {"first": Figure(), "last": Figure()}
+def test_all_figures_among_the_results_are_shown():
+    results = {"figure": Figure(), "axes": Figure().subplots(), "figures": [Figure(), Figure()], "text": "x"}
 
-    shown = run_html(runs.pipeline(), figures)
+    shown = run_html(runs.pipeline(), results)
 
-    assert shown.count('src="data:image/png') == 1
-    assert shown.index('<img alt="last"') > shown.index("<b>first</b>")
-    assert 'src="data:image/png' not in run_html(runs.pipeline(), {**figures, "text": "x"})
+    assert re.findall(r'<img alt="(\w+)" src="data:image/png', shown) == ["figure", "axes", "figures", "figures"]
 
 
 def test_the_result_of_a_sweep_is_a_table_of_its_parameters():

@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 
 from mpreg_lab.types import NodeName
-from mpreg_lab.view.charts import critical_path, ticks, timeline
+from mpreg_lab.view.charts import critical_path, ticks, timeline, timeline_svg
 from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 from tests.events import write
@@ -70,10 +70,24 @@ def test_a_run_without_steps_has_no_lanes():
     assert timeline(record_of([Opened(0.0, ())])).lanes == ()
 
 
-def test_the_critical_path_is_the_chain_that_ended_last():
+def test_a_lane_with_many_steps_at_once_is_folded_into_their_number_over_time():
+    record = runs.fan(120, nodes=2, slots=30)
+
+    chart = timeline(record)
+
+    for lane in chart.lanes:
+        busy_s = sum(bar.busy[1] - bar.busy[0] for bar in lane.bars)
+        heights = lane.load[0].heights
+        assert sum(heights) / len(heights) * chart.end_s == pytest.approx(busy_s, rel=0.01)
+        assert max(heights) == lane.rows == 30
+    assert "up to 30 at once" in timeline_svg(record)
+    assert not any(lane.load for lane in timeline(runs.fan(120, nodes=2, slots=8)).lanes)
+
+
+def test_the_critical_path_is_the_chain_that_took_the_longest():
     assert critical_path(runs.pipeline()) == ("rows", "clean", "summary", "report")
     fan = runs.fan(8)
-    slowest = max(fan.groups[0].steps, key=lambda name: fan.steps[name].known_s or 0.0)
+    slowest = max(fan.groups[0].steps, key=lambda name: fan.steps[name].ran_s)
     assert critical_path(fan) == ("chunks", slowest, "best")
     assert critical_path(RunRecord()) == ()
 

@@ -2,14 +2,15 @@
 // The tabs with charts over time: the timeline of a run and the latencies of its functions.
 // Positions are percentages of the axis, so nothing is drawn again when the width changes.
 
-import { element, statusMark } from "./dom.js";
+import { createButton, element, statusMark, svgElement } from "./dom.js";
 import { formatDuration } from "./text.js";
 
-/** @import { Bar, FaultBand, FunctionLatency, Lane, Outage, Share, Span, Tick } from "./run_messages.d.ts" */
+/** @import { Bar, FaultBand, FunctionLatency, Lane, LoadLayer, Outage, Share, Span, Tick } from "./run_messages.d.ts" */
 /** @import { Latency, Timeline } from "./run_messages.d.ts" */
 /** @import { RunView } from "./run_view.js" */
 
 const BAR_ROW_HEIGHT = 22;
+const LOAD_HEIGHT = 60;
 const FAULT_ROW_HEIGHT = 19;
 const LANE_NAME_WIDTH = 180; // With the margins.
 const CHARACTER_WIDTH = 6.2;
@@ -60,9 +61,11 @@ export class TimelineTab {
   /** @param {RunView} run */
   constructor(run) {
     this.run = run;
-    this.element = element("div", { class: "mpreg-page" });
+    this.element = element("div", { class: "mpreg-page mpreg-timeline" });
     /** @type {Timeline | null} */
     this.shown = null;
+    /** @type {Set<string | null>} The nodes whose lanes the user has unfolded. */
+    this.unfolded = new Set();
   }
 
   update() {
@@ -76,8 +79,61 @@ export class TimelineTab {
     const { lines, labels } = createAxis(timeline.ticks, timeline.end_s);
     const faults = timeline.faults.length ? this.createFaults(timeline.faults, timeline.end_s) : null;
     const lanes = timeline.lanes.map((lane) => this.createLane(lane, timeline.end_s));
-    const chart = element("div", { class: "mpreg-chart" }, lines, faults, ...lanes, labels);
-    this.element.replaceChildren(chart, this.createLegend(timeline));
+    const chart = element("div", { class: "mpreg-chart" }, lines, faults, ...lanes);
+    const axis = element("div", { class: "mpreg-axis" }, labels, this.createLegend(timeline));
+    const { scrollTop } = this.element;
+    const focused = this.foldButtons.findIndex((button) => button.matches(":focus"));
+    this.element.replaceChildren(chart, axis);
+    this.element.scrollTop = scrollTop;
+    this.foldButtons[focused]?.focus({ preventScroll: true });
+  }
+
+  get foldButtons() {
+    return [...this.element.querySelectorAll("button")].filter((button) => button.hasAttribute("aria-expanded"));
+  }
+
+  /** @param {Lane} lane */
+  isFolded({ node, load }) {
+    return load.length > 0 && !this.unfolded.has(node);
+  }
+
+  /** @param {Lane} lane */
+  createLaneName(lane) {
+    const name = laneName(lane.node ?? "no node");
+    if (!lane.load.length) return name;
+    const isFolded = this.isFolded(lane);
+    const toggle = () => {
+      if (!this.unfolded.delete(lane.node)) this.unfolded.add(lane.node);
+      this.shown = null;
+      this.update();
+    };
+    const button = createButton("mpreg-link", isFolded ? "Unfold" : "Fold", toggle, {
+      "aria-expanded": String(!isFolded),
+      "aria-label": `${isFolded ? "Unfold" : "Fold"} ${name.textContent}`,
+    });
+    const most = element("div", { class: "mpreg-muted" }, `up to ${lane.rows.toLocaleString("en")} at once`);
+    return element("div", {}, element("div", { class: "mpreg-lane-head" }, name, most, button));
+  }
+
+  /**
+   * How many attempts ran at each time, as stacked areas.
+   *
+   * @param {LoadLayer[]} load
+   * @param {number} rows
+   */
+  createLoad(load, rows) {
+    const paths = load.map(({ function: name, status, heights }) => {
+      const outline = heights.map((height, i) => `V${rows - height}H${i + 1}`).join("");
+      const colour = name ? this.run.scene.steps.find((step) => step.function === name)?.colour : "var(--stroke)";
+      const look = { class: `mpreg-${status}`, style: `fill:${colour}`, d: `M0 ${rows}${outline}V${rows}Z` };
+      return svgElement("path", look, svgElement("title", {}, name || status));
+    });
+    const place = { viewBox: `0 0 ${load[0].heights.length} ${rows}`, preserveAspectRatio: "none" };
+    return svgElement(
+      "svg",
+      { class: "mpreg-lane-load", role: "img", "aria-label": "Running steps", ...place },
+      ...paths,
+    );
   }
 
   /**
@@ -119,17 +175,20 @@ export class TimelineTab {
    * @param {Lane} lane
    * @param {number} end_s
    */
-  createLane({ node, rows, bars, outages }, end_s) {
-    const spans = bars.flatMap((bar) => bar.spans.map((span) => ({ bar, span })));
+  createLane(lane, end_s) {
+    const { rows, bars, outages, load } = lane;
+    const isFolded = this.isFolded(lane);
+    const spans = (isFolded ? [] : bars).flatMap((bar) => bar.spans.map((span) => ({ bar, span })));
     // Running spans are drawn last, so that they cover the waiting spans of the same row.
     spans.sort((a, b) => SPAN_LAYERS[a.span.kind] - SPAN_LAYERS[b.span.kind]);
     const track = element(
       "div",
-      { class: "mpreg-track", style: `height:${rows * BAR_ROW_HEIGHT + 6}px` },
+      { class: "mpreg-track", style: `height:${(isFolded ? LOAD_HEIGHT : rows * BAR_ROW_HEIGHT) + 6}px` },
+      isFolded ? this.createLoad(load, rows) : null,
       ...outages.map((outage) => this.createOutage(outage, end_s)),
       ...spans.map(({ bar, span }) => this.createSpan(bar, span, end_s)),
     );
-    return element("div", { class: "mpreg-lane" }, laneName(node ?? "no node"), track);
+    return element("div", { class: "mpreg-lane" }, this.createLaneName(lane), track);
   }
 
   /**
@@ -181,6 +240,7 @@ export class TimelineTab {
         class:
           "mpreg-span mpreg-bar" +
           (hasMark ? ` mpreg-with-mark mpreg-${bar.status}` : "") +
+          (!hasMark && this.widthOf(duration_s, end_s) > 8 ? " mpreg-with-gap" : "") +
           (bar.critical ? " mpreg-critical" : ""),
         style,
         title,
@@ -207,13 +267,17 @@ export class TimelineTab {
   /** @param {Timeline} timeline */
   createLegend(timeline) {
     const colours = new Map(this.run.scene.steps.map((step) => [step.function, step.colour]));
+    const layers = timeline.lanes.flatMap((lane) => (this.isFolded(lane) ? lane.load : []));
+    const marked = new Set(layers.flatMap((layer) => (layer.function ? [] : [layer.status])));
+    const hasBars = timeline.lanes.some((lane) => !this.isFolded(lane));
     return element(
       "div",
       { class: "mpreg-legend" },
       ...[...colours].slice(0, 8).map(([name, colour]) => legendItem(name, "", `background:${colour}`)),
-      legendItem("waiting", "mpreg-key-waiting"),
-      legendItem("travelling", "mpreg-key-travelling"),
-      timeline.critical.length ? legendItem("critical path", "mpreg-key-critical") : null,
+      ...[...marked].map((status) => legendItem(status, `mpreg-${status}`, "background:var(--stroke)")),
+      hasBars ? legendItem("waiting", "mpreg-key-waiting") : null,
+      hasBars ? legendItem("travelling", "mpreg-key-travelling") : null,
+      hasBars && timeline.critical.length ? legendItem("critical path", "mpreg-key-critical") : null,
     );
   }
 }

@@ -35,6 +35,15 @@ export function createButton(className, text, onclick, attributes = {}) {
 }
 
 /**
+ * A text in which names in backticks are code.
+ *
+ * @param {string} text
+ */
+export function withCode(text) {
+  return element("span", {}, ...text.split(/`([^`]+)`/).map((part, i) => (i % 2 ? element("code", {}, part) : part)));
+}
+
+/**
  * The facts about a step, node or link.
  *
  * @param {[string, Child][]} facts Names and values. Facts without a value are left out.

@@ -3,7 +3,7 @@
 
 import { arrowHeads, createButton, element, onActivationKey, setText, statusMark, svgElement } from "./dom.js";
 import { edgesAlong, linksOf, nextBox, related, scrollInto } from "./graph_geometry.js";
-import { boxStatus, countStatuses, failedSteps, longest, SUCCEEDED, tileStatus } from "./steps.js";
+import { boxStatus, countStatuses, longest, SUCCEEDED, tileStatus } from "./steps.js";
 import { countsText, failureText, formatClock, formatDuration, formatKnownDuration } from "./text.js";
 
 /** @import { PictureEdge, PictureFold, PictureNode, RunDetail, StepStatus, Tiles } from "./run_messages.d.ts" */
@@ -18,6 +18,10 @@ const SMALL_SCALE = 0.7;
 const MAX_HEIGHT = 440; // As in run_view.css.
 // The critical path of shorter runs is only shown on request.
 const CRITICAL_FROM_S = 1;
+// So is one that took a smaller part of the run: the number of slots has determined the duration.
+const CRITICAL_FROM_SHARE = 0.5;
+const DENSE_PX = 6; // Smaller squares are too small for their shapes.
+const MAX_FAILURES = 5;
 // Faster steps are neither shaded nor have their duration beside them.
 const TIMED_FROM_S = 0.01;
 const DIRECTIONS = /** @type {const} */ ({
@@ -51,8 +55,9 @@ export class GraphTab {
     /** @type {number | null} */
     this.openedBox = null;
     this.longest_s = TIMED_FROM_S; // Of the steps that have boxes of their own.
-    this.firstFailed = 0;
     this.failureKey = "";
+    /** @type {Set<number>} The steps whose results of an earlier run are outdated. */
+    this.outdated = new Set();
     this.hoverTimer = 0;
 
     this.arrows = arrowHeads(
@@ -101,11 +106,11 @@ export class GraphTab {
       toolButton("+", "Zoom in (Ctrl and the wheel)", () => this.zoom(ZOOM_STEP), { "aria-label": "Zoom in" }),
     );
     this.criticalNote = element("div", { class: "mpreg-note", role: "status" });
-    this.failure = createButton("mpreg-failure", "", () => run.openStep(this.firstFailed), { hidden: true });
+    this.failures = element("div", { class: "mpreg-failures", hidden: true });
     this.legend = element("div", { class: "mpreg-legend" });
     this.legendKey = "";
     const footer = element("div", { class: "mpreg-footer" }, this.legend, this.criticalNote);
-    this.element = element("div", {}, this.pane, this.failure, footer);
+    this.element = element("div", {}, this.pane, this.failures, footer);
     this.listen();
   }
 
@@ -142,7 +147,7 @@ export class GraphTab {
     const group = svgElement(
       "g",
       {
-        class: `mpreg-node${tiles ? " mpreg-folded" : ""}`,
+        class: `mpreg-node${tiles ? " mpreg-folded" : ""}${tiles && tiles.size_px < DENSE_PX ? " mpreg-dense" : ""}`,
         tabindex: "0",
         role: "button",
         "data-node": index,
@@ -165,6 +170,7 @@ export class GraphTab {
       title,
       squares,
       canUnfold,
+      look: "",
       status: /** @type {StepStatus | null} */ (null),
       key: "",
     };
@@ -372,16 +378,21 @@ export class GraphTab {
   get showsCriticalPath() {
     const { duration_s } = this.run.state;
     const isLong = duration_s !== null && duration_s >= CRITICAL_FROM_S;
-    // Without dependencies, the path is only the last step, which says little about the duration.
-    return this.wantsCriticalPath ?? (isLong && this.scene.edges.length > 0);
+    const { steps, ran_s } = this.criticalPath;
+    return this.wantsCriticalPath ?? (isLong && steps.length > 1 && ran_s >= CRITICAL_FROM_SHARE * duration_s);
+  }
+
+  get criticalPath() {
+    const { detail, index, state } = this.run;
+    const steps = detail.timeline.critical.flatMap((name) => index.stepOf.get(name) ?? []);
+    return { steps, ran_s: steps.reduce((sum, step) => sum + (state.steps.ran_s[step] ?? 0), 0) };
   }
 
   updateCriticalPath() {
-    const { detail, index, state } = this.run;
+    const { index, state } = this.run;
     this.criticalButton.setAttribute("aria-pressed", String(this.showsCriticalPath));
-    const names = this.showsCriticalPath ? detail.timeline.critical : [];
-    const steps = names.flatMap((name) => index.stepOf.get(name) ?? []);
-    const path = steps.map((step) => index.boxOf[step]);
+    const { steps, ran_s } = this.criticalPath;
+    const path = this.showsCriticalPath ? steps.map((step) => index.boxOf[step]) : [];
     const edges = edgesAlong(this.scene.edges, path);
     this.boxes.forEach(({ group }, i) => {
       group.classList.toggle("mpreg-on-path", path.includes(i));
@@ -390,7 +401,6 @@ export class GraphTab {
       edge.isCritical = edges.has(i);
     });
     this.updateEdges();
-    const ran_s = steps.reduce((sum, step) => sum + (state.steps.ran_s[step] ?? 0), 0);
     const total = formatDuration(state.duration_s ?? state.now_s);
     const count = `${steps.length} ${steps.length === 1 ? "step" : "steps"}`;
     const text = steps.length
@@ -494,13 +504,14 @@ export class GraphTab {
   update() {
     const alone = this.scene.nodes.flatMap((node) => (node.tiles ? [] : node.steps));
     this.longest_s = longest(this.run.state.steps.ran_s, alone, TIMED_FROM_S);
+    this.outdated = new Set(this.run.state.outdated);
     this.scene.nodes.forEach((node, i) => {
       this.updateBox(node, i);
     });
     this.updateEdges();
     if (this.detail !== this.run.detail) this.updateCriticalPath();
     this.detail = this.run.detail;
-    this.updateFailure();
+    this.updateFailures();
     this.updateLegend();
     this.showOpened();
     if (this.foldButton) this.foldButton.disabled = this.run.isDisconnected;
@@ -517,18 +528,20 @@ export class GraphTab {
     const status = boxStatus(this.scene, state, index);
     const counts = node.tiles && countStatuses(statuses, node.steps);
     const progress = counts ? null : state.progress[node.steps[0]];
-    const text = `${node.name}: ${counts ? countsText(counts) : status}${progress?.text ? `, ${progress.text}` : ""}`;
+    const look = this.lookOf(status, node.steps);
+    const text = `${node.name}: ${counts ? countsText(counts) : look}${progress?.text ? `, ${progress.text}` : ""}`;
     const shade = counts ? 0 : (ran_s[node.steps[0]] ?? 0) / this.longest_s;
-    const key = `${status} ${text} ${progress?.share} ${shade.toFixed(2)}`;
+    const key = `${look} ${text} ${progress?.share} ${shade.toFixed(2)}`;
     if (box.key === key) return;
     box.key = key;
     box.progress.setAttribute("width", String((progress?.share ?? 0) * (node.width - 16)));
     box.group.style.setProperty("--shade", shade.toFixed(2));
-    if (box.status !== status) {
-      if (box.status) box.group.classList.remove(`mpreg-${box.status}`);
-      box.group.classList.add(`mpreg-${status}`);
-      box.mark.setAttribute("d", this.scene.marks[status]);
-      box.status = status;
+    box.status = status;
+    if (box.look !== look) {
+      box.group.classList.remove(`mpreg-${box.look}`);
+      box.group.classList.add(`mpreg-${look}`);
+      box.mark.setAttribute("d", this.scene.marks[look]);
+      box.look = look;
     }
     setText(box.title, text);
     box.group.setAttribute("aria-label", box.canUnfold ? `${text}. F unfolds` : text);
@@ -543,6 +556,16 @@ export class GraphTab {
     }
   }
 
+  /**
+   * The state in which some steps are drawn.
+   *
+   * @param {StepStatus} status
+   * @param {number[]} steps
+   */
+  lookOf(status, steps) {
+    return this.outdated.size && steps.some((step) => this.outdated.has(step)) ? "outdated" : status;
+  }
+
   /** @param {ReturnType<GraphTab["createTiles"]>} squares */
   updateTiles(squares) {
     const { ran_s, status } = this.run.state.steps;
@@ -553,7 +576,7 @@ export class GraphTab {
     );
     for (const square of squares) {
       const shade = (longest(ran_s, square.steps, 0) / longest_s).toFixed(2);
-      const shown = tileStatus(status, square.steps);
+      const shown = this.lookOf(tileStatus(status, square.steps), square.steps);
       const key = `mpreg-tile mpreg-${shown} mpreg-${this.scene.shapes[shown]}`;
       if (square.key === key + shade) continue;
       square.key = key + shade;
@@ -579,15 +602,16 @@ export class GraphTab {
     });
   }
 
-  /** Explains the statuses that occur, unless all steps were computed. */
+  /** Explains the statuses that occur, if some steps need not run or if there are squares of several kinds. */
   updateLegend() {
     const { counts } = this.run.state;
     const { legend, marks, nodes, shapes } = this.scene;
-    const statuses = /** @type {StepStatus[]} */ (Object.keys(counts));
-    const shown = statuses.some((status) => status !== "done") ? statuses : [];
+    const statuses = [...Object.keys(counts), ...(this.outdated.size ? ["outdated"] : [])];
+    const hasTiles = nodes.some((node) => node.tiles);
+    const isNeeded = (/** @type {string} */ status) => (hasTiles ? status !== "done" : shapes[status] === "hollow");
+    const shown = statuses.some(isNeeded) ? statuses : [];
     if (this.legendKey === shown.join()) return;
     this.legendKey = shown.join();
-    const hasTiles = nodes.some((node) => node.tiles);
     const items = shown.map((status) => {
       const square = svgElement("rect", {
         class: `mpreg-key-tile mpreg-${status} mpreg-${shapes[status]}`,
@@ -601,20 +625,31 @@ export class GraphTab {
     this.legend.replaceChildren(...items);
   }
 
-  updateFailure() {
-    const { detail, state } = this.run;
-    const failed = failedSteps(state.steps.status);
-    this.failure.hidden = !failed.length;
-    if (!failed.length) return;
-    this.firstFailed = failed[0];
-    const failure = detail.steps[this.firstFailed]?.failure;
-    const others = failed.length > 1 ? ` (and ${failed.length - 1} more)` : "";
-    const text = (failure ? failureText(failure) : "failed") + others;
-    const key = `${this.firstFailed} ${text}`;
+  /** One line for each group of equal errors. */
+  updateFailures() {
+    const { detail, panel, state } = this.run;
+    const groups = detail.failures;
+    this.failures.hidden = !groups.length;
+    const shown = groups.slice(0, MAX_FAILURES).map(({ steps }) => {
+      const failure = detail.steps[steps[0]]?.failure;
+      return { step: steps[0], more: steps.length - 1, text: failure ? failureText(failure) : "failed" };
+    });
+    const key = JSON.stringify([shown, groups.length, state.status, panel.answerCount, this.run.isDisconnected]);
     if (this.failureKey === key) return;
     this.failureKey = key;
-    const name = element("b", {}, this.scene.steps[this.firstFailed].name);
-    this.failure.replaceChildren(statusMark(this.scene.marks, "failed"), name, element("span", {}, text));
+    const rows = shown.map(({ step, more, text }) =>
+      element(
+        "button",
+        { class: "mpreg-failure", type: "button", title: text, onclick: () => this.run.openStep(step) },
+        statusMark(this.scene.marks, "failed"),
+        element("b", {}, this.scene.steps[step].name + (more ? ` and ${more.toLocaleString("en")} more` : "")),
+        element("span", {}, text),
+      ),
+    );
+    if (groups.length > MAX_FAILURES) {
+      rows.push(createButton("mpreg-failure mpreg-link", "Show all errors", () => this.run.selectTab("Results")));
+    }
+    this.failures.replaceChildren(element("div", {}, ...rows), panel.createRerunFailed());
   }
 
   tick() {

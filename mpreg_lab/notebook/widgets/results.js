@@ -2,7 +2,6 @@
 // How results and errors are shown, and the tab that lists them.
 
 import { createTable, element, statusMark } from "./dom.js";
-import { failedSteps } from "./steps.js";
 import { previewText, previewTitle } from "./text.js";
 
 /** @import { Child } from "./dom.js" */
@@ -74,15 +73,17 @@ function createTablePreview({ columns, rows, numeric }) {
  * An exception with its traceback, in which the frames of libraries are folded.
  *
  * @param {FailureDetail} failure
+ * @param {string[]} others Lines about other steps with this error.
  */
-export function createError({ type_name, message, trace }) {
+export function createError({ type_name, message, trace }, others) {
+  const note = others.length ? element("div", { class: "mpreg-muted mpreg-others" }, others.join("\n")) : null;
   const title = element("div", { class: "mpreg-error" }, element("b", {}, type_name), `: ${message}`);
   const parts = trace.filter((part) => part.text.trim());
-  if (!parts.length) return [title];
+  if (!parts.length) return [title, note];
   const lines = parts.map(({ library, text }) =>
     library ? element("details", {}, element("summary", {}, library), text) : element("span", {}, text),
   );
-  return [title, element("pre", { class: "mpreg-text" }, ...lines)];
+  return [title, element("pre", { class: "mpreg-text mpreg-trace" }, ...lines), note];
 }
 
 /**
@@ -103,14 +104,14 @@ export function createRendered({ html, height_px, image }) {
   });
 }
 
-/** The last result of a run that has ended, below the tabs, as a cell would display it. */
+/** The figures and the last result of a run that has ended, below the tabs, as a cell would display them. */
 export class LastResult {
   /** @param {RunView} run */
   constructor(run) {
     this.run = run;
     this.element = element("div", { class: "mpreg-last-result", hidden: true });
-    /** @type {RunDetail | null} The details whose last result was requested. */
-    this.requested = null;
+    /** @type {Set<string>} The results that were requested, each with the number of its run. */
+    this.requested = new Set();
     this.key = "";
     /** @type {RunDetail | null} */
     this.shown = null;
@@ -118,32 +119,35 @@ export class LastResult {
 
   update() {
     const { detail, state, panel, tab } = this.run;
-    const result = state.status === "done" ? detail.results.at(-1) : undefined;
-    // The tab with all results contains it too.
-    this.element.hidden = !result || tab instanceof ResultsTab;
-    if (!result || this.element.hidden) return;
-    this.request(result);
+    const isShown = (/** @type {Result} */ result) => result.pictures.length || result === detail.results.at(-1);
+    const results = state.status === "done" ? detail.results.filter(isShown) : [];
+    for (const result of results) this.request(result);
+    // The tab with all results contains them too.
+    this.element.hidden = !results.length || tab instanceof ResultsTab;
+    if (this.element.hidden) return;
     const key = `${panel.answerCount} ${this.run.isDisconnected}`;
     if (this.shown === detail && this.key === key) return;
     this.shown = detail;
     this.key = key;
-    this.element.replaceChildren(createResult(this.run, result));
+    this.element.replaceChildren(...results.map((result) => createResult(this.run, result)));
   }
 
   /**
-   * Requests the figure or HTML of a result once. Until the kernel answers, the preview is shown.
+   * Requests the figures or the HTML of a result once. Until the kernel answers, the preview is shown.
    *
    * @param {Result} result
    */
-  request({ key, preview }) {
-    const { actions, detail, index, isDisconnected, panel } = this.run;
-    const step = index.stepOf.get(key);
-    if (this.requested === detail || !preview.rich || step === undefined) return;
-    if (isDisconnected || !actions.includes("fetch") || panel.answerTo("result", step)) return;
-    this.requested = detail;
-    this.run.ask("result", step, (answer) => {
-      if (answer.result) panel.keepAnswer("result", step, answer);
-    });
+  request({ key, preview, pictures }) {
+    const { actions, index, isDisconnected, panel, runCount } = this.run;
+    if (isDisconnected || !actions.includes("fetch")) return;
+    const own = index.stepOf.get(key);
+    for (const step of own !== undefined && preview.rich ? [own] : pictures) {
+      if (this.requested.has(`${runCount} ${step}`) || panel.answerTo("result", step)) continue;
+      this.requested.add(`${runCount} ${step}`);
+      this.run.ask("result", step, (answer) => {
+        if (answer.result && runCount === this.run.runCount) panel.keepAnswer("result", step, answer);
+      });
+    }
   }
 }
 
@@ -151,11 +155,18 @@ export class LastResult {
  * @param {RunView} run
  * @param {Result} result
  */
-function createResult(run, { name, key, preview }) {
+function createResult(run, { name, key, preview, pictures }) {
   const step = run.index.stepOf.get(key);
-  // Results of groups cannot be fetched as a whole: their previews are all there is.
-  if (step === undefined) return createSection(name, previewText(preview), ...createPreview(preview));
-  return run.panel.createResult(step, preview, name);
+  if (step !== undefined) return run.panel.createResult(step, preview, name);
+  // Results of groups cannot be fetched as a whole: there are only their previews and their figures.
+  const figures = pictures.flatMap((member) => {
+    const fetched = run.panel.answerTo("result", member)?.result;
+    if (!fetched?.image) return [];
+    return [element("figure", {}, createRendered(fetched), element("figcaption", {}, run.createStepLink(member)))];
+  });
+  if (!figures.length) return createSection(name, previewText(preview), ...createPreview(preview));
+  const caption = element("div", { class: "mpreg-muted" }, previewTitle(preview));
+  return createSection(name, "", caption, element("div", { class: "mpreg-figures" }, ...figures));
 }
 
 export class ResultsTab {
@@ -183,13 +194,14 @@ export class ResultsTab {
   }
 
   createErrors() {
-    const { detail, scene, state } = this.run;
-    return failedSteps(state.steps.status).flatMap((step) => {
+    const { detail, panel, scene } = this.run;
+    const sections = detail.failures.flatMap(({ steps: [step], others }) => {
       const failure = detail.steps[step]?.failure;
       if (!failure) return [];
       const name = element("b", {}, scene.steps[step].name);
       const heading = element("div", { class: "mpreg-head" }, statusMark(scene.marks, "failed"), name);
-      return [element("section", { class: "mpreg-result" }, heading, ...createError(failure))];
+      return [element("section", { class: "mpreg-result" }, heading, ...createError(failure, others))];
     });
+    return sections.length ? [panel.createRerunFailed(), ...sections] : [];
   }
 }

@@ -4,7 +4,7 @@
 // custom messages.
 
 import { LatencyTab, percent, TimelineTab } from "./chart_tabs.js";
-import { createButton, element, setText, statusMark } from "./dom.js";
+import { createButton, element, setText, statusMark, withCode } from "./dom.js";
 import { GraphTab } from "./graph_tab.js";
 import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
 import { LastResult, ResultsTab } from "./results.js";
@@ -25,7 +25,7 @@ import { formatClock, formatKnownDuration, formatTimeLeft } from "./text.js";
  * @property {{ count?: number, text?: string }} reruns
  */
 
-/** @typedef {"alive" | "debug" | "printed" | "rerun" | "result" | "trace"} Question */
+/** @typedef {"alive" | "debug" | "printed" | "rerun" | "rerun_failed" | "result" | "trace"} Question */
 
 /**
  * What is known of the answer to a question. While the kernel is silent, `hint` says why that may be.
@@ -106,6 +106,8 @@ export class RunView {
     this.rerunNote = element("span", { class: "mpreg-time-left", hidden: true });
     this.cancelButton = createButton("mpreg-button mpreg-cancel", "Cancel", () => this.cancel());
     this.kernelNote = element("div", { class: "mpreg-kernel-note", role: "status", hidden: true });
+    this.reasons = element("div", { class: "mpreg-reasons", hidden: true });
+    this.reasonsText = "";
     this.progress = PROGRESS.map((status) => element("i", { class: `mpreg-${status}` }));
     this.tabButtons = TAB_NAMES.map((name) =>
       createButton("mpreg-tab", name, () => this.selectTab(name), { role: "tab" }),
@@ -148,6 +150,7 @@ export class RunView {
         this.rerunNote,
         this.cancelButton,
       ),
+      this.reasons,
       element("div", { class: "mpreg-progress", "aria-hidden": "true" }, ...this.progress),
       this.kernelNote,
       this.bar,
@@ -231,6 +234,9 @@ export class RunView {
     const isRunning = status === "running";
     this.statusMark.replaceChildren(statusMark(this.scene.marks, runStatus(this.state)));
     setText(this.headline, headline);
+    if (this.reasonsText !== this.detail.reasons) this.reasons.replaceChildren(withCode(this.detail.reasons));
+    this.reasonsText = this.detail.reasons;
+    this.reasons.hidden = !this.reasonsText;
     this.cancelButton.classList.toggle("mpreg-invisible", !isRunning || !this.actions.includes("cancel"));
     this.root.classList.toggle("mpreg-repaired", this.runCount > 0 && status === "done");
     PROGRESS.forEach((part, i) => {

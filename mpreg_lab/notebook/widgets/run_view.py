@@ -13,9 +13,10 @@ import traitlets
 
 from mpreg_lab.types import StepName
 from mpreg_lab.view import state as summary
-from mpreg_lab.view.graph import Drawing, is_too_wide, page_scene, picture
+from mpreg_lab.view.graph import LIVE_STATES, Drawing, is_too_wide, page_scene, picture
+from mpreg_lab.view.legend import LOOKS
 from mpreg_lab.view.state import trace_parts
-from mpreg_lab.view.style import PALETTE, counted, line, view_css
+from mpreg_lab.view.style import counted, line, view_css
 from mpreg_lab.view.values import encodable
 from mpreg_lab.workflow.model import Group, Workflow
 from mpreg_lab.workflow.record import RunRecord, RunStatus
@@ -40,12 +41,13 @@ class RunView(View):
         cancel: Called when Cancel is pressed, on the thread that handles widget messages.
         fetch: Fetches and renders the result of a step. Called on a separate thread, like `rerun`.
         rerun: Runs the workflow again from a step on.
+        rerun_failed: Runs the steps again that have not succeeded.
         debug: Returns the line for a cell that debugs a step.
     """
 
     _esm = script("run_view.js")
     # Text, because anywidget keeps every widget whose style is a file.
-    _css = source("run_view.css") + view_css(".mpreg-run", PALETTE)
+    _css = source("run_view.css") + view_css(".mpreg-run", {state: LOOKS[state].colours for state in LIVE_STATES})
 
     scene = traitlets.Dict().tag(sync=True)
     """A Picture: the layout of the graph. Set when the steps are known, and when fan-outs are collapsed or expanded."""
@@ -54,7 +56,7 @@ class RunView(View):
     detail = traitlets.Dict().tag(sync=True)
     """A RunDetail."""
     actions = traitlets.List(traitlets.Unicode()).tag(sync=True)
-    """The requests that Python can answer: `cancel`, `fetch`, `rerun`, `debug`. The page shows buttons for them."""
+    """The requests that Python can answer, such as `cancel` and `fetch`. The page shows buttons for them."""
     reruns = traitlets.Dict().tag(sync=True)
     """The number of re-runs from this view, `count`, and a note about the last one, `text`."""
 
@@ -68,9 +70,11 @@ class RunView(View):
         fetch: Callable[[str], object] | None = None,
         rerun: Callable[[str], object] | None = None,
         debug: Callable[[str], str] | None = None,
+        rerun_failed: Callable[[], object] | None = None,
     ) -> None:
         self._workflow = workflow
         self._cancel, self._fetch, self._rerun, self._debug = cancel, fetch, rerun, debug
+        self._rerun_failed = rerun_failed
         self._record = RunRecord()
         self._names: list[StepName] = []
         self._groups: tuple[Group, ...] = ()
@@ -83,7 +87,7 @@ class RunView(View):
         self._detail_at_s = float("-inf")
         # The thread of the feed updates records, while the kernel's thread collapses and expands folds.
         self._lock = threading.Lock()
-        possible = {"cancel": cancel, "fetch": fetch, "rerun": rerun, "debug": debug}
+        possible = {"cancel": cancel, "fetch": fetch, "rerun": rerun, "debug": debug, "rerun_failed": rerun_failed}
         super().__init__(actions=[name for name, act in possible.items() if act is not None])
         if record is not None:
             self.update(record, results)
@@ -168,6 +172,9 @@ class RunView(View):
                     return {"printed": plain(self._record.steps[step].printed)}
                 case "rerun" if self._rerun is not None:
                     self._rerun(step)
+                    return {}
+                case "rerun_failed" if self._rerun_failed is not None:
+                    self._rerun_failed()
                     return {}
                 case "debug" if self._debug is not None:
                     return {"command": self._debug(step)}

@@ -1,7 +1,7 @@
 // @ts-check
 // The panel beside the tabs: everything about one step, or the steps of one box.
 
-import { createButton, createFacts, createTable, element, setText, statusMark } from "./dom.js";
+import { createButton, createFacts, createTable, element, setText, statusMark, withCode } from "./dom.js";
 import { createError, createPreview, createRendered, createSection } from "./results.js";
 import { boxStatus, countStatuses, firstOpenStatus, SUCCEEDED } from "./steps.js";
 import {
@@ -53,6 +53,9 @@ export class StepPanel {
   update() {
     const { openedSteps: steps, openedBox, scene, state } = this.run;
     this.element.hidden = !steps;
+    // Lines of code need more space than the graph.
+    const opened = steps?.length === 1 ? this.run.detail.steps[steps[0]] : undefined;
+    this.element.classList.toggle("mpreg-wide-panel", Boolean(opened?.failure || opened?.changes));
     if (!steps) return;
     const isGroup = steps.length > 1;
     const isBox = openedBox !== null && scene.nodes[openedBox].steps.length === steps.length;
@@ -115,10 +118,12 @@ export class StepPanel {
     if (failure) {
       sections.push({
         name: "trace",
-        facts: [failure, asked("trace")],
+        facts: [failure, asked("trace"), this.equalErrors(step)],
         create: () => this.createFailure(step, failure),
       });
     }
+    const { cache, changes = "" } = detail;
+    if (cache) sections.push({ name: "cache", facts: [cache, changes], create: () => createCache(cache, changes) });
     if (SUCCEEDED.has(state.steps.status[step])) {
       sections.push({
         name: "result",
@@ -256,8 +261,17 @@ export class StepPanel {
     const trace = answer?.trace ?? failure.trace;
     const text = trace.map((part) => part.text).join("");
     const button = text.startsWith("…") ? this.createAskButton("trace", step, "Show all of the traceback") : null;
-    const shown = createError({ ...failure, trace });
+    const shown = createError({ ...failure, trace }, this.equalErrors(step));
     return createSection("Error", text || failureText(failure), ...shown, button, createNote(answer));
+  }
+
+  /**
+   * Lines about the other steps that have failed in the same way, if this step is the first of them.
+   *
+   * @param {number} step
+   */
+  equalErrors(step) {
+    return this.run.detail.failures.find(({ steps }) => steps[0] === step)?.others ?? [];
   }
 
   /**
@@ -312,6 +326,15 @@ export class StepPanel {
       : null;
     const notes = [createNote(this.answerTo("rerun", step)), createNote(this.answerTo("debug", step))];
     return element("section", { class: "mpreg-result" }, rerun, debug, ...notes);
+  }
+
+  /** The button that runs all steps again that have not succeeded. The element is empty if that is not possible. */
+  createRerunFailed() {
+    const { actions, state } = this.run;
+    if (!actions.includes("rerun_failed") || state.status === "running") return element("div");
+    const title = "Run the failed steps and those that depend on them again; other results are reused";
+    const button = this.createAskButton("rerun_failed", 0, "Re-run failed", title);
+    return element("div", { class: "mpreg-rerun-failed" }, button, createNote(this.answerTo("rerun_failed", 0)));
   }
 
   // --- several steps ---
@@ -415,6 +438,25 @@ export class StepPanel {
     const box = section.getBoundingClientRect();
     this.body.scrollTop += Math.min(box.top - body.top, Math.max(0, box.bottom - body.bottom));
   }
+}
+
+/**
+ * Why a step ran, with the lines that have changed, or where its cached result comes from.
+ *
+ * @param {[string, string][]} facts
+ * @param {string} changes
+ */
+function createCache(facts, changes) {
+  const kinds = { "+": "mpreg-added", "-": "mpreg-removed", "@": "mpreg-muted" };
+  const lines = changes
+    .split("\n")
+    .map((text) => element("div", { class: kinds[/** @type {keyof typeof kinds} */ (text[0])] }, text || " "));
+  return element(
+    "section",
+    { class: "mpreg-result mpreg-cache" },
+    createFacts(facts.map(([title, text]) => [title, withCode(text)])),
+    changes ? element("pre", { class: "mpreg-text mpreg-trace" }, ...lines) : null,
+  );
 }
 
 /** @param {string} command */

@@ -107,9 +107,14 @@ export function runStatus({ status, steps }) {
 }
 
 /**
- * @param {StepStatus[]} statuses
- * @returns {number[]}
+ * A function that tells whether some texts contain all words of a query, in any case.
+ *
+ * @param {string} query
  */
-export function failedSteps(statuses) {
-  return statuses.flatMap((status, i) => (status === "failed" ? [i] : []));
+export function matcher(query) {
+  const words = query.toLowerCase().split(/\s+/).filter(Boolean);
+  return (/** @type {string[]} */ texts) => {
+    const whole = texts.join(" ").toLowerCase();
+    return words.every((word) => whole.includes(word));
+  };
 }

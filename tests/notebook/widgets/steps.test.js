@@ -3,10 +3,10 @@ import { test } from "node:test";
 import {
   boxStatus,
   countStatuses,
-  failedSteps,
   firstOpenStatus,
   indexScene,
   longest,
+  matcher,
   runStatus,
   tileStatus,
 } from "../../../mpreg_lab/notebook/widgets/steps.js";
@@ -63,8 +63,10 @@ test("a run waits until one of its steps does not", () => {
   assert.equal(runStatus({ status: "cancelled", steps: { status: ["waiting"] } }), "cancelled");
 });
 
-test("failed steps are those that failed themselves", () => {
-  assert.deepEqual(failedSteps(["done", "failed", "skipped", "failed"]), [1, 3]);
+test("a filter accepts texts that contain all of its words", () => {
+  assert.equal(matcher(" Shop_07  failed")(["raw[7] (shop_07.csv)", "failed"]), true);
+  assert.equal(matcher("shop_07 failed")(["raw[7] (shop_07.csv)", "done"]), false);
+  assert.equal(matcher("raw[7")(["raw[7]"]), true);
 });
 
 test("a square that stands for several steps shows a failure among them", () => {

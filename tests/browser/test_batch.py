@@ -1,0 +1,60 @@
+"""The views of a batch at real size: a second live view, a folded timeline, the filter, and equal errors."""
+
+from playwright.sync_api import expect
+
+from tests.browser.lab import Lab, notebook_of
+
+SETUP = """
+%load_ext mpreg_lab
+import asyncio
+from matplotlib.figure import Figure
+from mpreg_lab import LocalCluster
+cluster = LocalCluster(1)
+broken = True
+
+async def fetch(i):
+    await asyncio.sleep(0.05)
+    if broken and i % 10 == 7:
+        raise OSError(f"page {i} is missing")
+    return i
+def plot(pages): return Figure()
+async def forever(): await asyncio.Event().wait()
+"""
+BATCH = "%%mpreg_workflow\npages = [fetch(i) for i in range(250)]\nfig = plot(pages)\ntotal = sum(pages)\nfig, total"
+DETACHED = "%%mpreg_workflow --detach -o run\nx = forever()"
+
+
+def test_a_batch_with_equal_errors_is_inspected_and_repaired(lab: Lab):
+    lab.open("batch.ipynb", notebook_of([SETUP, BATCH, "broken = False", DETACHED, "run"]))
+    lab.run_cell(0)
+    assert not lab.run_cell(1)
+    view = lab.output(1).locator(".mpreg-run")
+
+    expect(view.locator(".mpreg-failure")).to_have_text(["pages[7] (i=7) and 24 moreOSError: page 7 is missing"])
+    assert lab.output(1).inner_text().count("Traceback (most recent call last)") == 1
+
+    view.get_by_role("tab", name="Timeline").click()
+    expect(view.locator(".mpreg-lane-load path")).to_have_count(2)
+    view.get_by_role("button", name="Unfold node-1").click()
+    expect(view.locator(".mpreg-bar")).to_have_count(250)
+    expect(view.locator(".mpreg-ticks")).to_be_in_viewport()
+
+    view.get_by_role("tab", name="Steps").click()
+    expect(view.locator(".mpreg-steps tbody tr")).to_have_count(200)
+    view.get_by_role("searchbox").fill("missing pages[24")
+    expect(view.locator(".mpreg-steps .mpreg-link")).to_have_text(["pages[247] (i=247)"])
+    headings = ["", "Step", "Status", "Function", "Node", "Waited", "Ran", "Error"]
+    expect(view.locator(".mpreg-steps th:visible")).to_have_text(headings)
+
+    lab.run_cell(2)
+    view.get_by_role("tab", name="Graph").click()
+    view.get_by_role("button", name="Re-run failed").click()
+    expect(view.locator(".mpreg-headline")).to_have_text("252 steps: 27 done, 225 reused")
+    expect(view.locator(".mpreg-last-result img")).to_be_visible()
+    expect(view.locator(".mpreg-last-result")).to_contain_text(str(sum(range(250))))
+
+    # A run in progress has one live view in each cell that displays it.
+    assert lab.run_from(3)
+    lab.output(4).get_by_role("button", name="Cancel").click()
+    for cell in (3, 4):
+        expect(lab.output(cell).locator(".mpreg-headline")).to_have_text(["1 step: 1 cancelled"])

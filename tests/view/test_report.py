@@ -1,0 +1,40 @@
+"""The HTML report of a run: its date, its source, and its tables in full."""
+
+import re
+
+import pandas as pd
+import pytest
+
+from mpreg_lab.view.full_tables import MOST_ROWS, full_table
+from mpreg_lab.view.html import run_page
+from tests.view import runs
+
+
+def test_a_report_has_its_date_and_its_source_as_text():
+    record = runs.pipeline()
+    record.began_at = 1_750_000_000.0
+
+    page = run_page(record, {}, "\nrows = load('<b>') & x")
+
+    assert re.search(r'<time datetime="2025-06-1[56]T', page)
+    assert "<pre>rows = load(&#x27;&lt;b&gt;&#x27;) &amp; x</pre>" in page
+
+
+@pytest.mark.parametrize("count", [450, MOST_ROWS + 1])
+def test_a_table_is_complete_up_to_a_size_that_the_report_states(count: int):
+    page = run_page(runs.pipeline(), {"table": pd.DataFrame({"name": [f"<row {i}>" for i in range(count)]})})
+
+    assert len(re.findall(r"&lt;row \d+&gt;", page)) == min(count, MOST_ROWS)
+    assert ("the first 1,000 rows and 50 columns" in page) == (count > MOST_ROWS)
+
+
+def test_all_kinds_of_tables_keep_their_labels_and_digits():
+    rows = [{"shop": "a", "year": 2025, "sold": 1756743.25}, {"shop": "b", "year": 2026, "sold": 0.1 + 0.2}]
+    frame = pd.DataFrame(rows)
+    expected = (("a", "2025", "1756743.25"), ("b", "2026", "0.3"))
+    by_shop = {row["shop"]: {"year": row["year"], "sold": row["sold"]} for row in rows}
+
+    for value in (rows, by_shop, frame.set_index("shop"), frame.set_index(["shop", "year"])["sold"]):
+        table = full_table(value)
+        assert (table.rows, table.numeric) == (expected, (False, True, True)), value
+    assert full_table([1, 2]) is None
