@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import sys
 import traceback
+import warnings
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
+from multiprocessing import current_process
 from typing import Any
 from weakref import WeakValueDictionary, proxy
 
@@ -70,7 +72,10 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         """Return the number of tasks that run at once, at most one per slot of the cluster."""
         if n_jobs == 0:
-            raise ValueError("n_jobs is the number of tasks that run at once, and cannot be 0. Use -1 for all slots")
+            raise ValueError(
+                "n_jobs == 0 in Parallel has no meaning: the number of tasks that run at once cannot be 0. "
+                "Use -1 for all slots"
+            )
         if self._is_nested(self._chosen):
             return 1
         slots = self._find()._max_workers
@@ -84,6 +89,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         parallel: Any,
         cluster: LocalCluster | str | None = None,
         max_nbytes: int | None = None,
+        initializer: object = None,
         **_: object,
     ) -> int:
         """Prepare a Parallel object. joblib passes its options, and those that it does not know."""
@@ -98,6 +104,12 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         self._max_nbytes = float("inf") if max_nbytes is None else max_nbytes
         self.parallel = parallel
         jobs = self.effective_n_jobs(n_jobs)
+        if jobs == 1:
+            # joblib runs the tasks itself, and then warns that it ignores `timeout`.
+            raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
+        if initializer is not None:
+            message = 'the joblib backend "mpreg" does not call `initializer`. Call that function in each task'
+            warnings.warn(message, stacklevel=4)
         if jobs < self._cluster._max_workers:
             # By default, joblib submits twice as many tasks, and relies on the backend to run only `n_jobs` at once.
             parallel.pre_dispatch = jobs
@@ -105,13 +117,17 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
 
     def start_call(self) -> None:
         """Called at the beginning of each Parallel call."""
-        self.reset_batch_stats()
         self._large: WeakValueDictionary[int, _Large] = WeakValueDictionary()
         client = self._cluster._client
         self._run = open_run_of(client) or frontend().run_of_cell(client, "joblib")
         self._groups: dict[str, StepName] = {}
         self._context = CallerContext()
         self._calls = _Calls()
+        self.reset_batch_stats()  # A batch of an aborted call can end after `stop_call`.
+
+    def stop_call(self) -> None:
+        """Called at the end of each Parallel call."""
+        self.reset_batch_stats()
 
     def submit(self, func: Any, callback: Callable[[Future[Any]], object]) -> Future[Any]:
         """Start a batch of tasks. `callback` is called with its future when it has ended."""
@@ -170,7 +186,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             memo = StepMemo()
             tasks = copied(tasks, memo)
             warn_of_uncopied(memo)
-        return _Batch(tasks)
+        return _Batch(tasks, (self.nesting_level or 0) + 1)
 
     def _find_large(self, value: Any) -> _Large | None:
         """Return the entry for a large argument, sending it first if necessary. Return None for small ones."""
@@ -219,19 +235,19 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
 
     @staticmethod
     def _is_nested(cluster: LocalCluster | str | None) -> bool:
-        """Whether the caller is a task, or a step in a process that has not launched the cluster."""
+        """Whether the caller is a task, or a step or pool worker in a process that has not launched the cluster."""
         if _in_task.get():
             return True
         try:
             current_step()
         except NoStepError:
-            return False
-        if not isinstance(cluster, LocalCluster):
-            try:
-                find_cluster(cluster)
-            except MpregError:
-                return True
-        return False
+            if not current_process().daemon:
+                return False
+        try:
+            found = cluster if isinstance(cluster, LocalCluster) else find_cluster(cluster)
+        except MpregError:
+            return True
+        return current_process().daemon and not found._loop.alive  # A fork copies the cluster without its threads.
 
     def _find(self) -> LocalCluster:
         return self._chosen if isinstance(self._chosen, LocalCluster) else find_cluster(self._chosen)
@@ -306,8 +322,12 @@ class _Shared:
 class _Batch(_Shared):
     """Tasks that run one after the other in a single step."""
 
-    def __init__(self, tasks: list[Task]) -> None:
+    nesting_level = 1
+    """The value for batches in stores that do not have their own."""
+
+    def __init__(self, tasks: list[Task], nesting_level: int) -> None:
         super().__init__(tasks)
+        self.nesting_level = nesting_level
         self.__name__ = attribute_of(tasks[0][0], "__name__", "task").strip("_")
 
     def __repr__(self) -> str:
@@ -325,7 +345,7 @@ class _Batch(_Shared):
 
         _in_task.set(True)  # in the context of this step
         # The batches already use all slots of the cluster. More threads or processes would only compete with them.
-        with parallel_config(backend=SequentialBackend()):
+        with parallel_config(backend=SequentialBackend(nesting_level=self.nesting_level)):
             return [
                 function(*map(put_back, args), **{name: put_back(value) for name, value in kwargs.items()})
                 for function, args, kwargs in self.value

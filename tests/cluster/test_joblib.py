@@ -261,6 +261,13 @@ def test_the_results_of_one_call_can_be_the_tasks_of_another():
     assert Parallel()(delayed(double)(x) for x in first) == [*range(0, 1200, 4)]
 
 
+def test_options_without_an_effect_give_a_warning(cluster: LocalCluster):
+    with pytest.warns(UserWarning, match="does not call `initializer`"):
+        assert Parallel(initializer=print)(delayed(abs)(-i) for i in range(3)) == [0, 1, 2]
+    with pytest.warns(UserWarning, match="does not support timeout"):
+        assert Parallel(n_jobs=1, timeout=5)(delayed(abs)(-i) for i in range(3)) == [0, 1, 2]
+
+
 def test_n_jobs_limits_the_tasks_that_run_at_once():
     running, most = [0], [0]
     lock = threading.Lock()
