@@ -25,7 +25,7 @@ LOCK := $(RUN) uv pip compile --quiet --universal --python-version 3.11 --all-ex
 unexport PYTHONDONTWRITEBYTECODE
 
 .DELETE_ON_ERROR:
-.PHONY: check check-all check-slow format lint types javascript notebooks test coverage hunt oracle kernels binder newest lock fmt execute images \
+.PHONY: check check-all check-slow format lint types javascript notebooks test coverage hunt oracle conformance kernels binder newest lock fmt execute images \
 	docs lite bench demo lab package clean
 
 # The tests come last, so that the last line of a good run is theirs.
@@ -82,6 +82,16 @@ hunt: $(READY)
 oracle: $(READY)
 	$(RUN) tests.oracle.search $(if $(SEED),--seed $(SEED),\
 		--seeds $(or $(SEEDS),1000) $(if $(FIRST),--first $(FIRST)) $(if $(PROCESSES),--processes $(PROCESSES)))
+
+# The tests of CPython's executors and of joblib, on clusters. CPYTHON is a Python 3.13 with its package `test`, which
+# many distributions and container images leave out.
+CPYTHON ?= python3.13
+conformance: $(READY)
+	$(RUN) uv venv --quiet --allow-existing --python $(CPYTHON) build/conformance
+	$(RUN) uv pip install --quiet --python build/conformance --constraint constraints.txt --requirement pyproject.toml
+	build/conformance/bin/python -m tests.conformance.cpython
+	$(RUN) tests.conformance.joblib_plugin --nodes processes
+	$(RUN) tests.conformance.joblib_plugin --nodes threads
 
 # With the oldest ipykernel 7; `make kernels RELEASES="7.0 7.2"` tests others.
 RELEASES ?= 7.0
