@@ -13,8 +13,9 @@ import subprocess
 import sys
 import tempfile
 import threading
+import zoneinfo
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import chdir, closing
 from pathlib import Path
 
 import duckdb
@@ -218,6 +219,14 @@ def test_a_step_depends_only_on_the_file_that_it_takes_from_a_folder():
     assert [changes(each) for each in steps] == [[], []]
 
 
+def test_a_step_does_not_depend_on_the_other_files_of_its_settings():
+    settings = {"a": "data/a.csv", "b": "data/b.csv"}
+    shared = {"report": "report.txt", "limit": 3}
+    observe(lambda: Path(shared["report"]).write_text("1"))
+    steps = [observe(lambda key: Path(settings[key]).read_text(), "a"), observe(lambda: shared["limit"])]
+    assert [seen.read for seen in steps] == [("data/a.csv",), ()]
+
+
 def test_a_missing_file_is_an_input():
     def try_to_read():
         try:
@@ -261,6 +270,17 @@ def test_links_and_the_working_directory_lead_to_other_files(monkeypatch):
     Path("other/data/a.csv").write_text("other")
     monkeypatch.chdir("other")
     assert [changes(each) for each in relative] == [["data/a.csv changed"], ["the working directory changed"]]
+
+
+def test_a_step_can_change_its_directory():
+    def read_all():
+        with chdir("data"):
+            return [Path(name).read_text() for name in glob.glob("*.csv")]
+
+    seen = observe(read_all)
+    assert changes(seen) == []
+    Path("data/a.csv").rename("data/c.csv")
+    assert changes(seen) == ["data/a.csv was deleted", "data/c.csv was added"]
 
 
 def test_threads_read_for_the_step_that_gives_them_work():
@@ -347,6 +367,7 @@ def test_temporary_files_logs_and_files_of_the_system_cause_no_run():
             file.write(b"1")
         with open("out/log.txt", "a") as log:
             log.write("called\n")
+        zoneinfo.ZoneInfo.no_cache("Europe/Paris")
         Path(os.__file__).read_text()
         Path(pd.__file__).read_text()
         with open(os.devnull) as nothing:

@@ -30,7 +30,12 @@ _current: ContextVar[Ledger | None] = ContextVar("mpreg_ledger", default=None)
 
 _is_reporting = ContextVar("mpreg_is_reporting", default=False)
 _OF_THREAD = "_mpreg_ledger"
-_HOUSEKEEPING = ("importlib._bootstrap", "importlib.metadata", "zipimport", "linecache", "inspect", "platform")
+_HOUSEKEEPING = (
+    *("importlib._bootstrap", "importlib.metadata", "zipimport", "linecache", "inspect", "platform", "sysconfig"),
+    *("zoneinfo", "mimetypes", "gettext", "uuid", "ctypes.util", "threadpoolctl", "matplotlib.font_manager"),
+    "joblib.externals.loky.backend.context",
+)
+"""Modules that read files or start programs to learn about the installation and the machine."""
 _BOOKKEEPING = tuple(f"{__package__}.{name}" for name in ("digests", "states", "ledger", "watch"))
 _CALLERS = ("mpreg_lab.engine.", "mpreg_lab.node.caller", "mpreg_lab.examples")
 """The modules of this package that call functions of the user. The files and sockets of the others do not count."""
@@ -301,8 +306,9 @@ def _on_directory(ledger: Ledger, *_: object) -> None:
     ledger.asked_directory = True
 
 
-def _on_thread(ledger: Ledger, _: Origin, thread: object) -> None:
-    setattr(thread, _OF_THREAD, ledger)
+def _on_thread(ledger: Ledger, origin: Origin, thread: object) -> None:
+    if origin.frame is not None:  # Otherwise, it is a worker thread of the node.
+        setattr(thread, _OF_THREAD, ledger)
 
 
 def _in_thread_pool(module: Any) -> None:

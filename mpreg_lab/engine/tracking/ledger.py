@@ -9,7 +9,7 @@ import glob
 import os
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import islice
 from types import CodeType, FrameType
 from typing import Literal
@@ -24,6 +24,7 @@ from .states import (
     FILE,
     FOLDER,
     OTHER,
+    PATTERN,
     changes_of,
     files_below,
     kind_of,
@@ -41,7 +42,7 @@ Writing = Literal["content", "kind", "tree"]
 _MOST_FILES, _MOST_BYTES = 10_000, 4 << 30
 """The limits for a folder or pattern that a step names, but is not seen to read."""
 _URL = re.compile(r"[a-zA-Z][\w+.-]+://")
-_OF_LIBRARIES = ("/site-packages/", "/dist-packages/", "/__pycache__/")
+_OF_LIBRARIES = ("/site-packages/", "/dist-packages/", "/share/zoneinfo/", "/__pycache__/")
 _NO_DATA = ("/proc/", "/sys/", "/dev/", os.path.dirname(os.__file__) + os.sep)
 _PREFIXES = {"", "/usr", "/usr/local", sys.prefix, sys.base_prefix}
 _OF_SYSTEM = (
@@ -50,6 +51,10 @@ _OF_SYSTEM = (
     *("/System/", "/Library/", "/var/cache/"),
 )
 """Folders with fonts, time zones and settings. They count only if the step itself opens or names a file in them."""
+
+_MOST_OUTPUTS = 100_000
+_written: set[str] = set()
+"""The outputs of the calls in this process."""
 
 
 class Ledger:
@@ -77,8 +82,9 @@ class Ledger:
         self._named: dict[str, FileState] = {}  # files that the call may read or write unseen
         self._certain: set[str] = set()  # those that it does
         self._probed: set[str] = set()  # paths whose existence only libraries have tested
-        self._broad: list[str] = []  # texts that can be folders, patterns or the start of a path
-        self._stamps: dict[str, dict[str, Stamp]] = {}  # the files of such folders and patterns
+        self._containers: list[Collection[str]] = []
+        self._broad: dict[str, bool] = {}  # texts that can be folders or patterns, and whether they count in any case
+        self._stamps: dict[str, dict[str, Stamp] | None] = {}  # the files of these; None: too many
         self._trees: dict[str, dict[str, Stamp]] = {}  # the files in folders that are written, before that
         self._created: set[str] = set()
         self._is_opaque = False
@@ -173,17 +179,27 @@ class Ledger:
             if (name := self._name(text, own=own)) is not None and name not in self._named:
                 self._named[name] = self._state(name, "content")
         elif own and text.strip("./~*? ") and (kind or os.sep in text or "." in text) and not _URL.match(text):
-            self._broad.append(text)
-            if self._is_opaque or (is_argument and (kind or glob.has_magic(text))):
+            self._broad[text] = self._broad.get(text) or (is_argument and bool(kind or glob.has_magic(text)))
+            if self._is_opaque:
                 self._expand(text)
+
+    def name_among(self, texts: Collection[str]) -> None:
+        """Note the texts in a container. Its files count unless the call is seen to choose among them."""
+        if self._is_opaque:
+            for text in texts:
+                self.name(text)
+        else:
+            self._containers.append(texts)
 
     def lose_sight(self) -> None:
         """Note that the call can open files unseen, in a subprocess or a native library. All that it names counts."""
         with self._lock:
             if not self._is_opaque:
                 self._is_opaque = True
-                for text in self._broad:
+                for text in [*self._broad]:
                     self._expand(text)
+                while self._containers:
+                    self.name_among(self._containers.pop())
                 for state in [*self._inputs.values()]:
                     self._expand_listing(state)
 
@@ -202,10 +218,8 @@ class Ledger:
                 self._expand(glob.escape(text) + "*")
             return
         stamps = self._stamps_of(islice(files, _MOST_FILES + 1))
-        if len(stamps) > _MOST_FILES or sum(stamp[0] for stamp in stamps.values()) > _MOST_BYTES:
-            self.untracked[f"the files in {name}"] = None
-        else:
-            self._stamps[name] = stamps
+        is_large = len(stamps) > _MOST_FILES or sum(stamp[0] for stamp in stamps.values()) > _MOST_BYTES
+        self._stamps[name] = None if is_large else stamps
 
     def _expand_listing(self, state: FileState) -> None:
         if state.aspect in ("names", "matches", "all matches"):
@@ -217,6 +231,7 @@ class Ledger:
         """Return the inputs and outputs of the call, which has ended."""
         with self._lock:
             self.is_open = False
+            self._settle_containers()
             self._settle_broad()
             self._settle_named()
             gone = {name for name in self._created if not os.path.lexists(self._place(name))}
@@ -224,6 +239,9 @@ class Ledger:
             states = [each for each in [*self._inputs.values()] if self._is_input(each)] + self._output_states()
             states = [each for each in states if each.path not in gone and not each.path.startswith(inside)]
             written = {self._absolute(name) for name in [*self._outputs]}
+            if len(_written) > _MOST_OUTPUTS:
+                _written.clear()
+            _written.update(written)
             for state in states:
                 if not state.is_output and self.problem is None:
                     self.problem = self._disturbed(state, written)
@@ -232,18 +250,33 @@ class Ledger:
             files = tuple([state.converted(escaped) for state in states])
             return Observed(files, tuple(map(readable, [*self.untracked])), self.problem and readable(self.problem))
 
+    def _settle_containers(self) -> None:
+        opened = {self._absolute(name) for name, aspect in [*self._inputs] if aspect == "content"}
+        for texts in self._containers:
+            if not opened or opened.isdisjoint(map(self._absolute, texts)):
+                # Settings that all steps share often name the output of the last one.
+                for text in [text for text in texts if os.access(text, os.F_OK)]:
+                    if self._absolute(text) not in _written:
+                        self.name(text)
+
     def _settle_broad(self) -> None:
         """Count all files of a named folder or pattern, unless the call was seen to choose among them."""
-        if not self._stamps:
+        if not self._stamps and not any(self._broad.values()):
             return
-        opened = [name for name, aspect in [*self._inputs] if aspect == "content"]
-        listed = [name for name, aspect in [*self._inputs] if aspect != "content" and not self._is_opaque]
-        seen = {self._absolute(name) for name in (*opened, *listed, *self._outputs, *self._certain)}
+        used = [name for name, aspect in [*self._inputs] if aspect == "content" or not self._is_opaque]
+        seen = {self._absolute(name) + os.sep for name in (*used, *self._outputs, *self._certain)}
+
+        def is_entered(name: str) -> bool:
+            folder = self._absolute(name) + os.sep
+            return any(each.startswith(folder) for each in seen)
+
+        for text in [text for text, counts in self._broad.items() if counts and not is_entered(text)]:
+            self._expand(text)
         for name, before in self._stamps.items():
-            absolute = self._absolute(name)
-            if any((each + os.sep).startswith(absolute + os.sep) for each in seen):
+            if is_entered(name) or not seen.isdisjoint(self._absolute(each) + os.sep for each in before or ()):
                 continue
-            if not seen.isdisjoint(map(self._absolute, before)):
+            if before is None:
+                self.untracked[f"the files in {name}"] = None
                 continue
             is_folder = os.path.isdir(self._place(name))
             listing = self._add(name, "tree" if is_folder else "all matches")
@@ -268,7 +301,7 @@ class Ledger:
                 self._inputs[name, "content"] = now
             elif is_used and not before.value:
                 self._outputs[name], self._trees[name] = "tree", {}
-            elif is_used:
+            elif before.value:
                 self.problem = self.problem or _changed(name)
 
     def _is_input(self, state: FileState) -> bool:
@@ -322,7 +355,11 @@ class Ledger:
         return state
 
     def _state(self, name: str, aspect: Aspect, *, wait: bool = True) -> FileState:
-        state = state_of(self._place(name), aspect, wait=wait)
+        place = self._place(name)
+        if place != name and aspect in ("matches", "all matches"):
+            names = matches_of(name, hidden=aspect == "all matches", root=self._directory)
+            return FileState(name, aspect, PATTERN, names=names)
+        state = state_of(place, aspect, wait=wait)
         return state if state.path == name else replace(state, path=name)
 
     def _stamps_of(self, names: Iterable[str]) -> dict[str, Stamp]:

@@ -32,12 +32,14 @@ class Named:
     Attributes:
         texts: Strings and paths that can name a file, a folder or a pattern.
         sources: The paths that lazy tables read when they are used.
+        is_container: Whether the texts are items or attributes of the values.
         has_unknown_sources: Whether there is a lazy table whose paths could not be found.
     """
 
     def __init__(self, *values: Any) -> None:
         self.texts: dict[str, None] = {}
         self.sources: list[str] = []
+        self.is_container = not all(isinstance(value, (str, PurePath)) for value in values)
         self.has_unknown_sources = False
         todo, seen = [*values], set()
         for value in islice(todo, _MOST_ITEMS):
@@ -54,7 +56,7 @@ class Named:
         text = str.__str__(text)
         found = [literal for literal, _ in literals_in(text)] if " " in text and _QUERY.search(text) else []
         for each in (text, *found):
-            if 0 < len(each) < _LONGEST_PATH and "\n" not in each:
+            if 0 < len(each) < _LONGEST_PATH and each.isprintable():
                 self.texts[os.path.expanduser(each) if each.startswith("~/") else each] = None
 
     def _inside(self, value: Any) -> Iterable[Any]:

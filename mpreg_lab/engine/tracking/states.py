@@ -14,7 +14,7 @@ from mpreg_lab.protocol.file_states import Aspect, FileChange, FileState, readab
 
 from .digests import BY_STAMP, content_of, is_in_store, stamp_of
 
-FOLDER, FILE, OTHER = "folder", "file", "other"
+FOLDER, FILE, OTHER, PATTERN = "folder", "file", "other", "pattern"
 _NOT_DATA = frozenset(("__pycache__", ".ipynb_checkpoints", ".git"))
 
 
@@ -58,7 +58,7 @@ def state_of(path: str, aspect: Aspect, *, wait: bool = False, by_stamp: bool = 
     if aspect == "directory":
         return FileState(path, aspect, "here" if working_directory() == path else "elsewhere")
     if aspect in ("matches", "all matches"):
-        return FileState(path, aspect, "pattern", names=matches_of(path, hidden=aspect == "all matches"))
+        return FileState(path, aspect, PATTERN, names=matches_of(path, hidden=aspect == "all matches"))
     status = status_of(path)
     if status is not None and not status.st_size and path.endswith("-wal"):
         status = None  # SQLite creates an empty log for readers.
@@ -107,9 +107,9 @@ def working_directory() -> str:
         return ""
 
 
-def matches_of(pattern: str, *, hidden: bool) -> tuple[str, ...]:
+def matches_of(pattern: str, *, hidden: bool, root: str | None = None) -> tuple[str, ...]:
     """Return the paths that match a pattern, sorted."""
-    found = glob.glob(pattern, recursive=True, include_hidden=hidden)
+    found = glob.glob(pattern, root_dir=root, recursive=True, include_hidden=hidden)
     return tuple(sorted(path for path in found if "**" not in pattern or not is_in_store(os.path.abspath(path))))
 
 

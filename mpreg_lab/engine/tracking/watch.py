@@ -71,8 +71,11 @@ class FileWatch:
         for named in (*self._arguments, *variables, *map(_named_by, codes)):
             for path in named.sources:
                 ledger.read_all(path, own=True)
-            for text in named.texts:
-                ledger.name(text, is_argument=text in self._given)
+            if named.is_container:
+                ledger.name_among(named.texts)
+            else:
+                for text in named.texts:
+                    ledger.name(text, is_argument=text in self._given)
             if named.has_unknown_sources:
                 ledger.untracked["the sources of a lazy table"] = None
         for function, (_, before) in self._memoized.items():
