@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import traceback
 import warnings
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError, Future
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar, copy_context
@@ -36,7 +36,8 @@ from mpreg_lab.step_context import current_step, release_slot
 from mpreg_lab.types import StepName
 from mpreg_lab.view.values import short_text
 from mpreg_lab.workflow.attributes import attribute_of
-from mpreg_lab.workflow.parameters import arguments_of
+from mpreg_lab.workflow.model import ParameterValue
+from mpreg_lab.workflow.parameters import arguments_of, candidate_of
 
 from .local import LocalCluster, find_cluster
 from .processes import ProcessLauncher
@@ -165,7 +166,12 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             return nullcontext()
         if name not in self._groups:
             self._groups[name] = self._run.new_group(name)
-        return self._run.collecting(self._groups[name], arguments_of(*tasks[0]) if len(tasks) == 1 else {})
+        arguments: Mapping[str, ParameterValue] | None = None
+        if tasks:
+            arguments = candidate_of(tasks[0][0], tasks[0][2], len(tasks))
+        if arguments is None:
+            arguments = arguments_of(*tasks[0]) if len(tasks) == 1 else {}
+        return self._run.collecting(self._groups[name], arguments)
 
     def _batch(self, tasks: list[Task], large: list[_Large]) -> _Batch:
         """Return the step for these tasks, and add their large arguments to the list."""

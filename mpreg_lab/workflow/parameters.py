@@ -60,9 +60,36 @@ def arguments_of(
     return {name: column[0] for name, column in columns.items()}
 
 
+FOLD = "fold"
+
+
+class Candidate(dict[str, ParameterValue]):
+    """The parameters and the fold of a fit in a search of scikit-learn. All of them are shown."""
+
+
+def candidate_of(function: Callable[..., object], kwargs: Mapping[str, Any], count: int = 1) -> Candidate | None:
+    """Return what describes a call with which scikit-learn fits a candidate. None for other calls.
+
+    Args:
+        count: The number of fits that one step executes, beginning with this one.
+    """
+    is_fit = attribute_of(function, "__name__") == "_fit_and_score"
+    if not is_fit or not str(attribute_of(function, "__module__")).startswith("sklearn."):
+        return None
+    columns = parameters_of({name: [value] for name, value in (kwargs.get("parameters") or {}).items()})
+    found = Candidate({name: column[0] for name, column in columns.items()})
+    match kwargs.get("split_progress"):
+        case (int(split), _):
+            found[FOLD] = split + 1 if count == 1 else f"{split + 1} (+{count - 1} more)"
+    return found
+
+
 def distinguishing(calls: Sequence[Mapping[str, ParameterValue]]) -> dict[str, tuple[ParameterValue, ...]]:
     """Return the arguments that tell these calls apart, for `Group.parameters`. Empty if some have no arguments."""
     found: dict[str, tuple[ParameterValue, ...]] = {}
+    if all(isinstance(call, Candidate) for call in calls):
+        names = sorted(dict.fromkeys(name for call in calls for name in call), key=FOLD.__eq__)
+        return {name: tuple([call.get(name) for call in calls]) for name in names}
     count = 1
     for name in calls[0] if all(calls) else ():
         column = tuple([call.get(name) for call in calls])
@@ -126,9 +153,9 @@ def label(parameters: Mapping[str, ParameterValue]) -> str:
 
 
 def differing(group: Group) -> dict[str, tuple[ParameterValue, ...]]:
-    """Return the parameters that differ between the steps, or all if none does."""
+    """Return the parameters that differ between the steps, or all if none does but the fold."""
     columns = {name: column for name, column in group.parameters.items() if len(set(column)) > 1}
-    return columns or dict(group.parameters)
+    return columns if columns.keys() - {FOLD} else dict(group.parameters)
 
 
 def _number(value: ParameterValue) -> str:

@@ -325,6 +325,27 @@ def test_the_tasks_are_a_fan_out_of_the_open_run(cluster: LocalCluster):
     assert repr(run.workflow.steps[3].args) == "(double(3),)"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("grid", "labels"),
+    [
+        ({"alpha": [1]}, ["alpha=1 fold=1", "alpha=1 fold=2"]),
+        (
+            [{"alpha": [1], "tol": [0.1]}, {"alpha": [2], "tol": [0.2]}],
+            ["alpha=1 tol=0.1 fold=1", "alpha=1 tol=0.1 fold=2", "alpha=2 tol=0.2 fold=1", "alpha=2 tol=0.2 fold=2"],
+        ),
+    ],
+)
+def test_the_steps_of_a_search_are_labelled_with_its_parameters_and_fold(grid: Any, labels: list[str]):
+    from sklearn.linear_model import Ridge
+    from sklearn.model_selection import GridSearchCV
+
+    with LocalCluster(1, slots=4) as cluster, cluster.open_run() as run, parallel_config("mpreg", cluster=cluster):
+        GridSearchCV(Ridge(), grid, cv=2).fit([[0], [1], [2], [3]], [0, 1, 2, 3])
+
+    assert [run.record.label(step) for step in run.record.steps] == labels
+
+
 def test_a_run_does_not_keep_the_cluster_alive():
     cluster = LocalCluster(1)
     with cluster.open_run() as run:
