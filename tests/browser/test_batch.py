@@ -37,7 +37,8 @@ def test_a_batch_with_equal_errors_is_inspected_and_repaired(lab: Lab):
     expect(view.locator(".mpreg-lane-load path")).to_have_count(2)
     view.get_by_role("button", name="Unfold node-1").click()
     expect(view.locator(".mpreg-bar")).to_have_count(250)
-    expect(view.locator(".mpreg-ticks")).to_be_in_viewport()
+    axis, page = (view.locator(name).bounding_box() for name in (".mpreg-ticks", ".mpreg-timeline"))
+    assert axis["y"] + axis["height"] <= page["y"] + page["height"]
 
     view.get_by_role("tab", name="Steps").click()
     expect(view.locator(".mpreg-steps tbody tr")).to_have_count(200)

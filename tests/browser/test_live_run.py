@@ -47,9 +47,8 @@ UNCOVERED = """
     return corners.every(([x, y]) => box.contains(document.elementFromPoint(x, y)));
   }
 """
-CLIPPED = """
-  (link) => link.scrollWidth > link.clientWidth
-    && link.getBoundingClientRect().right <= link.closest('td').getBoundingClientRect().right
+INSIDE_CELL = """
+  (link) => link.getBoundingClientRect().right <= link.closest('td').getBoundingClientRect().right
 """
 
 
@@ -246,10 +245,11 @@ def test_long_names_and_events_before_the_run_fit_into_the_view(lab: Lab):
 
     view.get_by_role("tab", name="Events").click()
     expect(view.get_by_role("tabpanel")).to_contain_text(re.compile(r"-\d{1,3}(\.\d+)? (µs|ms|s|min)"))
-    for tab in ("Steps", "Events"):
-        view.get_by_role("tab", name=tab).click()
-        link = view.get_by_role("tabpanel").get_by_role("button", name=name).first
-        assert link.evaluate(CLIPPED)
+    link = view.get_by_role("tabpanel").get_by_role("button", name=name).first
+    assert link.evaluate(INSIDE_CELL)
+    view.get_by_role("tab", name="Steps").click()
+    assert link.evaluate(INSIDE_CELL)
+    assert link.evaluate("(link) => link.scrollWidth <= link.clientWidth"), "the name is whole"
     lab.screenshot("live_long_names", view)
     view.get_by_role("tab", name="Results").click()
     copy = view.get_by_role("tabpanel").get_by_role("button", name="Copy").first
