@@ -123,8 +123,7 @@ def main() -> int:
     try:
         import_module(f"{_SUITE}.util")
     except ImportError as error:
-        print(f"{sys.executable} does not have CPython's tests ({error}). Use another: make conformance CPYTHON=...")
-        return 1
+        sys.exit(f"{sys.executable} does not have CPython's tests ({error}). Use another: make conformance CPYTHON=...")
     _use_clusters()
     chosen = [test for test in _tests() if any(text in test.id() for text in sys.argv[1:] or [""])]
     result = unittest.TextTestRunner(verbosity=2).run(unittest.TestSuite(chosen))
