@@ -4,7 +4,7 @@
 #   make fmt         fixes what a tool can fix         make demo    an example workflow, in this terminal
 #   make lock        takes up new library versions     make lab     the tutorials in JupyterLab
 #   make lite        the tutorials as a website, in which clusters run in the browser
-#   make bench       measures the speed beside other projects, for docs/measurements.md
+#   make bench       measures speed and memory beside other projects, for docs/measurements.md
 #   make coverage    which lines the fast tests execute
 # PYTHON is the interpreter that creates the environment, VENV is its folder.
 
@@ -143,10 +143,12 @@ docs: $(READY) $(NODE_READY)
 lite: $(READY) $(NODE_READY)
 	$(RUN) scripts.lite build/lite
 
-# Measures mpreg_lab and other projects for 25 minutes and writes the figures into docs/measurements.md and the README.
+# Measures mpreg_lab and other projects for about 40 minutes and writes the figures into docs/measurements.md and the README.
 # `make bench LONG=1` adds workflows of 100,000 steps. Nothing else should run on the machine.
+# `make bench LOADS="shuffle pairs"` only measures these loads with large data, and prints their figures.
 bench: $(READY)
-	$(RUN) benchmarks.speed $(if $(LONG),--long)
+	$(if $(LOADS),,$(RUN) benchmarks.speed $(if $(LONG),--long))
+	$(RUN) benchmarks.memory $(LOADS)
 
 demo: $(READY)
 	$(VENV)/bin/mpreg-lab demo

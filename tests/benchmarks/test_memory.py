@@ -1,0 +1,48 @@
+"""The benchmark of large data, with small data: the results of all loads, a measurement, and the tables."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from benchmarks.memory.engines import Engine, on_cluster
+from benchmarks.memory.loads import LOADS, Size
+from benchmarks.memory.measuring import Figures, LoadError, measure
+from benchmarks.memory.page import tables
+from mpreg_lab import LocalCluster
+
+SMALL = Size(array=400, table=400, divisor=5000)
+
+
+def test_every_load_gives_the_result_of_the_loop():
+    with LocalCluster(2) as cluster:
+        engines = {form: make() for form, make in on_cluster(lambda: cluster).items()}
+        for name, load in LOADS.items():
+            assert load.run(engines[load.form], SMALL) == pytest.approx(load.run(Engine(), SMALL)), name
+
+
+@pytest.mark.slow
+def test_a_measurement_finds_the_memory_of_the_workers_and_reports_a_failure():
+    size = SMALL._replace(table=50_000_000 // 8)
+
+    figures = measure("mpreg_lab", "shared-array/workflow", size)
+
+    assert figures.value == pytest.approx(LOADS["shared-array/workflow"].run(Engine(), size))
+    assert figures.added_mb > 45
+    with pytest.raises(LoadError, match="negative dimensions"):
+        measure("loop", "shared-array/workflow", SMALL._replace(table=-1))
+
+
+def test_the_tables_have_ratios_and_name_what_has_failed():
+    results = {
+        "many-2k/futures": {"mpreg_lab": Figures(1, 90, 100, 1, 0.5), "Dask": Figures(1, 100, 400, 4, 2)},
+        "many-20k/futures": {"mpreg_lab": Figures(1, 90, 170, 11, 6), "Dask": "takes too long"},
+    }
+
+    text = re.sub(" +", " ", tables(results))
+
+    assert "| 2,000 calls | futures | | 100 | 400 | 0.25 |" in text
+    assert "| 2,000 to 20,000 futures | duration | 12.0 | |" in text
+    assert "| 2,000 to 20,000 futures | memory above idle | 8.0 | |" in text
+    assert "- many-20k/futures, Dask: takes too long" in text
