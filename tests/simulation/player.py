@@ -18,6 +18,7 @@ from mpreg_lab.errors import (
     NodeLostError,
     RoutingError,
     RunCancelledError,
+    StepNotFinishedError,
     StepSkippedError,
 )
 from mpreg_lab.workflow.model import EACH, FanOut, GrowingWorkflow
@@ -299,7 +300,9 @@ class Player:
             # After a fault, the entry node also cancels the steps that the client has given up.
             explained = any(call.cancelled for call in lineage) or (not self._calm and isinstance(error, MpregError))
         else:
-            explained = not self._calm and isinstance(error, _OF_FAULTS)
+            # A node that was restarted, or has lost the entry node, says that it does not have a result.
+            gone = isinstance(error, StepNotFinishedError) and "no longer has the result" in str(error)
+            explained = not self._calm and (gone or isinstance(error, _OF_FAULTS))
         if not explained:
             self._break(f"gets an unexpected {type(error).__name__}: {what} raises {error!r:.300}")
 
