@@ -75,6 +75,9 @@ class Checker:
         record = scheduler.record
         before, logged = self._status, record.changed_steps(self._version)
         self._status, self._version = record.table.status.copy(), record.version
+        for key in scheduler._newly_ready:  # They are logged when they are placed, before the call returns.
+            if key < len(before):
+                self._status[key] = before[key]
         changed = (key for key, status in enumerate(before) if status is not self._status[key])
         return [f"the change of row {key} is not in the log" for key in changed if key not in logged]
 
@@ -97,6 +100,7 @@ def install() -> None:
     def checked_handle(self: Any, *events: Any) -> Any:
         todo = handle(self, *events)
         if type(self._placer) is Checker:
+            self._placer.after_event(self, events[-1:])  # The steps that have become ready were placed since.
             self._placer.after_call(self, events[-1:])
         return todo
 

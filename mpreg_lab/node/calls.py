@@ -279,7 +279,8 @@ class NodeCalls:
         if not all(chain.calls for chain in calls.chains):
             raise ProtocolError("a chain must contain at least one call")
         with self._lock:
-            if not self._is_duplicate(calls):
+            # Orders about values can arrive after their run was forgotten.
+            if (calls.chains or run in self.values) and not self._is_duplicate(calls):
                 origin = Origin(self._peers.name_of(peer), report, lambda: peer.direct, peer)
                 self.take(calls, origin, pack=not peer.connection.carries_objects)
 

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections import Counter, OrderedDict, deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
+from weakref import WeakValueDictionary
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.memory import Memory
 from mpreg_lab.errors import (
     ClusterError,
     MpregError,
@@ -50,8 +52,10 @@ from .appends import MOST_EARLY, problems
 from .background import Background
 from .calls import NodeCalls
 from .cluster_peers import ClusterPeers
-from .entry_run import EntryRun, PastRuns
+from .entry_run import EntryRun
 from .router import Router
+from .run_report import PastRuns
+from .run_values import RunValues
 from .sender import Sender
 from .single_calls import SingleCalls
 from .state_lock import StateLock
@@ -100,6 +104,7 @@ class ClientRuns:
         *,
         router: Router,
         background: Background,
+        memory: Memory,
         lock: StateLock,
         observers: Iterable[RunObserver] = (),
     ) -> None:
@@ -107,6 +112,7 @@ class ClientRuns:
         self._calls = calls
         self._peers = peers
         self._background = background
+        self._memory = memory
         self._observers = observers
         self._router = router
         self._lock = lock
@@ -115,7 +121,8 @@ class ClientRuns:
         self._single = SingleCalls(sender, router, background, lock)
         self._ended: dict[bool, OrderedDict[RunId, None]] = {True: OrderedDict(), False: OrderedDict()}
         """The ended runs, by whether their clients have requested to keep them."""
-        self._ref_counts = ResultRefCounts()
+        self._lenders: WeakValueDictionary[RunId, RunValues] = WeakValueDictionary()
+        """Forgotten runs with results that other runs still use."""
         self._runs_by_peer: dict[Peer, set[RunId]] = {}
         self._disconnected: OrderedDict[RunId, asyncio.TimerHandle] = OrderedDict()
         self._past = PastRuns()
@@ -202,13 +209,6 @@ class ClientRuns:
                 served.run.take_outcomes(outcomes)
                 self.late += served.run.late - before
 
-    def note_copy(self, run: RunId, node: NodeName) -> None:
-        """Note that a node will have a result of a run, which it must discard with the run."""
-        served = self._served.get(run)
-        nodes = self._ref_counts.nodes(run) if served is None else served.run.nodes
-        if nodes is not None:
-            nodes.add(node)
-
     def is_direct(self, run: RunId) -> bool:
         """Whether the client of the run is reached without the event loop."""
         served = self._served.get(run)
@@ -248,7 +248,7 @@ class ClientRuns:
 
     async def save_results(self, node: NodeName) -> None:
         """Fetch the results that are on a node, because the node is about to end."""
-        saving = (served.run.save_results(node) for served in list(self._served.values()))
+        saving = (served.run.values.save(node) for served in list(self._served.values()))
         await asyncio.gather(*saving, return_exceptions=True)
 
     def stop(self) -> None:
@@ -343,7 +343,11 @@ class ClientRuns:
         served = self._of(peer, message.run)
         if served is None and not peer.connection.trusted:
             raise StepNotFinishedError(f"this connection has no run with a result of step {message.step!r}")
-        found = self._calls.held(message.run, message.step) if served is None else await served.run.result(message.step)
+        found = (
+            self._calls.held(message.run, message.step)
+            if served is None
+            else await served.run.values.result(message.step)
+        )
         if message.items:
             whole = found.value()
             found = Payload({item: follow(whole, Ref(message.step, (item,))) for item in message.items})
@@ -405,14 +409,13 @@ class ClientRuns:
             self._router.nodes,
             lock=self._lock,
             background=self._background,
-            note_copy=self.note_copy,
+            memory=self._memory,
             kept=submit.keep,
             waits=self._wait_for_slot,
         )
         if submit.local is None:
             started = (observe(run.id, peer.name, run.record) for observe in self._observers)
             observers.extend(observer for observer in started if observer is not None)
-        self._ref_counts.acquire(run.sources)
         served = self._served[run.id] = _Served(run, peer)
         self._runs_by_peer.setdefault(peer, set()).add(run.id)
         return run
@@ -430,24 +433,20 @@ class ClientRuns:
 
     def _change(self, peer: Peer, run: EntryRun, message: Append) -> None:
         """Apply an Append message whose turn it is."""
-        borrowed = run.sources
-        try:
-            for new in message.added:
-                _check_settings(peer, new.settings)
-                first = run.count
-                failed: dict[int, Exception] = {
-                    first + position: error for position, error in problems(new, new.steps, self._router.check)
-                }
-                if not all(first <= key < first + len(new.steps) for key in (*new.wanted, *new.awaited)):
-                    raise ProtocolError("`wanted` and `awaited` must only name steps of the same message")
-                refused = next(iter(failed.values()), None) if new.together else None
-                sources = {name: known.run for name in new.earlier if (known := self._of(peer, name)) is not None}
-                run.add(new, sources, failed, refused)
-            for supply in message.supplied:
-                source = None if supply.source is None else self._of(peer, supply.source[0])
-                run.supply(supply, None if source is None else source.run)
-        finally:
-            self._ref_counts.acquire(run.sources - borrowed)
+        for new in message.added:
+            _check_settings(peer, new.settings)
+            first = run.count
+            failed: dict[int, Exception] = {
+                first + position: error for position, error in problems(new, new.steps, self._router.check)
+            }
+            if not all(first <= key < first + len(new.steps) for key in (*new.wanted, *new.awaited)):
+                raise ProtocolError("`wanted` and `awaited` must only name steps of the same message")
+            refused = next(iter(failed.values()), None) if new.together else None
+            sources = {name: known.run for name in new.earlier if (known := self._of(peer, name)) is not None}
+            run.add(new, sources, failed, refused)
+        for supply in message.supplied:
+            source = None if supply.source is None else self._of(peer, supply.source[0])
+            run.supply(supply, None if source is None else source.run)
         if message.cancelled:
             run.drop(message.cancelled, unless_started=False)
         if message.withdrawn:
@@ -485,9 +484,10 @@ class ClientRuns:
             # A duplicate of its Submit may arrive late and must not start the run again.
             self._past.add(run_id)
         if served is not None:
-            for free, nodes in self._ref_counts.forget(run_id, served.run.nodes, served.run.sources).items():
-                self._sender.forget_calls(free, nodes)
-        elif run_id not in self._ref_counts:
+            served.run.values.forget()
+            if served.run.values.results.loans:
+                self._lenders[run_id] = served.run.values
+        elif run_id not in self._lenders:
             self._sender.forget_calls(run_id, ())
 
     def _end(self, run_id: RunId, run: EntryRun, why: str) -> None:
@@ -586,38 +586,3 @@ def _post(peer: Peer, message: Message) -> None:
         elif isinstance(message, RunUpdate) and any(message.ended.values()):
             # The client fetches the results one by one, and then receives the error.
             peer.post(RunUpdate(message.u, message.changes, dict.fromkeys(message.ended), message.appended))
-
-
-class ResultRefCounts:
-    """Counts how many other runs use the results of each run."""
-
-    def __init__(self) -> None:
-        self._borrowers: Counter[RunId] = Counter()
-        self._forgotten: dict[RunId, set[NodeName]] = {}
-
-    def __contains__(self, run: object) -> bool:
-        """Whether the client has forgotten the run, but other runs still use its results."""
-        return run in self._forgotten
-
-    def nodes(self, run: RunId) -> set[NodeName] | None:
-        """Return the nodes that have results of a forgotten run which other runs still use. None: there are none."""
-        return self._forgotten.get(run)
-
-    def acquire(self, sources: Collection[RunId]) -> None:
-        """Add a run that uses the results of these runs."""
-        self._borrowers.update(sources)
-
-    def forget(self, run: RunId, nodes: set[NodeName], sources: Collection[RunId]) -> dict[RunId, set[NodeName]]:
-        """Mark a run as forgotten. Return the runs whose results can be discarded, and the nodes that have them.
-
-        Args:
-            nodes: The nodes that have received steps of the run.
-            sources: The runs whose results it used.
-        """
-        self._forgotten[run] = nodes
-        self._borrowers.subtract(sources)
-        free = [r for r in (run, *sources) if r in self._forgotten and self._borrowers[r] <= 0]
-        for each in sources:
-            if not self._borrowers[each]:
-                del self._borrowers[each]
-        return {each: self._forgotten.pop(each) for each in free}

@@ -180,6 +180,7 @@ class Node:
             self.peers,
             router=self.router,
             background=self.background,
+            memory=self.memory,
             lock=self._lock,
             observers=run_observers,
         )

@@ -36,12 +36,17 @@ class NodeValues:
     def __init__(self, memory: Memory) -> None:
         self._memory = memory
         self._runs: dict[RunId, dict[StepName, Payload]] = {}
+        self._named_in: dict[RunId, dict[StepName, int]] = {}
+        """The number of the latest message that has named a value. One that it has overtaken must not discard it."""
         self._arriving_bytes = 0
         self._turn = asyncio.Lock()
 
     def __len__(self) -> int:
         """The number of runs."""
         return len(self._runs)
+
+    def __contains__(self, run: object) -> bool:
+        return run in self._runs
 
     def of(self, run: RunId) -> dict[StepName, Payload]:
         """Return the values of a run, for its jobs. They read their inputs there, and add their results."""
@@ -79,8 +84,17 @@ class NodeValues:
         for step, value in calls.values.items():
             values[step] = value
             self._memory.add(value, run)
+        named_in, number = self._named_in.setdefault(run, {}), calls.number
+        for step in (*calls.values, *calls.held, *[call.step for chain in calls.chains for call in chain.calls]):
+            if named_in.setdefault(step, number) < number:
+                named_in[step] = number
         for step in calls.discards:
-            values.pop(step, None)
+            if named_in.get(step, 0) <= number:
+                values.pop(step, None)
+                named_in.pop(step, None)
+        for step, items in calls.discarded_items.items():
+            if type(known := values.get(step)) is SomeItems and named_in.get(step, 0) <= number:
+                self.put(run, step, SomeItems({at: known.value()[at] for at in known.positions.difference(items)}))
         for step in calls.idle:
             if (idle := values.get(step)) is not None:
                 self._memory.idle(idle, run)
@@ -99,6 +113,7 @@ class NodeValues:
     def forget(self, run: RunId) -> None:
         """Discard all values of a run."""
         self._runs.pop(run, None)
+        self._named_in.pop(run, None)
 
     @asynccontextmanager
     async def room_for(self, size_bytes: int) -> AsyncIterator[None]:

@@ -62,7 +62,7 @@ def _inputs(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[in
             if status[need] not in _ENDED:
                 # A result that is computed again is only passed on to the steps that have asked for it.
                 coming += need not in waiters or key in waiters[need]
-            elif status[need] in _WITHOUT_RESULT and need not in scheduler._lost_results:
+            elif status[need] in _WITHOUT_RESULT and need not in scheduler.results.lost:
                 yield key, f"has not ended, although its input in row {need} is {status[need]}"
         if scheduler._missing[key] != coming:
             yield key, f"waits for {scheduler._missing[key]} results, but {coming} will arrive"
@@ -71,7 +71,7 @@ def _inputs(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[in
 def _progress(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[int, str]]:
     """An unfinished step waits for exactly one thing. With none it would hang, and with two it could run twice."""
     status, steps = scheduler.record.table.status, scheduler.rows.steps
-    queued: Counter[int] = Counter()
+    queued = Counter(scheduler._newly_ready)
     for demand, keys in scheduler.demands.items():
         for key in keys:
             queued[key] += 1

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import compress
 from operator import attrgetter, index, is_not
 from os import PathLike
-from typing import TYPE_CHECKING, Any, NoReturn, SupportsIndex
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, SupportsIndex
 
 import msgspec
 from msgspec.structs import force_setattr
 
-from mpreg_lab.errors import InvalidStepError, ReferenceValueError, UnknownStepError
+from mpreg_lab.errors import InvalidStepError, ReferenceValueError, UnknownStepError, WorkflowError
 from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 
 from .containers import SCALARS, TooDeepError, find, is_container, replaced
@@ -225,7 +225,16 @@ class Group(msgspec.Struct, frozen=True, omit_defaults=True):
         return hash((self.name, self.steps))
 
 
-class Workflow(msgspec.Struct, frozen=True):
+Keep = Literal["all", "returned"]
+
+
+class _WorkflowOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """Fields that are passed by keyword. They come after those of subclasses, whose positions stored pickles use."""
+
+    keep: Keep = "all"
+
+
+class Workflow(_WorkflowOptions, frozen=True):
     """A set of steps in any order, and the results to return.
 
     Attributes:
@@ -233,6 +242,8 @@ class Workflow(msgspec.Struct, frozen=True):
         returns: The names of the steps or groups whose results are returned. None: all steps without dependents.
         groups: The fan-outs. Their names can be used in `returns`.
         name: The name that views show. May be empty.
+        keep: "all": the result of each step can be read afterwards, from disk if it is large. "returned": the other
+            results are discarded as soon as no step needs them.
     """
 
     steps: tuple[Step, ...]
@@ -248,9 +259,13 @@ class Workflow(msgspec.Struct, frozen=True):
             returns: Iterable[str] | str | None = None,
             groups: Iterable[Group] = (),
             name: str = "",
+            *,
+            keep: Keep = "all",
         ) -> None: ...
 
     def __post_init__(self) -> None:
+        if type(self.keep) is not str or self.keep not in ("all", "returned"):
+            raise WorkflowError(f'keep must be "all" or "returned", not {self.keep!r:.60}')
         if isinstance(self.steps, (Step, str)) or not isinstance(self.steps, Iterable):
             raise InvalidStepError(f"a workflow needs a list of steps, Workflow([Step(...)]), not {self.steps!r:.60}")
         if type(self.steps) is not tuple:

@@ -15,18 +15,20 @@ from __future__ import annotations
 
 import heapq
 import sys
-from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Protocol
 
 import msgspec
 
 from mpreg_lab.errors import MpregError, NodeLostError, StepTimeoutError
-from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
+from mpreg_lab.types import NodeName, StepName
 
 from .model import Step
 from .plan import EARLIER_RESULT, Earlier, Plan, Reuse, reusable
+from .ready import KEY_MASK, Queue, ReadySteps
+from .ready import Demand as Demand
 from .record import Attempt, Failure, FaultNote, Progress, RunRecord, RunStatus, StepStatus, StepTable, Usage
+from .results import Results
 from .rows import GrowingRows, Rows
 
 CHAIN_LIMIT = 1000
@@ -34,22 +36,25 @@ CHAIN_LIMIT = 1000
 
 _EARLY_S = 1e-6
 """Event loops call timers slightly early, by up to the resolution of their clock."""
+BYTES_PER_S = 1e9
+"""The assumed speed at which results move between nodes."""
 LOOK_AGAIN_S = 0.05
 """The interval between attempts to place a step for which no suitable node exists yet."""
 # In Python 3.11, reading a member of an enum takes as long as calling a function.
 _WAITING, _QUEUED, _RETRYING, _DONE = StepStatus.WAITING, StepStatus.QUEUED, StepStatus.RETRYING, StepStatus.DONE
+_READY = (_QUEUED, _RETRYING)
 _WITHOUT_RESULT = frozenset((StepStatus.FAILED, StepStatus.SKIPPED, StepStatus.CANCELLED))
 
 
 class Placer(Protocol):
     """Chooses nodes for steps. It is notified when steps begin and end, so that it can balance the load."""
 
-    def choose(self, step: Step, near: Collection[NodeName], avoid: Collection[NodeName]) -> NodeName | None:
+    def choose(self, step: Step, near: Mapping[NodeName, int], avoid: Collection[NodeName]) -> NodeName | None:
         """Return the node that runs the step, or None if all suitable nodes are busy.
 
         Args:
             step: The step.
-            near: Nodes that hold results that the step needs.
+            near: Nodes that hold results that the step needs, and how many bytes other nodes would have to fetch.
             avoid: Nodes on which the step has failed. They are used only if there is no other.
 
         Raises:
@@ -71,15 +76,11 @@ class Placer(Protocol):
         Args:
             node: The node.
             step: The step.
-            ran_s: How long the step ran, in seconds. None: unknown.
+            ran_s: How long the step ran, in seconds, plus the time to transfer its result. None: unknown.
         """
 
     def overtaxed(self, node: NodeName) -> None:
         """Note that the node has handed steps back. It receives no further steps until one has ended there."""
-
-
-Demand = tuple[FunctionName, frozenset[Resource], NodeName | None]
-"""What a step requires of a node: function, resources, and the name of the node if the step specifies one."""
 
 
 # --- events -------------------------------------------------------------------------------------------------------
@@ -169,7 +170,7 @@ class Tick(_Event, frozen=True):
 
 
 class Freed(_Event, frozen=True):
-    """Nodes may have free slots again for waiting steps with this demand."""
+    """Nodes may have free slots again for waiting steps with this demand. Steps that come before them go first."""
 
     demand: Demand
     most: int = sys.maxsize
@@ -278,7 +279,9 @@ class RunScheduler:
         is_open: Whether more steps can be added.
         ended: In a run that began open, the keys of the steps that have ended. The owner removes those it has seen.
         record: See RunRecord.
-        values: For each step that succeeded, by key, the `value` of its Returned event.
+        results: Knows where the results are, and who needs them.
+        values: For each step that succeeded, by key, the `value` of its Returned event, until it is discarded.
+        placed: The number of times that a step was taken from those that wait for a slot.
         errors: For each step that failed, by key, the `error` of its Raised event.
         late: The number of outcomes that were discarded, as duplicates or because their attempt had been given up.
     """
@@ -303,7 +306,9 @@ class RunScheduler:
             record = RunRecord(StepTable([], [], [], [])) if is_open else plan.record()
         self.record = record
         self.record.nodes = tuple(nodes)
-        self.values: dict[int, Any] = {} if values is None else values
+        self.results = Results(self.rows, record.table.status, values)
+        self.values = self.results.values
+        self.placed = 0
         self.errors: dict[int, Any] = {}
         self.late = 0
         self._reuse = reuse
@@ -319,9 +324,9 @@ class RunScheduler:
         self._next = [-1] * count  # the step that follows in the same chain
         self._begun_s: dict[int, float] = {}  # steps of a chain that began before the previous outcome was received
         self._patience: dict[tuple[int, int], float] = {}  # when (key, attempt) stops waiting for a suitable node
-        self._ready_steps: dict[Demand, deque[int]] = defaultdict(deque)  # steps that wait for a free slot
+        self._newly_ready: list[int] = []  # steps that are placed when all events of a call have been handled
+        self._ready_steps = ReadySteps(self.rows, self._table.status, self.results)  # steps that wait for a free slot
         self._lent: set[int] = set()  # running steps that have released their slot
-        self._lost_results: set[int] = set()  # steps whose results were lost and have not been computed again
         self._waiters: dict[int, list[int]] = {}  # steps that wait for a lost result, by its step
         self._awaited: set[int] = set()  # rows that wait for a Supplied event
         self._unchained: set[int] = set()  # rows that cannot follow another in a chain
@@ -342,9 +347,9 @@ class RunScheduler:
         return not self._left and not self.is_open
 
     @property
-    def demands(self) -> Mapping[Demand, Collection[int]]:
+    def demands(self) -> Mapping[Demand, Iterable[int]]:
         """The steps that wait for a free slot, by their demand."""
-        return self._ready_steps
+        return self._ready_steps.queues
 
     @property
     def due_s(self) -> float | None:
@@ -361,6 +366,14 @@ class RunScheduler:
         """Return the node that has the step or has computed its result. None if it was not sent to a node."""
         return self._node[key]
 
+    def is_current(self, key: int, attempt: int) -> bool:
+        """Return whether the outcome of this attempt is still expected."""
+        return self._is_sent[key] and self._attempt[key] == attempt
+
+    def can_repeat(self, key: int) -> bool:
+        """Return whether a step that has ended is sent again if its result is lost and needed."""
+        return self._attempt[key] <= self._steps[key].retries and self._table.status[key].succeeded
+
     def can_compute_again(self, key: int) -> bool:
         """Return whether a step may run again if its result is lost."""
         step = self._steps[key]
@@ -370,7 +383,9 @@ class RunScheduler:
         """Begin the run with all steps that do not depend on others, or only on reused results."""
         if self._reuse is not None:
             self._reuse_results(self._reuse, now_s)
+            self._reuse = None  # It would keep results that are discarded.
         status = self._table.status
+        self._ready_steps.add_graph(range(len(self._missing)))
         for key, missing in enumerate(self._missing):
             if not missing and status[key] is _WAITING:
                 self._ready(key, now_s)
@@ -400,7 +415,7 @@ class RunScheduler:
 
     def _began(self, event: Began) -> None:
         key = event.key
-        if not self._is_current(key, event.attempt):
+        if not self.is_current(key, event.attempt):
             return
         if self._missing[key]:
             self._begun_s[key] = event.started_s
@@ -411,7 +426,7 @@ class RunScheduler:
 
     def _waiting(self, event: Waiting) -> None:
         key, node = event.key, self._node[event.key]
-        if node is None or not self._is_current(key, event.attempt) or event.waiting is (key in self._lent):
+        if node is None or not self.is_current(key, event.attempt) or event.waiting is (key in self._lent):
             return
         if event.waiting:
             self._release_slot(key)
@@ -423,7 +438,7 @@ class RunScheduler:
 
     def _reported(self, event: Reported) -> None:
         key, table = event.key, self._table
-        if self._is_current(key, event.attempt) and not self._missing[key]:
+        if self.is_current(key, event.attempt) and not self._missing[key]:
             if event.printed:
                 table.printed[key] = event.printed
             if event.progress is not None:
@@ -432,7 +447,7 @@ class RunScheduler:
 
     def _handed_back(self, event: HandedBack) -> None:
         key, node = event.key, self._node[event.key]
-        if node is not None and self._is_current(key, event.attempt):
+        if node is not None and self.is_current(key, event.attempt):
             self._withdraw(key)
             self._placer.overtaxed(node)
             if key in self._unwanted:
@@ -484,13 +499,18 @@ class RunScheduler:
             self.ended.append(key)
         missing = self._missing
         follower = self._next[key]
-        self._release_slot(key, event.ended_s - event.started_s)
+        ran_s, results = event.ended_s - event.started_s, self.results
+        if results.counts:
+            # Otherwise, many quick steps with large results would be sent ahead of those that consume them.
+            ran_s += results.size_bytes(key) / BYTES_PER_S
+            results.ended(key, can_repeat=event.attempt <= self._steps[key].retries)
+        self._release_slot(key, ran_s)
         self._is_sent[key] = False
         if follower >= 0 and self._is_sent[follower] and follower not in self._lent:
             self._placer.began(node, self._steps[follower])
         dependents: Sequence[int] = self.rows.dependents[key]
-        if self._lost_results:
-            self._lost_results.discard(key)
+        if results.lost:
+            results.recovered(key)
             # If the result was lost and computed again, only the steps that wait for it still need it.
             dependents = self._waiters.pop(key, dependents)
         for dependent in dependents:
@@ -514,7 +534,7 @@ class RunScheduler:
 
     def _raised(self, event: Raised) -> None:
         key = event.key
-        if not self._is_current(key, event.attempt):
+        if not self.is_current(key, event.attempt):
             self.late += 1
             return
         node, table = self._node[key], self._table
@@ -539,7 +559,7 @@ class RunScheduler:
         self._fail(key, event.error, event.failure, event.now_s)
 
     def _lost(self, event: Lost) -> None:
-        self._lost_results |= event.results
+        self.results.lost |= event.results
         # In the order of the plan, so that a failed step releases the rest of its chain before the loop reaches it.
         for key in self.rows.order:
             if self._is_sent[key] and self._node[key] == event.node:
@@ -586,7 +606,6 @@ class RunScheduler:
                 self._ready(key, event.now_s)
 
     def _cancel(self, event: Cancel) -> None:
-        self._ready_steps.clear()
         self.is_open = False
         self._drop(range(len(self._steps)), event.now_s)
         self.record.end(RunStatus.CANCELLED, event.now_s)
@@ -606,16 +625,19 @@ class RunScheduler:
         self._next += [-1] * count
         self._missing += [0] * count
         self._awaited.update(event.awaited)
+        if event.chains and count > 1:
+            self._ready_steps.add_graph(range(first, first + count))
         doomed = []
         for key, needs in enumerate(event.needs, first):
             if needs:
+                self.results.began(key)
                 self.record.changed(key, now_s)
                 if not event.chains or min(needs) < first:
                     self._unchained.add(key)
                 for need in needs:
                     if table.status[need] in _WITHOUT_RESULT:
                         doomed.append((key, need))
-                    elif not table.status[need].succeeded and need not in self._lost_results:
+                    elif not table.status[need].succeeded and need not in self.results.lost:
                         self._missing[key] += 1
         if event.refused is not None and count:
             self.errors[first] = event.refused
@@ -678,7 +700,7 @@ class RunScheduler:
                 continue
             self._reuse_result(key, reuse.results.get(key), now_s)
             if key not in reuse.results:
-                self._lost_results.add(key)
+                self.results.lost.add(key)
 
     def _reuse_result(self, key: int, earlier: Earlier | None, now_s: float) -> None:
         if earlier is not None:
@@ -697,7 +719,7 @@ class RunScheduler:
             self._skip((key,), need if need in self.errors else self.rows.keys[table.because[need]], now_s)
 
     def _ready(self, key: int, now_s: float) -> None:
-        """Place a step now or as soon as a node has a free slot, unless it still waits for a result."""
+        """Let a step be placed as soon as a node has a free slot, unless it still waits for a result."""
         table = self._table
         if self._missing[key]:
             # The step will be retried, but the result of the one before it in its chain has not arrived yet.
@@ -712,27 +734,29 @@ class RunScheduler:
             return
         if not self._patience or (key, self._attempt[key]) not in self._patience:
             table.ready_s[key] = now_s
-        step = self._steps[key]
-        demand = step.function, step.resources, step.node
-        if demand in self._ready_steps or not self._place(key, now_s):
-            self._ready_steps[demand].append(key)
-            if table.status[key] is not _RETRYING:
-                table.status[key] = _QUEUED
-            self.record.changed(key, now_s)
+        if table.status[key] is not _RETRYING:
+            table.status[key] = _QUEUED
+        self._newly_ready.append(key)
 
     def _place(self, key: int, now_s: float) -> bool:
         """Send a step and the rest of its chain to a node. Return False if all suitable nodes are busy."""
-        if self._lost_results and self._compute_inputs_again(key, now_s):
+        if self.results.lost and self._compute_inputs_again(key, now_s):
             return True
         step = self._steps[key]
-        near = set()
+        near = {}
         for need in self.rows.needs[key]:
             if (holder := self._node[need]) is not None:
-                near.add(holder)
+                near[holder] = 0
+        if near and self.results.counts:
+            self.results.near(key, near)
         try:
             node = self._placer.choose(step, near, self._failed_on.get(key, ()))
         except MpregError as error:
-            if not self._waits_for_node(key, now_s):
+            if self._waits_for_node(key, now_s):
+                if self._table.status[key] is _QUEUED:
+                    self._table.status[key] = _WAITING
+                self.record.changed(key, now_s)
+            else:
                 # If the step has failed before, that exception is more useful than the lack of a node for the retry.
                 cause, told = self._tried.get(key) or (error, failure_of(error))
                 self._table.node[key] = self._table.started_s[key] = None
@@ -751,7 +775,7 @@ class RunScheduler:
 
     def _compute_inputs_again(self, key: int, now_s: float) -> bool:
         """Compute the lost results that a step needs again. Return False if there are none, and the step can run."""
-        lost = [need for need in self.rows.needs[key] if need in self._lost_results]
+        lost = [need for need in self.rows.needs[key] if need in self.results.lost]
         if not lost:
             return False
         self._table.status[key] = _WAITING
@@ -761,9 +785,11 @@ class RunScheduler:
                 return True
             if need not in self._waiters and self._attempt[need] > self._steps[need].retries:
                 step, name, node = self._steps[key].name, self._steps[need].name, self._node[need]
+                fate = f"was lost with node {node!r}"
+                if need in self.results.released and need not in self.values:
+                    fate = "was discarded when no step needed it"
                 error = NodeLostError(
-                    f"step {step!r} cannot run, because the result of step {name!r} was lost with node {node!r}. "
-                    f"{retry_advice(repr(name))}",
+                    f"step {step!r} cannot run, because the result of step {name!r} {fate}. {retry_advice(repr(name))}",
                     step=step,
                 )
                 self._fail(key, error, failure_of(error), now_s)
@@ -781,7 +807,8 @@ class RunScheduler:
         """Run a step again whose result was lost."""
         table, name, node = self._table, self._steps[key].name, self._node[key]
         if table.status[key] is _DONE:
-            error = NodeLostError(f"the result of step {name!r} was lost with node {node!r}", step=name)
+            fate = f"was lost with node {node!r}" if key in self.values else "was discarded, and is needed again"
+            error = NodeLostError(f"the result of step {name!r} {fate}", step=name)
             sent_s, ended_s = table.sent_s[key] or 0.0, table.ended_s[key] or now_s
             attempt = Attempt(node, sent_s, table.started_s[key], ended_s, failure_of(error))
             table.earlier[key] = (*table.earlier.get(key, ()), attempt)
@@ -793,17 +820,58 @@ class RunScheduler:
         self.values.pop(key, None)
         self._next[key] = -1
         self._left += 1
+        self.results.began(key)
         self._ready(key, now_s)
 
     def _freed(self, event: Freed) -> None:
-        """Place waiting steps in the order in which they became ready."""
-        waiting = self._ready_steps.get(event.demand)
-        left = event.most
-        while waiting and left and self._place(waiting[0], event.now_s):
-            waiting.popleft()
-            left -= 1
-        if not waiting:
-            self._ready_steps.pop(event.demand, None)
+        if event.demand in self._ready_steps.queues:
+            self._place_waiting({event.demand}, event.most, event.now_s)
+
+    def _place_new(self, now_s: float) -> None:
+        """Place the steps that have become ready, or let them wait for a slot."""
+        keys, self._newly_ready = self._newly_ready, []
+        status, steps, queues = self._table.status, self._steps, self._ready_steps.queues
+        if len(keys) == 1 and not queues and (status[keys[0]] not in _READY or self._place(keys[0], now_s)):
+            return
+        new_demands = set()
+        for priority in self._ready_steps.priorities(keys):
+            key = priority & KEY_MASK
+            if status[key] not in _READY or (not queues and self._place(key, now_s)):
+                continue  # A later event has cancelled it, or it was placed.
+            step = steps[key]
+            demand = step.function, step.resources, step.node
+            if (queue := queues.get(demand)) is None:
+                if queues:  # Otherwise, the placer has just refused it.
+                    new_demands.add(demand)
+                queue = queues[demand] = Queue(self._ready_steps.waiting)
+            queue.add(priority)
+            self.record.changed(key, now_s)
+        if new_demands:  # The others wait for a Freed event.
+            self._place_waiting(new_demands, sys.maxsize, now_s)
+
+    def _place_waiting(self, demands: set[Demand], most: int, now_s: float) -> None:
+        """Place at most so many waiting steps in order, until none with these demands can be placed."""
+        ready, dependents = self._ready_steps, self.rows.dependents
+        queues, waiting = ready.queues, ready.waiting
+        firsts = ready.firsts(queues)
+        while demands and most and firsts:
+            priority, demand = heapq.heappop(firsts)
+            key, queue = priority & KEY_MASK, queues.get(demand)
+            if queue is not None and key in waiting:  # Otherwise, placing another step has cancelled it.
+                if priority >= 0 and dependents[key] and ready.rank_dependents(key):
+                    firsts = ready.firsts([demand, *(other for _, other in firsts if other in queues)])
+                    continue
+                if not self._place(key, now_s):
+                    demands.discard(demand)
+                    continue
+                waiting.pop(key, None)
+                self.placed += 1
+                most -= 1
+            if queue is not None and (following := queue.first()) is not None:
+                heapq.heappush(firsts, (following, demand))
+            else:
+                queues.pop(demand, None)
+                demands.discard(demand)
 
     def _waits_for_node(self, key: int, now_s: float) -> bool:
         """Return whether the step may wait for a suitable node. If so, schedule another attempt to place it."""
@@ -834,7 +902,7 @@ class RunScheduler:
                 break
             if not self._placer.can_run(step, node):
                 break
-            if self._lost_results and self._lost_results.intersection(self.rows.needs[follower]) - {last}:
+            if self.results.lost and self.results.lost.intersection(self.rows.needs[follower]) - {last}:
                 break
             self._next[last] = follower
             chain.append(self._send(follower, node, now_s))
@@ -912,27 +980,22 @@ class RunScheduler:
 
     def _drop(self, keys: Iterable[int], now_s: float) -> None:
         """Cancel steps and all that depend on them."""
-        table, below, demands = self._table, list(keys), set()
+        table, below = self._table, list(keys)
         for key in below:  # The loop extends this list.
             if table.status[key].ended:
                 continue
-            step, node = self._steps[key], self._node[key]
+            node = self._node[key]
             if self._is_sent[key] and node is not None:
                 self._todo.append(Abort(key, node, self._attempt[key]))
                 self._release_slot(key)
                 self._is_sent[key] = False
-            else:
-                demands.add((step.function, step.resources, step.node))
             if table.started_s[key] is not None:
                 table.ended_s[key] = table.known_s[key] = now_s
             self._waiters.pop(key, None)
             self._awaited.discard(key)
             self._end(key, StepStatus.CANCELLED, now_s)
             below.extend(self.rows.dependents[key])
-        for demand in demands & self._ready_steps.keys():
-            self._ready_steps[demand] = deque([k for k in self._ready_steps[demand] if not table.status[k].ended])
-            if not self._ready_steps[demand]:
-                del self._ready_steps[demand]
+        self._ready_steps.remove(below)
 
     def _end(self, key: int, status: StepStatus, now_s: float) -> None:
         """Give a step its final status. The rest of its row must have been written."""
@@ -941,6 +1004,8 @@ class RunScheduler:
         self._left -= 1
         if self.ended is not None:
             self.ended.append(key)
+        if self.results.counts:
+            self.results.ended(key, can_repeat=self.can_repeat(key))
 
     # --- helpers ---
 
@@ -954,15 +1019,14 @@ class RunScheduler:
         elif node is not None and not self._missing[key]:
             self._placer.ended(node, self._steps[key], ran_s)
 
-    def _is_current(self, key: int, attempt: int) -> bool:
-        return self._is_sent[key] and self._attempt[key] == attempt
-
     def _is_relevant(self, timer: tuple[float, int, int, bool]) -> bool:
         """Whether a timer is still relevant: a timeout while its attempt is on a node, others while it is not."""
         _, key, attempt, out = timer
         return self._attempt[key] == attempt and self._is_sent[key] is out and not self._table.status[key].ended
 
     def _take_todo(self, now_s: float) -> list[Execute | Abort]:
+        while self._newly_ready:
+            self._place_new(now_s)
         if not self._left and not self.is_open and self.record.duration_s is None:
             self.record.end(RunStatus.FAILED if self.errors else RunStatus.DONE, now_s)
             self._tried.clear()

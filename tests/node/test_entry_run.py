@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mpreg_lab.node.entry_run import PastRuns, RunReport
+from mpreg_lab.node.run_report import PastRuns, RunReport
 from mpreg_lab.protocol.messages import RunDone, RunUpdate
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import RunId, StepName

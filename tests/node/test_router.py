@@ -118,7 +118,7 @@ STEP = Step("s", "train")
     ],
 )
 def test_the_best_of_several_nodes_is_chosen(made, near, avoid, chosen):
-    assert made.choose(STEP, near, avoid) == chosen
+    assert made.choose(STEP, dict.fromkeys(near, 0), avoid) == chosen
 
 
 def test_a_suspected_node_is_preferred_to_one_on_which_the_step_failed():

@@ -192,14 +192,14 @@ def test_a_chain_begins_after_a_fan_in():
 
 def test_a_fan_in_is_part_of_a_chain_if_its_other_arguments_are_available():
     bench = Bench(step("a"), step("b"), step("c", "b"), step("d", "a", "c"))
-    assert bench.start() == ["a@n1", "b>c@n2"]
+    assert bench.start() == ["b>c@n1", "a@n2"]
     assert bench.returned("a") == []
     bench.returned("b")
 
     assert bench.returned("c") == ["d@n1"]
 
     bench = Bench(step("a"), step("x"), step("b", "x"), step("y", "x"), step("d", "a", "b"))
-    assert bench.start() == ["a@n1", "x@n2"]
+    assert bench.start() == ["x@n1", "a@n2"]
     bench.returned("a")
     assert bench.returned("x") == ["b>d@n1", "y@n2"]
 

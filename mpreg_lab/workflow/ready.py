@@ -1,0 +1,163 @@
+"""The steps of a run that wait for a slot, and the order in which they start.
+
+1. Steps with a large input, because they let it leave memory. Those whose input has the fewest dependents come first.
+2. Steps of a graph, depth first: the inputs of a step are computed together, and the longest path comes first.
+3. Independent steps, in the order in which they were submitted.
+
+An open run does not know its graph in advance. When its next step has dependents, all that they need is ranked.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from heapq import heapify, heappop, heappush
+
+from mpreg_lab.types import FunctionName, NodeName, Resource
+
+from .record import StepStatus
+from .results import Results
+from .rows import Rows
+
+Demand = tuple[FunctionName, frozenset[Resource], NodeName | None]
+"""What a step requires of a node: function, resources, and the name of the node if the step specifies one."""
+
+LARGE_BYTES = 1 << 20
+"""Smaller inputs affect neither the order nor the nodes of steps."""
+
+# A priority is one number, as tuples compare slowly. The lowest comes first. From the lowest bits: the key, the rank
+# (negative, or 0 without one), and the urgency (negative, or 0 without a large input).
+_KEY_BITS = 32
+KEY_MASK = (1 << _KEY_BITS) - 1
+_FIRST_RANK = -1 << 2 * _KEY_BITS
+_URGENT = _FIRST_RANK << 1
+_MOST_DEPENDENTS = 1 << 20
+_ENDED = frozenset(status for status in StepStatus if status.ended)
+
+
+class Queue:
+    """The priorities of the steps with one demand. Most arrive in order, and need no heap."""
+
+    __slots__ = ("_heap", "_sorted", "_waiting")
+
+    def __init__(self, waiting: dict[int, int]) -> None:
+        self._sorted: deque[int] = deque()
+        self._heap: list[int] = []
+        self._waiting = waiting
+
+    def __iter__(self) -> Iterator[int]:
+        """Yield the keys of the steps in order."""
+        priorities = sorted({*self._sorted, *self._heap})
+        return (each & KEY_MASK for each in priorities if self._waiting.get(each & KEY_MASK) == each)
+
+    def add(self, priority: int) -> None:
+        """Add a step, or give it a new priority."""
+        self._waiting[priority & KEY_MASK] = priority
+        if not self._sorted or priority > self._sorted[-1]:
+            self._sorted.append(priority)
+        else:
+            heappush(self._heap, priority)
+
+    def first(self) -> int | None:
+        """Return the first priority. None: no step waits."""
+        ordered, heap, waiting = self._sorted, self._heap, self._waiting
+        while ordered and waiting.get(ordered[0] & KEY_MASK) != ordered[0]:
+            ordered.popleft()
+        while heap and waiting.get(heap[0] & KEY_MASK) != heap[0]:
+            heappop(heap)
+        if heap and (not ordered or heap[0] < ordered[0]):
+            return heap[0]
+        return ordered[0] if ordered else None
+
+
+class ReadySteps:
+    """The steps that wait for a slot.
+
+    Attributes:
+        queues: The steps by their demand. No queue is empty, except while its steps are placed.
+        waiting: The priority of each step in them. To take a step from its queue, delete it here.
+    """
+
+    def __init__(self, rows: Rows, status: Sequence[StepStatus], results: Results) -> None:
+        self.queues: dict[Demand, Queue] = {}
+        self.waiting: dict[int, int] = {}
+        self._rows, self._status, self._results = rows, status, results
+        self._ranks: dict[int, int] = {}
+        self._depths: list[int] = []
+        self._unranked: list[range] = []
+
+    def add_graph(self, keys: range) -> None:
+        """Note that steps were submitted together. They are ranked when their order first matters."""
+        self._unranked.append(keys)
+
+    def priorities(self, keys: Sequence[int]) -> Sequence[int]:
+        """Return the priorities of steps that are ready, in order."""
+        needs = self._rows.needs
+        while self._unranked:
+            graph = self._unranked.pop(0)
+            if any(needs[graph.start : graph.stop]):
+                dependents = self._rows.dependents
+                self._rank([key for key in graph if not dependents[key] or dependents[key][0] >= graph.stop])
+        found = list(map(self._ranks.get, keys, keys)) if self._ranks else list(keys)
+        if self._results.counts:
+            found = [each + self._urgency(each & KEY_MASK) if needs[each & KEY_MASK] else each for each in found]
+        found.sort()
+        return found
+
+    def firsts(self, demands: Iterable[Demand]) -> list[tuple[int, Demand]]:
+        """Return a heap with the first priority of each of these demands."""
+        found = [(first, demand) for demand in demands if (first := self.queues[demand].first()) is not None]
+        heapify(found)
+        return found
+
+    def rank_dependents(self, key: int) -> bool:
+        """Rank a step that is next, and all that is needed with it. Return False if it has no dependents."""
+        dependents, last = self._rows.dependents, key
+        while dependents[last] and self._status[dependents[last][0]] not in _ENDED:
+            last = dependents[last][0]
+        if last != key:
+            self._rank([last, key])
+        return last != key
+
+    def remove(self, keys: Iterable[int]) -> None:
+        """Take steps from their queues, if they wait."""
+        demands = {self._demand(key) for key in keys if self.waiting.pop(key, None) is not None}
+        for demand in demands:
+            if self.queues[demand].first() is None:
+                del self.queues[demand]
+
+    def _demand(self, key: int) -> Demand:
+        step = self._rows.steps[key]
+        return step.function, step.resources, step.node
+
+    def _urgency(self, key: int) -> int:
+        size_bytes, dependents = self._results.size_bytes, self._rows.dependents
+        users = [len(dependents[need]) for need in self._rows.needs[key] if size_bytes(need) >= LARGE_BYTES]
+        return _URGENT * (_MOST_DEPENDENTS + 1 - min(_MOST_DEPENDENTS, *users)) if users else 0
+
+    def _rank(self, last_steps: list[int]) -> None:
+        """Rank steps and all that they need, except those that have a rank or have ended."""
+        needs, status, ranks, waiting = self._rows.needs, self._status, self._ranks, self.waiting
+        depth = self._update_depths().__getitem__
+        todo = sorted(last_steps, key=depth, reverse=True)[::-1]  # The last is next. Of equal ones, it is the first.
+        rank = _FIRST_RANK + (len(ranks) << _KEY_BITS)
+        while todo:
+            key = todo.pop()
+            if key in ranks or status[key] in _ENDED:
+                continue
+            ranks[key] = rank + key
+            rank += 1 << _KEY_BITS
+            if key in waiting and waiting[key] >= 0:
+                self.queues[self._demand(key)].add(ranks[key])
+            if inputs := needs[key]:
+                todo += inputs if len(inputs) == 1 else sorted(inputs, key=depth, reverse=True)[::-1]
+
+    def _update_depths(self) -> list[int]:
+        """Return for each step the length of the longest path that leads to it."""
+        depths, needs, known = self._depths, self._rows.needs, len(self._depths)
+        depths += [0] * (len(needs) - known)
+        depth = depths.__getitem__
+        for key in self._rows.order[known:]:
+            if inputs := needs[key]:
+                depths[key] = 1 + (depths[inputs[0]] if len(inputs) == 1 else max(map(depth, inputs)))
+        return depths
