@@ -64,12 +64,13 @@ class _File(_Title):
     faults: tuple[FaultNote, ...]
     results: list[_Result]
     began_at: float | None = None
+    earlier_s: float = 0.0
 
 
 def to_json(record: RunRecord, results: Mapping[str, object]) -> str:
     """Return the run as JSON text. Results that JSON does not support are stored as a preview."""
     table = record.table
-    fields = ("name", "status", "now_s", "duration_s", "nodes", "groups", "faults", "began_at")
+    fields = ("name", "status", "now_s", "duration_s", "nodes", "groups", "faults", "began_at", "earlier_s")
     file = _File(
         format="mpreg_lab run",
         version=1,
@@ -104,7 +105,7 @@ def from_json(text: str | bytes) -> tuple[RunRecord, dict[str, object]]:
         table.set(key, step)
     record = RunRecord(table, groups=file.groups, name=file.name, nodes=file.nodes, began_at=file.began_at)
     record.status, record.now_s, record.duration_s = file.status, file.now_s, file.duration_s
-    record.faults = file.faults
+    record.faults, record.earlier_s = file.faults, file.earlier_s
     results: dict[str, object] = {
         result.name: result.value if result.shown is None else ShownResult(result.shown) for result in file.results
     }

@@ -20,7 +20,7 @@ from .graph import page_scene, svg
 from .legend import shown_states
 from .outlook import FRESHNESS_MARK, Outlook, reason_rows
 from .reasons import reason_of, reasons_line
-from .state import headline, planned
+from .state import headline, planned, took
 from .style import MARK, clip, counted, duration, line, listed
 from .tables import data_frame, event_rows, labelled_results
 from .values import PICTURES, POLICY, Preview, data_uri, is_picture, rendered, result_preview
@@ -108,10 +108,10 @@ def run_html(
     steps = list(record.steps.values())
     labelled = labelled_results(record, results)
     failures = failure_groups(record)
-    took = "" if record.duration_s is None else f" {timing(duration(record.duration_s))}"
+    time = "" if record.duration_s is None else f" {timing(took(record))}"
     head = outlook.headline if outlook else headline(record) if begun else planned(record)
     parts = [
-        f"<div><b>{escape(head)}</b>{took}</div>",
+        f"<div><b>{escape(head)}</b>{time}</div>",
         _why(record) if begun else "",
         _graph(record, outlook) if steps else "",
         _reasons(record, outlook.reasons) if outlook else "",

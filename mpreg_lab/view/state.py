@@ -22,7 +22,7 @@ from .graph import box_tally, group_status
 from .layout import neighbours, topological
 from .legend import outdated_results
 from .reasons import cache_texts, changed_lines, reason_of, reasons_line
-from .style import clip, counted, line
+from .style import clip, counted, duration, line
 from .tables import EventRow, attempts, event_rows, labelled_results, results_of_steps, usage_texts
 from .values import PICTURES, Preview, is_picture, result_preview
 
@@ -45,6 +45,14 @@ def headline(record: RunRecord) -> str:
     rest = "".join(f", {counts[status]:,} {status}" for status in shown if counts[status])
     done = sum(n for status, n in counts.items() if status.succeeded)
     return f"{name}{done:,} of {len(record.steps):,} done{rest}"
+
+
+def took(record: RunRecord) -> str:
+    """Return the duration of a run, and the total with the runs that it continues. Empty while it is in progress."""
+    if record.duration_s is None:
+        return ""
+    total = f" ({duration(record.earlier_s + record.duration_s)} with the earlier runs)" if record.earlier_s else ""
+    return duration(record.duration_s) + total
 
 
 def planned(record: RunRecord) -> str:
@@ -85,6 +93,7 @@ class RunState(msgspec.Struct, frozen=True):
     counts: dict[str, int]
     now_s: float
     duration_s: float | None
+    took: str
     left_s: float | None
     at_least: bool
     steps: StepStates
@@ -196,6 +205,7 @@ def state(
             counts={status.value: counts[status] for status in StepStatus if counts[status]},
             now_s=record.now_s,
             duration_s=record.duration_s,
+            took=took(record),
             left_s=None if rest is None else round(rest.left_s, 3),
             at_least=rest is not None and rest.at_least,
             steps=StepStates(

@@ -5,6 +5,7 @@ import re
 import pandas as pd
 import pytest
 
+from mpreg_lab.view.files import from_json, to_json
 from mpreg_lab.view.full_tables import MOST_ROWS, full_table
 from mpreg_lab.view.html import run_page
 from tests.view import runs
@@ -38,3 +39,12 @@ def test_all_kinds_of_tables_keep_their_labels_and_digits():
         table = full_table(value)
         assert (table.rows, table.numeric) == (expected, (False, True, True)), value
     assert full_table([1, 2]) is None
+
+
+def test_a_repaired_run_shows_its_total_time_also_after_it_was_saved():
+    record = runs.pipeline()
+    record.duration_s, record.earlier_s = 5.0, 120.0
+
+    loaded, _ = from_json(to_json(record.copy(), {}))
+
+    assert "5.00 s (2 min 5 s with the earlier runs)" in run_page(loaded, {})

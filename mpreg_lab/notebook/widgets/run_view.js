@@ -11,7 +11,7 @@ import { LastResult, ResultsTab } from "./results.js";
 import { StepPanel } from "./step_panel.js";
 import { indexScene, PROGRESS, runStatus } from "./steps.js";
 import { EventsTab, StepsTab } from "./table_tabs.js";
-import { formatClock, formatKnownDuration, formatTimeLeft } from "./text.js";
+import { formatClock, formatTimeLeft } from "./text.js";
 
 /** @import { Model } from "./notebook_page.js" */
 /** @import { Picture, Rendered, RunDetail, RunState, TracePart } from "./run_messages.d.ts" */
@@ -225,7 +225,7 @@ export class RunView {
   }
 
   updateHeader() {
-    const { status, headline, duration_s, progress, steps } = this.state;
+    const { status, headline, took, progress, steps } = this.state;
     const counts = { ...this.state.counts };
     // The completed part of a running step counts as done.
     const share = Object.values(progress).reduce((sum, step) => sum + (step.share ?? 0), 0);
@@ -243,7 +243,7 @@ export class RunView {
       this.progress[i].style.width = percent(counts[part] ?? 0, steps.status.length);
     });
     if (!isRunning) {
-      setText(this.clock, formatKnownDuration(duration_s));
+      setText(this.clock, took);
       setText(this.timeLeft, "");
     } else if (!this.isDisconnected) this.showKernelNote("");
   }
