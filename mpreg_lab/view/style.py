@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import unicodedata
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
@@ -214,11 +215,16 @@ def shorten_end(text: str, limit_px: float, size_px: float) -> str:
     return _fitting(text, limit_px / size_px - text_width("…", 1.0)).rstrip() + "…"
 
 
+_BREAK = re.compile(r"[ _(\[]|[-.](?!\d)")
+"""Matches the characters after which a line can end, which are not within numbers."""
+
+
 def wrap(text: str, limit_px: float, size_px: float) -> tuple[str, ...]:
     """Return the text on one line, or on two if it is wider than the limit. The second one may be shortened."""
     if text_width(text, size_px) <= limit_px:
         return (text,)
-    ends = [i for i, char in enumerate(text, 1) if char in " _-.([" and text_width(text[:i], size_px) <= limit_px]
+    ends = [found.end() for found in _BREAK.finditer(text) if text_width(text[: found.end()], size_px) <= limit_px]
+    ends = [i for i in ends if text[i - 1] == " " and text_width(text[i:], size_px) <= limit_px] or ends
     # Lines of similar length, for example `svc kernel=rbf` and `C=0.001`.
     default = len(_fitting(text, limit_px / size_px)) or 1
     end = min(ends, key=lambda i: max(text_width(text[:i], 1.0), text_width(text[i:], 1.0)), default=default)

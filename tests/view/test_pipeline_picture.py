@@ -71,6 +71,12 @@ def test_names_are_not_broken_within_words_and_expressions_keep_their_beginning(
     assert expression.startswith(third.below[0].removesuffix("…"))
 
 
+def test_parameters_are_broken_between_each_other():
+    (node,) = page_scene(record_of([Opened(0.0, (plan("C=1 gamma=0.001 fold=1"),))])).nodes
+
+    assert node.label == ("C=1 gamma=0.001", "fold=1")
+
+
 def test_cached_and_computed_steps_differ_in_shape_and_are_counted_and_explained():
     record = pipeline()
     record.table.status[:] = [StepStatus.CACHED] * 39 + [StepStatus.DONE] * 85
