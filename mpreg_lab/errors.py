@@ -160,6 +160,10 @@ class StepNotFinishedError(RunError):
     """The step has not finished yet."""
 
 
+class NotCachedError(RunError):
+    """A step with `cache(only=True)` has no current result in the cache."""
+
+
 class RunNotFinishedError(RunError):
     """The operation requires a finished run, but the run is still in progress."""
 

@@ -505,7 +505,13 @@ class ProcessLauncher(Launcher):
     async def open(self) -> None:
         like = self._like
         entry = await self._here.start(
-            NodeSpec(NodeName(CLIENT), slots=0, store=like.store, memory_limit_bytes=like.memory_limit_bytes)
+            NodeSpec(
+                NodeName(CLIENT),
+                slots=0,
+                cache=like.cache,
+                store=like.store,
+                memory_limit_bytes=like.memory_limit_bytes,
+            )
         )
         self.entries, self._coordinator = (entry,), entry.node
         entry.node.sender.restart_to_cancel, entry.node.losing = self._restart_to_cancel, self._losing

@@ -7,31 +7,32 @@ import concurrent.futures
 import contextlib
 import hashlib
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Collection, Coroutine, Mapping
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.tracking import keep_digests_in
 from mpreg_lab.errors import MpregError
-from mpreg_lab.protocol.cached_results import loading_for, pack_result, unpack_result
-from mpreg_lab.protocol.messages import Caching, ClearCache, Done, Keep, Recall, Recalled
-from mpreg_lab.protocol.payload import CannotTravelError, Packed, Payload
+from mpreg_lab.protocol.messages import Claim, Claimed, ClearCache, Done, Keep, Recall, Recalled
+from mpreg_lab.protocol.payload import Packed, Payload
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName
 
 from .background import Background
 from .cluster_peers import ClusterPeers
+from .step_history import StepHistory
 
 if TYPE_CHECKING:
     from mpreg_lab.store import CacheFolder
 
-    from .call_keys import CallKey
+T = TypeVar("T")
 
 CACHE_BYTES = 256 << 20
 """The maximum size of the cache of one node. The least recently used results are removed first."""
 LARGEST_PART = 4
-"""A result of more than a quarter of the cache is not stored, because it would displace most others."""
+"""A result of more than a quarter of the cache is not kept in memory, because it would displace most others."""
 _LARGEST_BYTES = CACHE_BYTES // LARGEST_PART
 ANSWER_S = 2.0
 """If the node that stores a result does not reply within this time, the function is called."""
@@ -93,20 +94,16 @@ def keeper(key: str, nodes: Collection[NodeName]) -> NodeName:
     return max(nodes, key=lambda node: hashlib.blake2b(f"{key}/{node}".encode(errors="surrogatepass")).digest())
 
 
-def _unpacked(found: Payload | None) -> Payload | None:
-    try:
-        return None if found is None else unpack_result(found)
-    except MpregError:
-        return None  # It is computed again.
-
-
 class Cache:
     """The cache of one node, with access to the caches of the others.
 
-    `find_now` and `keep` are for worker threads. Everything else must be called on the loop of the node.
+    `find_now`, `claim_now` and `keep` are for worker threads. Everything else must be called on the loop of the node.
 
     Args:
         folder: Keeps all results, even after the cluster has stopped. None: there is no such folder.
+
+    Attributes:
+        history: For the runs that this node coordinates.
     """
 
     def __init__(
@@ -118,70 +115,77 @@ class Cache:
         self._folder = folder
         self._loop = asyncio.get_running_loop()
         self._results = KeptResults()
+        self.history = StepHistory(folder)
+        if folder is not None:
+            keep_digests_in(folder.folder)
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Peer, Any], None]]:
         """The handler of each message type."""
-        return {Recall: self._on_recall, Keep: self._on_keep, ClearCache: self._on_clear_cache}
+        return {Recall: self._on_recall, Keep: self._on_keep, Claim: self._on_claim, ClearCache: self._on_clear_cache}
 
-    async def find(self, call: CallKey, caching: Caching) -> Payload | None:
-        """Return the cached result of an equal call. None if there is none, or its node does not reply."""
-        if caching.fresh:
-            return None
-        found = await self._find(call.key, caching.ttl_s)
-        with loading_for(call.references):
-            if found is None and self._folder is not None:
-                found = await asyncio.to_thread(self._folder.get, call.key, caching.ttl_s)
-            return _unpacked(found)
+    async def find(self, key: str, ttl_s: float | None) -> Packed | None:
+        """Return what is cached under a key. None if there is nothing, or its node does not reply."""
+        found = None if self._folder is None else await asyncio.to_thread(self._folder.read, key, ttl_s)
+        return found or await self._recall(key, ttl_s)
 
-    async def _find(self, key: str, ttl_s: float | None) -> Payload | None:
+    def find_now(self, key: str, ttl_s: float | None) -> Packed | None:
+        """Like `find`, for worker threads."""
+        found = None if self._folder is None else self._folder.read(key, ttl_s)
+        return found or self._on_loop(self._recall(key, ttl_s))
+
+    async def _recall(self, key: str, ttl_s: float | None) -> Packed | None:
         node = self._keeper(key)
         if node == self._name:
-            packed = self._results.get(key, runtime.monotonic(), ttl_s)
-            return None if packed is None else Payload.packed(*packed)
+            return self._results.get(key, runtime.monotonic(), ttl_s)
+        reply = await self._ask(node, Recall(runtime.token_hex(8), key, ttl_s))
+        return reply.value.pack() if isinstance(reply, Recalled) and reply.value is not None else None
+
+    async def claim(self, entry: NodeName | None, claim: Claim) -> Claimed:
+        """Ask the entry node of a call whether an equal call is running. Without a reply, there is none."""
+        if entry is None or entry == self._name:
+            return self.history.claim(claim)
+        reply = await self._ask(entry, claim)
+        return reply if isinstance(reply, Claimed) else Claimed(claim.u)
+
+    def claim_now(self, entry: NodeName | None, claim: Claim) -> Claimed:
+        """Like `claim`, for worker threads."""
+        return self._on_loop(self.claim(entry, claim)) or Claimed(claim.u)
+
+    async def _ask(self, node: NodeName, message: Recall | Claim) -> object:
         try:
             async with asyncio.timeout(ANSWER_S):
-                reply = await self._peers.ask(node, Recall(runtime.token_hex(8), key, ttl_s))
+                return await self._peers.ask(node, message)
         except (MpregError, TimeoutError):
             return None
-        return reply.value if isinstance(reply, Recalled) else None
 
-    def find_now(self, call: CallKey, caching: Caching) -> Payload | None:
-        """Like `find`, for worker threads."""
-        if caching.fresh:
-            return None
-        finding = self._find(call.key, caching.ttl_s)
+    def _on_loop(self, asking: Coroutine[Any, Any, T]) -> T | None:
         try:
-            found = asyncio.run_coroutine_threadsafe(finding, self._loop)
+            reply = asyncio.run_coroutine_threadsafe(asking, self._loop)
         except RuntimeError:
             # The node was stopped, so the step is no longer needed.
-            finding.close()
+            asking.close()
             return None
-        payload = None
         with contextlib.suppress(TimeoutError, concurrent.futures.CancelledError):
-            payload = found.result(2 * ANSWER_S)
-        with loading_for(call.references):
-            if payload is None and self._folder is not None:
-                payload = self._folder.get(call.key, caching.ttl_s)
-            return _unpacked(payload)
+            return reply.result(2 * ANSWER_S)
+        return None
 
-    def keep(self, call: CallKey, value: Payload) -> str | None:
-        """Cache the result of a call. Return why it cannot be cached, or None. It is encoded in the calling thread."""
-        key = call.key
-        try:
-            head, buffers = pack_result(value, call.references)
-        except CannotTravelError as exc:
-            return f"{exc.culprit} at {exc.path} cannot be stored"
-        size_bytes = len(head) + sum(map(len, buffers))
-        if size_bytes > _LARGEST_BYTES:
-            return f"its result has {size_bytes / (1 << 20):,.1f} MiB, and the limit is {_LARGEST_BYTES >> 20} MiB"
+    def keep(self, key: str, packed: Packed) -> str | None:
+        """Cache an encoded result. Return why that is not possible, or None."""
+        head, buffers = packed
+        size_bytes, folder = len(head) + sum(map(len, buffers)), self._folder
+        limit_bytes = _LARGEST_BYTES if folder is None else max(_LARGEST_BYTES, folder.max_bytes)
+        if size_bytes > limit_bytes:
+            advice = ". A cluster with a store has no such limit" if folder is None else ""
+            return (
+                f"its result has {size_bytes / (1 << 20):,.1f} MiB, and the limit is {limit_bytes >> 20:,} MiB{advice}"
+            )
+        if folder is not None and size_bytes > _LARGEST_BYTES:
+            return None if folder.put(key, packed) else "its result cannot be written to the store"
         # Copy the buffers: they can belong to arrays that are modified later.
         packed = (bytes(head), tuple(map(bytes, buffers)))
-        if self._folder is not None:
-            if asyncio._get_running_loop() is None:
-                self._folder.put(key, packed)
-            else:
-                self._loop.run_in_executor(None, self._folder.put, key, packed)
+        if folder is not None:
+            folder.put(key, packed)
         try:
             self._loop.call_soon_threadsafe(self._put, key, packed)
         except RuntimeError:
@@ -215,6 +219,9 @@ class Cache:
         packed = self._results.get(message.key, runtime.monotonic(), message.ttl_s)
         peer.post(Recalled(message.u, None if packed is None else Payload.packed(*packed)))
 
+    def _on_claim(self, peer: Peer, message: Claim) -> None:
+        peer.post(self.history.claim(message))
+
     def _on_keep(self, _: Peer, message: Keep) -> None:
         self._results.put(message.key, message.value.pack(), runtime.monotonic())
 
@@ -230,5 +237,6 @@ class Cache:
 
     def _clear(self) -> None:
         self._results.clear()
+        self.history.clear()
         if self._folder is not None:
             self._folder.clear()

@@ -10,9 +10,10 @@ import functools
 import inspect
 import sys
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from types import FunctionType
+from itertools import chain
+from types import FunctionType, MappingProxyType
 from typing import Any
 
 from mpreg_lab import runtime
@@ -20,22 +21,35 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.protocol.fingerprint import Fingerprint, ReadOnce, combined, fingerprint
 from mpreg_lab.protocol.indirect_parts import add_indirect
 from mpreg_lab.protocol.libraries import version_of
-from mpreg_lab.protocol.messages import Call
+from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
+from mpreg_lab.protocol.messages import Caching, Call
 from mpreg_lab.protocol.parts import CODE, DEFAULTS, NAMES, Part, Parts
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.workflow.model import Ref, follow, substitute
 from mpreg_lab.workflow.plan import SENT_FUNCTION
+from mpreg_lab.workflow.text import whole
 
-_VERSION = "keys 2"
+from .key_parts import key_argument, key_parts, name_of, parameter_names
+
+_VERSION = "keys 3"
 """Part of each key. Results under the keys of other versions are never used."""
+_SENT = "the sent function"
 _MOST_VARIABLES = 10_000
 _LONGEST_TEXT_BYTES = 10_000
 _MOST_READINGS = 64
 
 
 class NotComparableError(TypeError):
-    """A call cannot be compared with others, so its result is not cached. The message names the part."""
+    """A call cannot be compared with others, so its result is not cached. The message names the part.
+
+    Attributes:
+        reason: A shorter text, for the record.
+    """
+
+    def __init__(self, message: str, reason: str = "") -> None:
+        super().__init__(message)
+        self.reason = reason or message
 
 
 @dataclass
@@ -61,6 +75,8 @@ class _Reading:
     read: ReadOnce = field(default_factory=ReadOnce)
     is_checked: bool = False
     """Whether they were read again after a step."""
+    described: set[tuple[str, bytes]] = field(default_factory=set)
+    """The lines of the workflow and the digests of their parts that were reported to the entry node."""
     lock: runtime.RLock = field(default_factory=runtime.RLock)
 
 
@@ -79,7 +95,12 @@ class CallKey:
     Args:
         arguments: The fingerprints of the arguments, by their names in messages.
         values: The arguments, as far as they can contain formulas and queries.
-        apart: Further words that are part of the key.
+        apart: Further texts that are part of the key, by their names in reasons.
+        described: The arguments for reasons, in the same order.
+
+    Attributes:
+        parts: The parts of the function and of its arguments.
+        arguments: See `described`.
 
     Raises:
         NotComparableError: If a part of the call has no digest.
@@ -91,7 +112,8 @@ class CallKey:
         function: Callable[..., Any],
         arguments: Mapping[str, Fingerprint],
         values: Sequence[Any] = (),
-        apart: Iterable[str] = (),
+        apart: Mapping[str, str] = MappingProxyType({}),
+        described: tuple[KeyArgument, ...] = (),
     ) -> None:
         self._run, self._turn = run, program.turn()
         callees = [each for found in arguments.values() for each in found.references if type(each) is FunctionType]
@@ -100,7 +122,7 @@ class CallKey:
             imported = None
             while imported != len(sys.modules):  # An import adds to packages that have already been read.
                 imported = len(sys.modules)
-                parts = self._parts = Parts(self._reading.read, for_cache=True).add("the function", function)
+                parts = self.parts = Parts(self._reading.read, for_cache=True).add("the function", function)
                 for name, found in arguments.items():
                     parts.add(name, None, found)
                 add_indirect(parts, values)
@@ -108,17 +130,35 @@ class CallKey:
             for address in known.keys() - {id(part.value) for part in parts.found}:
                 del known[address]  # Functions that come with their calls have new copies each time.
         if unknown := next((part for part in parts.found if part.fingerprint.unknown), None):
-            raise NotComparableError(_not_comparable(unknown))
+            names = {name: argument.name for name, argument in zip(arguments, described, strict=False)}
+            name = names.get(unknown.name) or name_of(unknown)
+            reason = "" if unknown.attribute == NAMES else f"{name} cannot be compared"
+            raise NotComparableError(whole(_not_comparable(unknown)), reason)
         code = combined(*[part.fingerprint.digest for part in parts.found if part.attribute == CODE])
         self._changeable = {_slot(code, part, function): part for part in parts.found if _can_change(part)}
         with _lock:
             self._found = {slot: self._as_found(slot, part) for slot, part in self._changeable.items()}
         found_as = {id(self._changeable[slot]): digest for slot, digest in self._found.items()}
         digests = [parts.digest(part, found_as.get(id(part))) for part in parts.found]
-        libraries = [f"{name} {version_of(name)}" for name in sorted(parts.libraries)]
+        self._apart = {**apart, **{f"the version of {name}": version_of(name) for name in sorted(parts.libraries)}}
+        self._own = [
+            (part, found_as.get(id(part), part.fingerprint.digest))
+            for part in parts.found
+            if part.owner is not None or part.name not in arguments or part.name == _SENT
+        ]
+        self.arguments = tuple([each for name, each in zip(arguments, described, strict=False) if name != _SENT])
         self.references = parts.references
         self._is_running = False
-        self.key = combined(_VERSION, combined(*apart), *digests, *libraries).hex()
+        self.key = combined(_VERSION, *digests, *chain.from_iterable(self._apart.items())).hex()
+
+    def described(self, line: str, *, again: bool) -> tuple[KeyPart, ...]:
+        """Return the parts except the arguments. Empty if they were returned for this line and run, unless `again`."""
+        same = line, combined(*[digest for _, digest in self._own], *self._apart.values())
+        if same in self._reading.described and not again:
+            return ()
+        if not again:  # The entry node keeps only the parts of calls that succeed.
+            self._reading.described.add(same)
+        return key_parts(self._own, self._apart.items())
 
     def begin(self) -> None:
         """Note that the function is called."""
@@ -145,7 +185,7 @@ class CallKey:
                 if not (reading.is_checked and is_alone) or variable.left:
                     reading.read.known.pop(id(value), None)
                 digest, references, *_ = reading.read(value)
-                is_own = is_alone or (id(part.owner), part.attribute) in self._parts.assigned
+                is_own = is_alone or (id(part.owner), part.attribute) in self.parts.assigned
                 with _lock:
                     variable.running -= 1
                     is_changed = digest not in (self._found[slot], *variable.left)
@@ -199,33 +239,47 @@ def key_of(
     """
     args, kwargs = call.arguments.value()
     first = 0 if call.function == SENT_FUNCTION else 1
-    named = {f"argument {i}" if i else "the sent function": value for i, value in enumerate(args, first)}
+    named = {f"argument {i}" if i else _SENT: value for i, value in enumerate(args, first)}
+    shown = parameter_names(function, len(args)) if first else [_SENT, *parameter_names(args[0], len(args) - 1)]
     sees_order = type(function) is not FunctionType or function.__code__.co_flags & inspect.CO_VARKEYWORDS
-    named |= {f"argument {name!r}": kwargs[name] for name in (kwargs if sees_order else sorted(kwargs))}
-    found, values = {}, []
-    for name, value in named.items():
-        if call.refers and type(value) is Ref and not value.path and not shared:
-            result = results[value.step]
+    for name in kwargs if sees_order else sorted(kwargs):
+        named[f"argument {name!r}"] = kwargs[name]
+        shown.append(f"argument `{name}`")
+    found, values, described = {}, [], []
+    for (name, given), title in zip(named.items(), shown, strict=True):
+        inputs: list[tuple[StepName, Fingerprint]] = []
+        if call.refers and type(given) is Ref and not given.path and not shared:
+            result = results[given.step]
             found[name] = result.fingerprint()
+            inputs.append((given.step, found[name]))
             value = result.value() if result.packed_bytes < _LONGEST_TEXT_BYTES else None
         else:
-            libraries: set[str] = set()
+            value = given
             if call.refers:
-                value = substitute(value, functools.partial(_stand_in, results, libraries, shared=shared))
+                value = substitute(given, functools.partial(_stand_in, results, inputs, shared=shared))
             known = fingerprint(value)
-            found[name] = known._replace(libraries=known.libraries | libraries)
+            found[name] = known._replace(libraries=known.libraries.union(*[each.libraries for _, each in inputs]))
         values.append(value)
-    resources = () if call.caching is None else call.caching.resources
-    return CallKey(run, function, found, values, (settings, *resources))
+        digests = [(step, each.digest) for step, each in inputs]
+        described.append(key_argument(title, given, value, found[name].digest, digests))
+    caching = call.caching or Caching()
+    apart = {
+        "the configuration of libraries": settings,
+        "the list of resources": repr(tuple(caching.resources)),
+        "the list of files": repr(tuple(caching.files)),
+    }
+    return CallKey(run, function, found, values, apart, tuple(described))
 
 
-def _stand_in(results: Mapping[StepName, Payload], libraries: set[str], ref: Ref, *, shared: bool) -> Any:
+def _stand_in(
+    results: Mapping[StepName, Payload], inputs: list[tuple[StepName, Fingerprint]], ref: Ref, *, shared: bool
+) -> Any:
     """Return what represents a result within an argument: its digest if it has one, otherwise its value."""
     result = results[ref.step]
     found = None if ref.path or shared else result.fingerprint()
     if found is None or found.unknown:
         return follow(result.value(), ref)
-    libraries |= found.libraries
+    inputs.append((ref.step, found))
     return Ref, found.digest, *found.references
 
 

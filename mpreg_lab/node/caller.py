@@ -11,11 +11,11 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.caller_context import context_of
-from mpreg_lab.engine.invoke import Arguments, Observe, end_child, invoke, invoke_async, reportable
+from mpreg_lab.engine.invoke import Arguments, end_child, invoke, invoke_async, reportable
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture_with
 from mpreg_lab.engine.seeds import seeding
-from mpreg_lab.errors import NodeLostError, UnknownFunctionError, UnserialisableResultError
+from mpreg_lab.errors import NodeLostError, NotCachedError, UnknownFunctionError, UnserialisableResultError
 from mpreg_lab.protocol.messages import (
     Call,
     CallFailed,
@@ -29,7 +29,7 @@ from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 
 from .cache import Cache
-from .call_keys import CallKey, NotComparableError, key_of
+from .cached_call import CachedCall
 from .changed_variables import ChangedVariables
 from .functions import Function
 from .jobs import Job
@@ -101,33 +101,32 @@ class Caller:
         """Make a call on this thread, and return its outcome."""
         if job.unfetched is not None and job.unfetched.key == call.key:
             return job.unfetched
-        key = None
+        cached = None
         try:
             if function is None:
                 raise _missing_function(call)
             enter_step(job.run, call.step, call.attempt, self._node, printed)
             variables = self._enter(job, call, printed)
-            if call.caching is not None and self._cache is not None:
-                key = self._key(job, call, function, printed)
-                if key is not None and (found := self._cache.find_now(key, call.caching)) is not None:
-                    return self._cached(job, call, found, began_s)
+            cached = None if call.caching is None else self._cached_call(job, call, function)
+            if cached is not None and (found := cached.find_now()) is not None:
+                return self._cached(job, call, found, began_s, cached)
             value = invoke(
                 function,
-                self._arguments(job, call),
+                self._arguments(job, call) if cached is None else cached.watch(self._arguments(job, call), variables),
                 job.run,
                 call.step,
                 variables,
                 call.function == SENT_FUNCTION,
                 self._share_values,
-                None if key is None and self.process_state is None else self._observer(key),
+                None if self.process_state is None else self._changed_variables.before,
                 attempt_of(job.run, call) if self.interrupts else None,
             )
-            return self._returned(job, call, value, began_s, printed, key)
+            return self._returned(job, call, value, began_s, printed, cached)
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
-            return self._raised(job, call, error, began_s, printed)
+            return self._raised(job, call, error, began_s, printed, cached)
         finally:
-            if key is not None:
-                key.end()
+            if cached is not None:
+                cached.end()
             if seeding or self.process_state is not None:
                 self._leave(job, call)
 
@@ -137,32 +136,31 @@ class Caller:
         """Await a call of an async function, and return its outcome."""
         if job.unfetched is not None and job.unfetched.key == call.key:
             return job.unfetched
-        key = None
+        cached = None
         try:
             variables = self._enter(job, call, printed)
-            if call.caching is not None and self._cache is not None:
-                key = self._key(job, call, function, printed)
-                if key is not None and (found := await self._cache.find(key, call.caching)) is not None:
-                    return self._cached(job, call, found, began_s)
+            cached = None if call.caching is None else self._cached_call(job, call, function)
+            if cached is not None and (found := await cached.find()) is not None:
+                return self._cached(job, call, found, began_s, cached)
             value = await invoke_async(
                 function,
-                self._arguments(job, call),
+                self._arguments(job, call) if cached is None else cached.watch(self._arguments(job, call), variables),
                 job.run,
                 call.step,
                 variables=variables,
                 share=self._share_values,
-                observe=self._observer(key),
+                observe=None if self.process_state is None else self._changed_variables.before,
             )
-            return self._returned(job, call, value, began_s, printed, key)
+            return self._returned(job, call, value, began_s, printed, cached)
         except asyncio.CancelledError as error:
             if call.key in job.dropped:
                 raise
-            return self._raised(job, call, error, began_s, printed)  # the function cancelled itself
+            return self._raised(job, call, error, began_s, printed, cached)  # the function cancelled itself
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the loop
-            return self._raised(job, call, error, began_s, printed)
+            return self._raised(job, call, error, began_s, printed, cached)
         finally:
-            if key is not None:
-                key.end()
+            if cached is not None:
+                cached.end()
             self._leave(job, call)
 
     def _enter(self, job: Job, call: Call, printed: Printed) -> Context:
@@ -182,35 +180,25 @@ class Caller:
         if self.process_state is not None:
             self.process_state.end(step)
 
-    def _key(self, job: Job, call: Call, function: Function, printed: Printed) -> CallKey | None:
-        """Return the cache key of a call. None if it has none; the output of the step then says why."""
-        settings = context_of(job.run, job.settings, call.key).settings
-        try:
-            return key_of(job.run, call, function, job.values, settings, shared=self._share_values)
-        except NotComparableError as error:
-            printed.write(f"not cached: {error}\n")
-            return None
+    def _cached_call(self, job: Job, call: Call, function: Function) -> CachedCall | None:
+        """Return a call that uses the cache. None if this node has none."""
+        if self._cache is not None:
+            settings = context_of(job.run, job.settings, call.key).settings
+            return CachedCall(self._cache, job, call, function, settings, shared=self._share_values)
+        if call.caching is not None and call.caching.only:
+            raise NotCachedError(f"step {call.step!r} is not cached: node {self._node!r} has no cache", step=call.step)
+        return None
 
-    def _cached(self, job: Job, call: Call, found: Payload, began_s: float) -> CallReturned:
+    def _cached(self, job: Job, call: Call, found: Payload, began_s: float, cached: CachedCall) -> CallReturned:
         self._discard_inputs(job, call)
         job.values[call.step] = found
         self._memory.add(found, job.run)
         large = job.pack and found.size_bytes > INLINE_BYTES
         value, usage = (None, Usage(out_bytes=found.size_bytes)) if large else (found, None)
         waited_s, found_s = began_s - job.arrived_s, runtime.monotonic() - began_s
-        return CallReturned(call.key, call.attempt, waited_s, found_s, 0.0, value, cached=True, usage=usage)
-
-    def _observer(self, key: CallKey | None) -> Observe | None:
-        """Return what observes the variables of a function during its call. None: they need not be observed."""
-        observe = None if self.process_state is None else self._changed_variables.before
-        if key is None:
-            return observe
-
-        def observe_for_key(function: Function) -> Callable[[], object] | None:
-            key.begin()
-            return None if observe is None else observe(function)
-
-        return observe_for_key
+        return CallReturned(
+            call.key, call.attempt, waited_s, found_s, 0.0, value, cached=True, usage=usage, lookup=cached.lookup()
+        )
 
     def _arguments(self, job: Job, call: Call) -> Arguments:
         arguments = call.arguments.arguments(job.values if call.refers else None, self._share_values)
@@ -225,7 +213,7 @@ class Caller:
                     job.values.pop(step, None)
 
     def _returned(
-        self, job: Job, call: Call, value: Any, began_s: float, printed: Printed, key: CallKey | None
+        self, job: Job, call: Call, value: Any, began_s: float, printed: Printed, cached: CachedCall | None
     ) -> CallReturned:
         if os.getpid() != self._process:
             end_child(None)
@@ -236,7 +224,7 @@ class Caller:
         try:
             if type(value) not in _PLAIN:
                 check_serialisable(value, "its result")
-            if key is not None:
+            if cached is not None:
                 payload.fingerprint()  # Now, so that it travels with the result.
             if job.pack:
                 payload.pack()
@@ -247,8 +235,12 @@ class Caller:
                 step=call.step,
             ) from None
         job.values[call.step] = payload
-        if key is not None and self._cache is not None and (why := key.end() or self._cache.keep(key, payload)):
-            printed.write(f"not cached: {why}\n")
+        lookup = None
+        if cached is not None:
+            cached.keep(payload)
+            lookup = cached.lookup()
+            if cached.problem:
+                printed.write(f"not cached: {cached.problem}\n")
         if job.pack and (usage is not None or payload.size_bytes > INLINE_BYTES):
             usage = usage or Usage()
             usage.out_bytes = payload.size_bytes
@@ -257,9 +249,11 @@ class Caller:
         if ran_s > _TOO_BRIEF_S and type(value) not in SCALARS:
             self._memory.add(result, job.run)
         waited_s = began_s - job.arrived_s
-        return CallReturned(call.key, call.attempt, waited_s, ran_s, 0.0, payload, printed.take(), False, usage)
+        return CallReturned(call.key, call.attempt, waited_s, ran_s, 0.0, payload, printed.take(), False, usage, lookup)
 
-    def _raised(self, job: Job, call: Call, error: BaseException, began_s: float, printed: Printed) -> CallFailed:
+    def _raised(
+        self, job: Job, call: Call, error: BaseException, began_s: float, printed: Printed, cached: CachedCall | None
+    ) -> CallFailed:
         if os.getpid() != self._process:
             end_child(error)
         ran_s = runtime.monotonic() - began_s
@@ -274,6 +268,7 @@ class Caller:
             description,
             printed.take(),
             None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s),
+            None if cached is None else cached.lookup(),
         )
 
     def _usage(self, job: Job, began_s: float, ran_s: float) -> Usage:

@@ -41,19 +41,22 @@ class CacheFolder:
     def size_bytes(self) -> int:
         return sum(state.st_size for _, state in self._files())
 
-    def get(self, key: str, ttl_s: float | None) -> Payload | None:
-        """Return a result, or None if there is none, it is older than `ttl_s`, or it cannot be loaded here."""
+    def read(self, key: str, ttl_s: float | None) -> Packed | None:
+        """Return a result without loading it. None if there is none, or it is older than `ttl_s`."""
         path = self.folder / key
         try:
-            make_private(self.folder.parent)
             state = path.stat()
+            make_private(self.folder.parent)
             if ttl_s is not None and runtime.time() - state.st_mtime > ttl_s:
                 return None
             os.utime(path, (runtime.time(), state.st_mtime))
-            content = content_of(path)
+            return _unpacked(content_of(path))
         except (OSError, StoreError):
             return None
-        if (packed := _unpacked(content)) is None:
+
+    def get(self, key: str, ttl_s: float | None) -> Payload | None:
+        """Return a result, or None if there is none, it is older than `ttl_s`, or it cannot be loaded here."""
+        if (packed := self.read(key, ttl_s)) is None:
             return None
         found = Payload.packed(*packed)
         try:
@@ -62,17 +65,24 @@ class CacheFolder:
             return None
         return found
 
-    def put(self, key: str, packed: Packed) -> None:
+    def put(self, key: str, packed: Packed) -> bool:
+        """Save a result. Return whether that was possible."""
         head, buffers = packed
         parts = (head, *buffers)
         lengths = [len(parts).to_bytes(4), *(len(part).to_bytes(8) for part in parts)]
         with suppress(OSError, StoreError):
             make_private(self.folder.parent)
             self.folder.mkdir(mode=0o700, exist_ok=True)
-            write(self.folder / key, (_TITLE, b"".join(lengths), *parts))
+            try:
+                write(self.folder / key, (_TITLE, b"".join(lengths), *parts))
+            except OSError:
+                (self.folder / key).unlink(missing_ok=True)  # It has the result that this one replaces.
+                raise
             self._unchecked_bytes += sum(map(len, parts))
             if self._unchecked_bytes > self.max_bytes // 20:
                 self._remove_oldest()
+            return True
+        return False
 
     def clear(self) -> None:
         shutil.rmtree(self.folder, ignore_errors=True)

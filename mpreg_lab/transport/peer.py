@@ -17,6 +17,7 @@ from mpreg_lab.protocol import codec, shared_memory, version
 from mpreg_lab.protocol.codec import CHUNK_BYTES, MAX_STREAMS, Assembly, chunks, is_chunk
 from mpreg_lab.protocol.messages import (
     Announce,
+    Claimed,
     Describe,
     Described,
     Done,
@@ -42,7 +43,7 @@ _REPEATABLE = frozenset((Announce, Describe, Fetch, ShareMemory))
 _REPEAT_S = 1.0
 _REPEAT_AT_MOST_S = 8.0
 """The delay doubles after each repetition. Only injected faults drop single frames, not real connections."""
-_REPLIES = frozenset((Fetched, Recalled, Described, Done, Welcome, Refused, InternalAnswer))
+_REPLIES = frozenset((Fetched, Recalled, Claimed, Described, Done, Welcome, Refused, InternalAnswer))
 _STALLED_BYTES = 64 << 20
 """A peer with more unread data than this is monitored for progress."""
 _STALLED_S = 30.0

@@ -1,4 +1,4 @@
-"""Names that Python normalises in source code (NFKC), but not in strings: the micro sign becomes a Greek mu."""
+"""Names of steps. Python normalises them in source code (NFKC), but not in strings: a micro sign becomes a mu."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import unicodedata
 from collections.abc import Collection, Iterable
 from itertools import chain
 from typing import Any, TypeVar
+
+from mpreg_lab.types import StepName
 
 S = TypeVar("S", bound=str)
 
@@ -48,3 +50,9 @@ class _ByName(dict[str, Any]):
 
     def __reduce__(self) -> tuple[Any, ...]:
         return dict, (dict(self),)
+
+
+def line_of(step: str) -> StepName:
+    """Return the name of a step without its position in a fan-out: `scores` for `scores[3]`."""
+    name, bracket, position = step.rpartition("[")
+    return StepName(name if name and bracket and position[-1:] == "]" and position[:-1].isdecimal() else step)

@@ -9,8 +9,6 @@ from typing import Any
 
 from mpreg_lab.node import cache
 from mpreg_lab.node.background import Background
-from mpreg_lab.node.call_keys import CallKey
-from mpreg_lab.protocol.messages import Caching
 from mpreg_lab.protocol.payload import Packed, Payload
 
 untyped: Any = cache
@@ -101,11 +99,8 @@ async def test_a_node_that_has_left_the_cluster_uses_only_its_own_cache():
     """A step may return after its node has left the cluster. This must not raise an exception on the event loop."""
     peers: Any = SimpleNamespace(own_members=())
     caching = cache.Cache("a", peers, Background())
-    key = CallKey("run", len, {})
 
-    caching.keep(key, Payload(5))
+    caching.keep("key", Payload(5).pack())
     await asyncio.sleep(0)
 
-    found = await caching.find(key, Caching())
-    assert found is not None
-    assert found.value() == 5
+    assert await caching.find("key", None) == Payload(5).pack()

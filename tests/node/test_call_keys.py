@@ -145,7 +145,7 @@ def test_a_function_is_the_same_in_every_process():
     script = (
         "from mpreg_lab.node.call_keys import CallKey\n"
         "def f(x, mode='a'): return x in {'a', 'b', 'c'} and mode\n"
-        "print(CallKey('run', f, {}, apart=['gpu']).key)"
+        "print(CallKey('run', f, {}, apart={'resources': 'gpu'}).key)"
     )
     root = Path(__file__).parents[2]
     told = {

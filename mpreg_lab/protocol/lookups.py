@@ -1,0 +1,44 @@
+"""What a node reports about a call that uses the cache. The entry node compares it with the last run of the step."""
+
+from __future__ import annotations
+
+import msgspec
+
+from mpreg_lab.types import StepName
+from mpreg_lab.workflow.cache_notes import CacheNote, ReasonKind
+
+
+class KeyPart(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One of the things that the key of a call consists of, apart from its arguments."""
+
+    kind: ReasonKind
+    name: str
+    """How a reason names it: "`clean`", "the version of pandas"."""
+    digest: str
+    text: str = ""
+    """Its source code, or its value if that is a number. Other values are not shown, because they can be secrets."""
+
+
+class KeyArgument(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """An argument of a call."""
+
+    name: str
+    digest: str
+    text: str = ""
+    """See KeyPart."""
+    is_label: bool = False
+    """Whether it is a name, a number or a path. In a fan-out, another such value makes a new step."""
+    reference: str = ""
+    """The result or the part of a result that the argument is, such as `rows['total']`. Empty: it is none."""
+    inputs: tuple[tuple[StepName, str], ...] = ()
+    """The whole results that it contains, with their digests."""
+
+
+class Lookup(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The use of the cache by one call."""
+
+    note: CacheNote
+    """It has only those reasons that the node knows itself, such as changed files."""
+    arguments: tuple[KeyArgument, ...] = ()
+    parts: tuple[KeyPart, ...] = ()
+    """A cached call omits them if the node has reported the same for this line of the workflow and this run."""
