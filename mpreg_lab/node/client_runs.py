@@ -59,6 +59,7 @@ from .run_values import RunValues
 from .sender import Sender
 from .single_calls import SingleCalls
 from .state_lock import StateLock
+from .step_history import StepHistory
 
 KEPT_RUNS = 64
 """The number of ended runs whose results a node keeps, if their clients do not forget them earlier."""
@@ -105,6 +106,7 @@ class ClientRuns:
         router: Router,
         background: Background,
         memory: Memory,
+        history: StepHistory,
         lock: StateLock,
         observers: Iterable[RunObserver] = (),
     ) -> None:
@@ -113,6 +115,7 @@ class ClientRuns:
         self._peers = peers
         self._background = background
         self._memory = memory
+        self._history = history
         self._observers = observers
         self._router = router
         self._lock = lock
@@ -410,6 +413,7 @@ class ClientRuns:
             lock=self._lock,
             background=self._background,
             memory=self._memory,
+            history=self._history,
             kept=submit.keep,
             waits=self._wait_for_slot,
         )

@@ -56,6 +56,7 @@ from .run_report import RunReport
 from .run_values import RunValues
 from .sender import Sender
 from .state_lock import StateLock
+from .step_history import StepHistory
 
 
 class EntryRun:
@@ -85,6 +86,7 @@ class EntryRun:
         lock: StateLock,
         background: Background,
         memory: Memory,
+        history: StepHistory,
         kept: bool = False,
         waits: Callable[[EntryRun], object] = lambda _: None,
     ) -> None:
@@ -107,7 +109,7 @@ class EntryRun:
             self._borrow(plan.keys, submit, sources, reuse)
         if submit.workflow.keep == "returned":
             self.values.keep_only_returned()
-        self._calls = RunCalls(submit, self._scheduler, self.values, sender, is_local=record is not None)
+        self._calls = RunCalls(submit, self._scheduler, self.values, sender, history, is_local=record is not None)
         self.report = RunReport(submit.u, self._scheduler.record, kept=kept, shared=record is not None)
         self.appends = AppendQueue()
         self._driver = Driver(

@@ -181,6 +181,7 @@ class Node:
             router=self.router,
             background=self.background,
             memory=self.memory,
+            history=self._cache.history,
             lock=self._lock,
             observers=run_observers,
         )

@@ -46,6 +46,7 @@ from .caller import INLINE_BYTES
 from .calls import NOT_SENT
 from .run_values import RunValues
 from .sender import Sender
+from .step_history import ALWAYS_RUNS, RunNotes, StepHistory
 
 _TOO_BRIEF_S = 0.00005
 """A faster step has no time to fill much memory, so its result is not measured."""
@@ -60,12 +61,22 @@ class RunCalls:
     """
 
     def __init__(
-        self, submit: Submit, scheduler: RunScheduler, values: RunValues, sender: Sender, *, is_local: bool
+        self,
+        submit: Submit,
+        scheduler: RunScheduler,
+        values: RunValues,
+        sender: Sender,
+        history: StepHistory,
+        *,
+        is_local: bool,
     ) -> None:
         self.id = submit.u
         self._scheduler, self._rows, self._results = scheduler, scheduler.rows, scheduler.results
         self._values = values
         self._sender = sender
+        self._history = history
+        self._notes: RunNotes | None = None
+        """None: no step has used the cache."""
         self._is_local = is_local
         self._arguments = list(submit.arguments)
         self._late: dict[int, Callable[[], tuple[FunctionName, Payload] | None]] = {}
@@ -95,6 +106,9 @@ class RunCalls:
     def finish(self) -> None:
         """Release all arguments at the end of the run, because its results may be kept for a long time."""
         self._arguments, self._late = [], {}
+        notes, self._notes = self._notes, None
+        if notes is not None:
+            notes.end()
 
     # --- messages to nodes ---
 
@@ -157,10 +171,19 @@ class RunCalls:
             self._arguments[key],
             piece.attempt,
             bool(self._rows.needs[key]) or key in self._results.shared_by,
-            _caching(step, fresh=step.name in self._fresh) if step.cache else None,
+            self._caching(key, step) if step.cache or step.always_run else None,
             self._discards(key) if fetches else (),
             fetches,
         )
+
+    def _caching(self, key: int, step: Step) -> Caching | None:
+        scheduler = self._scheduler
+        if step.always_run:
+            scheduler.record.table.cache[key] = ALWAYS_RUNS
+            return None
+        self._notes = self._notes or RunNotes(self._history, self.id, scheduler.record, scheduler.is_current)
+        resources, fresh = tuple(sorted(step.resources)), step.name in self._fresh
+        return Caching(resources, step.cache_ttl_s, fresh, step.cache_files or (), step.cache_only)
 
     def _add_values(self, message: Calls, key: int, node: NodeName, made: Collection[int]) -> tuple[StepName, ...]:
         """Add the values that a step needs, except those that the node has or computes earlier in its chain.
@@ -231,6 +254,8 @@ class RunCalls:
 
     def returned(self, node: NodeName, outcome: CallReturned, now_s: float) -> Returned:
         """Note where a new result is, and return the event for the scheduler."""
+        if self._notes is not None:
+            self._notes.take(outcome, self._rows.steps)
         key, usage = outcome.key, outcome.usage
         value: Payload | RemoteResult | None = outcome.value
         if value is None:
@@ -254,6 +279,8 @@ class RunCalls:
 
     def event(self, node: NodeName, outcome: Outcome, now_s: float) -> Event | None:
         """Convert any other outcome to an event for the scheduler. None: it is outdated."""
+        if self._notes is not None and type(outcome) is CallFailed:
+            self._notes.take(outcome, self._rows.steps)
         key, attempt = outcome.key, outcome.attempt
         match outcome:
             case CallStarted():
@@ -299,7 +326,3 @@ class RunCalls:
 
     def _name(self, key: int) -> StepName:
         return self._rows.steps[key].name
-
-
-def _caching(step: Step, *, fresh: bool) -> Caching:
-    return Caching(tuple(sorted(step.resources)), step.cache_ttl_s, fresh, step.cache_files or ())

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _FORMAT = "steps 1"
 """Part of the name of each file, so that other formats are not found."""
 _MOST_LINES = 2000
-_ALWAYS = CacheNote(reasons=(Reason(ReasonKind.REQUESTED, "it always runs"),))
+ALWAYS_RUNS = CacheNote(reasons=(Reason(ReasonKind.REQUESTED, "it always runs"),))
 
 
 class StepHistory:
@@ -94,10 +94,6 @@ class RunNotes:
         self._now: dict[StepName, Line] = {}
         self._new: set[StepName] = set()
         history.runs[run] = self
-
-    def always_runs(self, key: int) -> None:
-        """Note that a step with `always_run` is sent to a node."""
-        self._record.table.cache[key] = _ALWAYS
 
     def take(self, outcome: CallReturned | CallFailed, steps: Sequence[Step]) -> None:
         """Note the outcome of a call, before the scheduler receives it."""
