@@ -176,6 +176,10 @@ class UnserialisableResultError(RunError, TypeError):
     """A function returned a value that cannot be sent to another node or to the client."""
 
 
+class NotEnoughMemoryError(UnserialisableResultError, MemoryError):
+    """A node or the client has no memory for a value that it receives or loads."""
+
+
 class SavedRunError(RunError, ValueError):
     """The text is not a saved run, or the saved run does not contain the requested data."""
 

@@ -11,6 +11,7 @@ import logging
 import weakref
 from collections import OrderedDict, deque
 from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import NamedTuple
 
@@ -36,6 +37,10 @@ _WAIT_FOR_STEPS_S = 5.0
 _WAIT_FOR_DISK_S = 60.0
 _TRY_AGAIN_S = 2.0
 """The pause after a write has failed."""
+SHARED_BYTES = 16_000_000
+"""A larger value moves to shared memory when it is used a second time. That takes as long as two copies."""
+_HUGE_BYTES = 128_000_000
+"""A larger one moves there at its first use, because the memory for a copy matters more than the time."""
 _TRIM_BYTES = 32_000_000
 
 _logger = logging.getLogger("mpreg_lab.memory")
@@ -51,15 +56,18 @@ class MemoryUse(NamedTuple):
 
 
 class _Entry(weakref.ref[Payload]):
-    __slots__ = ("is_idle", "key", "run", "size_bytes")
+    __slots__ = ("is_idle", "key", "moving", "run", "size_bytes", "uses_left")
     key: int
     run: str
     size_bytes: int
     is_idle: bool
+    uses_left: int
+    """How many further uses receive a copy before it moves to shared memory."""
+    moving: AbstractContextManager[object]
 
 
 class Memory:
-    """The large results of the nodes in one process. Methods can be called on any thread, and do not block.
+    """The large results of the nodes in one process. Methods can be called on any thread. Only `use` and `wait` block.
 
     It refers to results weakly. They leave memory and disk when their last holder releases them.
 
@@ -72,6 +80,7 @@ class Memory:
     Attributes:
         nodes: The number of nodes that share it.
         is_tight: Whether steps may have to wait before they begin: see `must_wait`.
+        has_large: Whether `use` may have an effect.
         on_notice: Called with each message for the user, on any thread.
     """
 
@@ -85,6 +94,7 @@ class Memory:
     ) -> None:
         self.limit_bytes = limit_bytes
         self.nodes = 1
+        self.has_large = False
         self.is_tight = False
         self.on_notice: Callable[[str], object] = lambda _: None
         self._owns_process = owns_process
@@ -117,6 +127,45 @@ class Memory:
         size_bytes = entry.size_bytes if entry is not None and entry() is payload else payload.memory_bytes
         if size_bytes >= SMALL_BYTES:
             self._add(payload, run, size_bytes, is_idle=True)
+
+    def use(self, payload: Payload, *, is_local: bool = False) -> None:
+        """Note that a result is about to be copied. If that is worthwhile, move it to shared memory first.
+
+        Args:
+            is_local: Whether the copy is for this process.
+        """
+        if (entry := self._to_share(payload)) is not None and not (is_local and payload.copies_lazily):
+            with entry.moving:  # Other steps wait, and then need no copy either.
+                if entry.uses_left == 0:
+                    payload.share()
+                    entry.uses_left = -1
+
+    async def use_async(self, payload: Payload) -> None:
+        """Like `use`, without blocking the event loop."""
+        entry = self._to_share(payload)
+        if entry is None:
+            return
+        loop, moved = asyncio.get_running_loop(), asyncio.Event()
+
+        def move() -> None:
+            self.use(payload)
+            with suppress(RuntimeError):  # The loop was closed.
+                loop.call_soon_threadsafe(moved.set)
+
+        with suppress(RuntimeError):  # There is no memory for a thread.
+            runtime.Thread(target=move, name="mpreg-shares", daemon=True).start()
+            await moved.wait()
+
+    def _to_share(self, payload: Payload) -> _Entry | None:
+        """Count a use. Return the entry of the result if it is due to move to shared memory."""
+        entry = self._entries.get(id(payload))
+        if entry is None or entry.uses_left < 0 or entry() is not payload:
+            return None
+        with self._lock:
+            if entry.uses_left > 0:
+                entry.uses_left -= 1
+                return None
+        return entry
 
     def check(self) -> None:
         """Compare the memory of the process with the limit again. Running steps may have allocated more."""
@@ -166,15 +215,19 @@ class Memory:
     def _add(self, payload: Payload, run: str, size_bytes: int, *, is_idle: bool) -> None:
         with self._lock:
             self._forget_released()
-            if (known := self._entries.get(id(payload))) is not None:
-                if known.is_idle or not is_idle:
-                    return
-                self._remove(known)
-            entry = _Entry(payload, self._released.append)
-            entry.key, entry.run, entry.size_bytes, entry.is_idle = id(payload), run, size_bytes, is_idle
+            if (entry := self._entries.get(id(payload))) is None:
+                entry = _Entry(payload, self._released.append)
+                entry.key, entry.size_bytes, entry.moving = id(payload), size_bytes, runtime.Lock()
+                entry.uses_left = -1 if size_bytes < SHARED_BYTES or not self._spills else int(size_bytes < _HUGE_BYTES)
+            elif entry.is_idle or not is_idle:
+                return
+            else:
+                self._remove(entry)
+            entry.run, entry.is_idle = run, is_idle
+            self.has_large |= entry.uses_left >= 0
             self._entries[entry.key] = (self._idle if is_idle else self._needed)[entry.key] = entry
-            self._held_bytes += size_bytes
-            self._idle_bytes += size_bytes * is_idle
+            self._held_bytes += entry.size_bytes
+            self._idle_bytes += entry.size_bytes * is_idle
             self._update()
 
     # --- the caller has the lock ---
@@ -188,6 +241,7 @@ class Memory:
             self._pin(entry)
             del self._entries[entry.key]
             self._held_bytes -= entry.size_bytes
+            self.has_large &= self._held_bytes >= SHARED_BYTES
 
     def _pin(self, entry: _Entry) -> None:
         """Leave a result in memory."""
@@ -243,7 +297,8 @@ class Memory:
         payload = entry()
         try:
             on_load = partial(self.idle, run=entry.run)
-            has_moved = payload is None or payload.move(partial(self._disk.write, entry.run), on_load)
+            with entry.moving:
+                has_moved = payload is None or payload.move(partial(self._disk.write, entry.run), on_load)
         except NoRoomError as error:
             self._paused_until_s = runtime.monotonic() + _TRY_AGAIN_S
             where = "" if self._disk.folder is None else f" to {self._disk.folder}"
@@ -253,10 +308,8 @@ class Memory:
             )
             return 0
         with self._lock:
-            # It may have become idle in the meantime.
-            now = entry if payload is None else self._entries.get(entry.key, entry)
-            (self._remove if has_moved else self._pin)(now)
-        if has_moved and payload is not None and not now.is_idle and self.limit_bytes is not None:
+            (self._remove if has_moved else self._pin)(entry)
+        if has_moved and payload is not None and not entry.is_idle and self.limit_bytes is not None:
             self.tell(
                 f"a node is near its memory limit of {self.limit_bytes / self.nodes / 1e6:,.0f} MB. Results that steps "
                 "still need move to disk, and steps without inputs may wait. To avoid this, raise memory_limit"

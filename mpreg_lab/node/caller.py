@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextvars import Context
 from typing import Any
 
@@ -24,7 +24,7 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
 from mpreg_lab.protocol.sizes import SCALARS
 from mpreg_lab.step_context import enter_step
-from mpreg_lab.types import NodeName, RunId
+from mpreg_lab.types import NodeName, RunId, StepName
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 
@@ -36,6 +36,7 @@ from .jobs import Job
 from .module_copies import modules
 from .process_state import ProcessState
 from .state_lock import StateLock
+from .values import Inputs
 
 INLINE_BYTES = 64 * 1024
 """Packed results up to this size are sent with their outcome. Larger ones stay on the node until they are fetched."""
@@ -201,7 +202,10 @@ class Caller:
         )
 
     def _arguments(self, job: Job, call: Call) -> Arguments:
-        arguments = call.arguments.arguments(job.values if call.refers else None, self._share_values)
+        results: Mapping[StepName, Payload] | None = job.values if call.refers else None
+        if self._memory.has_large and results is not None:
+            results = Inputs(results, self._memory, job.calls[job.position - 1].step if job.position else None)
+        arguments = call.arguments.arguments(results, self._share_values)
         if call.discards:
             self._discard_inputs(job, call)
         return arguments

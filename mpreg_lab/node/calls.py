@@ -15,6 +15,7 @@ from mpreg_lab.engine.output import failure
 from mpreg_lab.errors import (
     MpregError,
     NodeLostError,
+    NotEnoughMemoryError,
     OverloadedError,
     ProtocolError,
     ReferenceValueError,
@@ -131,7 +132,7 @@ class NodeCalls:
             memory=memory,
         )
         self.values = NodeValues(memory)
-        self._memory, self._busy = memory, busy
+        self.memory, self._busy = memory, busy
         self._origins: dict[RunId, Origin] = {}
         self._fetching: dict[RemoteResult, asyncio.Future[Payload]] = {}
         self._received: dict[RunId, set[int]] = {}
@@ -145,7 +146,7 @@ class NodeCalls:
             Calls: self._on_calls,
             CancelCalls: self._on_cancel_calls,
             AwaitCalls: self._on_await_calls,
-            Notice: lambda _, notice: self._memory.tell(notice.text),
+            Notice: lambda _, notice: self.memory.tell(notice.text),
         }
 
     @property
@@ -335,6 +336,9 @@ class NodeCalls:
 
     def _explained(self, error: MpregError, call: Call, held: RemoteResult) -> MpregError:
         """Return the error of a call whose input could not be fetched."""
+        if isinstance(error, NotEnoughMemoryError):
+            text = f"step {call.step!r} cannot run, because node {self._name!r} cannot take the result of step"
+            return NotEnoughMemoryError(f"{text} {held.step!r}: {error}", step=call.step)
         if not isinstance(error, ConnectionError):
             return error
         return NodeLostError(

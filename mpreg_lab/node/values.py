@@ -30,6 +30,23 @@ class SomeItems(Payload):
         self.positions = frozenset(items)
 
 
+class Inputs(dict[StepName, Payload]):
+    """The values of a run, for one call. It reports those that the call uses: see `Memory.use`.
+
+    Args:
+        previous: The step before it in its chain. No other step uses that result, so one copy is cheapest.
+    """
+
+    def __init__(self, values: Mapping[StepName, Payload], memory: Memory, previous: StepName | None) -> None:
+        self._values, self._memory, self._previous = values, memory, previous
+
+    def __missing__(self, step: StepName) -> Payload:
+        value = self[step] = self._values[step]
+        if step != self._previous:
+            self._memory.use(value, is_local=True)
+        return value
+
+
 class NodeValues:
     """The values on one node, in memory or on disk. The caller of each method holds the lock, or is on the loop."""
 

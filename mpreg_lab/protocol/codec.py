@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
+import mmap
 import re
 import struct
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Literal, TypeVar
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from typing import Any, Literal, NamedTuple, TypeVar
 
 import msgspec
 from msgspec.structs import force_setattr
@@ -65,16 +66,45 @@ def _encoded(write: Callable[[Message], _T], message: Message) -> _T:
         raise UnserialisableResultError("a value is nested too deeply to be sent") from exc
 
 
-def decode(frame: Frame | memoryview) -> Message:
+def buffers_in(parts: list[bytes | memoryview]) -> list[bytes | memoryview]:
+    """Return the buffers among the parts of a frame."""
+    return parts[_FIRST_BUFFER::2]
+
+
+def without_buffers(parts: list[bytes | memoryview], numbers: Container[int]) -> list[bytes | memoryview]:
+    """Return the parts of a frame without the buffers at these positions, and without their padding."""
+    return [part for i, part in enumerate(parts, -_FIRST_BUFFER) if i < 0 or i // 2 not in numbers]
+
+
+class Truncated(NamedTuple):
+    """The beginning of a binary frame for which there was no memory."""
+
+    beginning: bytes
+    size_bytes: int
+
+
+def head_bytes(beginning: bytes | bytearray | memoryview) -> int:
+    """Return the length of a binary frame without its buffers. Only its first 16 bytes are needed."""
+    if len(beginning) < _PREFIX.size:
+        return _PREFIX.size
+    _, size_bytes, count, _ = _PREFIX.unpack_from(beginning)
+    return int(_PREFIX.size + 8 * count + size_bytes)
+
+
+def decode(frame: Frame | memoryview | Truncated, outside: Mapping[int, memoryview] | None = None) -> Message:
     """Decode a frame. The values of a binary frame are views of it, and are unpickled on access. Raises ProtocolError
     if the frame is invalid.
+
+    Args:
+        frame: If it is truncated, its large values are `Payload.missing`.
+        outside: The buffers that were left out, by position. They may be longer than necessary.
     """
     try:
         if isinstance(frame, str):
             return _with_rerun(_with_arguments(_json_decoder.decode(frame)), frame)
         reader = _readers.pop() if _readers else _Reader()
         try:
-            return reader.message(frame)
+            return reader.message(frame, outside)
         finally:
             _readers.append(reader)
     except msgspec.ValidationError as exc:
@@ -124,6 +154,8 @@ _U = re.compile(r'"u"\s*:\s*"([^"\\\x00-\x1f]{1,200})"')
 _MAGIC = b"\xc1\x01\x00\x00"  # Neither JSON nor msgpack starts with C1. 01 is the version.
 _PREFIX = struct.Struct("<4sIII")
 _ALIGNMENT = 64
+_FIRST_BUFFER = 4
+"""The position of the first buffer among the parts of a frame. Its padding follows each buffer."""
 _INLINE_BYTES = 1024
 """Shorter values are stored in the head, so that thousands of small values need no buffers."""
 
@@ -173,9 +205,13 @@ class _Reader:
     def __init__(self) -> None:
         self._decoder = msgspec.msgpack.Decoder(Message, dec_hook=self._payload)
         self._buffers: list[memoryview] = []
+        self._missing_bytes = 0
 
-    def message(self, frame: bytes | memoryview) -> Message:
-        head, self._buffers = _split(frame)
+    def message(self, frame: bytes | memoryview | Truncated, outside: Mapping[int, memoryview] | None) -> Message:
+        if type(frame) is Truncated:
+            head, self._missing_bytes = _head(frame.beginning), frame.size_bytes
+        else:
+            (head, self._buffers), self._missing_bytes = _split(frame, outside), 0  # type: ignore[arg-type]
         try:
             message: Message = self._decoder.decode(head)
         finally:
@@ -187,6 +223,8 @@ class _Reader:
             return Payload.packed(value)
         if type(value) is not list or not value:
             raise ValueError(f"a value must be a pickle or a list of its parts, not {value!r:.40}")
+        if self._missing_bytes and int in map(type, value):
+            return Payload.missing(self._missing_bytes)
         head, *buffers = map(self._part, value)
         return Payload.packed(head, tuple(buffers))
 
@@ -206,31 +244,33 @@ def _head(frame: bytes | memoryview) -> memoryview:
     """Return the head of a binary frame whose other parts may be invalid."""
     if len(frame) < _PREFIX.size:
         raise ValueError("it is too short")
-    _, head_bytes, count, _ = _PREFIX.unpack_from(frame)
-    at = _PREFIX.size + 8 * count
-    return memoryview(frame)[at : at + head_bytes]
+    _, _, count, _ = _PREFIX.unpack_from(frame)
+    return memoryview(frame)[_PREFIX.size + 8 * count : head_bytes(frame)]
 
 
-def _split(frame: bytes | memoryview) -> tuple[memoryview, list[memoryview]]:
+def _split(frame: bytes | memoryview, outside: Mapping[int, memoryview] | None) -> tuple[memoryview, list[memoryview]]:
     """Split a binary frame into its head and its buffers."""
     if len(frame) < _PREFIX.size:
         raise ValueError("it is too short")
-    magic, head_bytes, count, _ = _PREFIX.unpack_from(frame)
+    magic, size_bytes, count, _ = _PREFIX.unpack_from(frame)
     if magic != _MAGIC:
         raise ValueError("unknown format or version")
     view = memoryview(frame)
     head_at = _PREFIX.size + 8 * count
-    at = head_at + head_bytes
+    at = head_at + size_bytes
     buffers = []
     if count and at <= len(frame):
         for length in struct.unpack_from(f"<{count}Q", frame, _PREFIX.size):
             at += -at % _ALIGNMENT
+            if outside and len(buffers) in outside:
+                buffers.append(outside[len(buffers)][:length])
+                continue
             buffers.append(view[at : at + length])
             at += length
         at += -at % _ALIGNMENT
     if at != len(frame):
         raise ValueError(f"it has {len(frame)} bytes instead of {at}")
-    return view[head_at : head_at + head_bytes], buffers
+    return view[head_at : head_at + size_bytes], buffers
 
 
 # --- text ---------------------------------------------------------------------------------------------------------
@@ -433,13 +473,15 @@ class Assembly:
     def __init__(self, max_bytes: int) -> None:
         self._max_bytes = max_bytes
         self._open: dict[int, tuple[int, bytearray]] = {}
+        self._truncated: dict[int, int] = {}
+        """For streams that do not fit into memory, how many bytes have arrived. Only their heads are kept."""
 
     @property
     def begun(self) -> bool:
         """Whether a frame has arrived partially."""
         return bool(self._open)
 
-    def take(self, chunk: bytes) -> memoryview | None:
+    def take(self, chunk: bytes) -> memoryview | Truncated | None:
         """Add a chunk. Return the complete, read-only frame if this was its last chunk. Raises ProtocolError if the
         chunk does not continue its stream. Only that stream is discarded.
         """
@@ -447,13 +489,25 @@ class Assembly:
             raise ProtocolError("a chunk contains no data")
         _, stream, size_bytes, at = _CHUNK_PREFIX.unpack_from(chunk)
         known, frame = self._open.pop(stream, (size_bytes, bytearray()))
-        self._check(stream, known, size_bytes, at, len(frame), len(chunk) - _CHUNK_PREFIX.size)
-        # Grow the buffer as chunks arrive, so that a sender cannot allocate memory by announcing a large frame. Large
-        # blocks of memory grow without being copied (mremap).
-        frame += memoryview(chunk)[_CHUNK_PREFIX.size :]
-        if len(frame) == size_bytes:
-            return memoryview(frame).toreadonly()
+        data, is_truncated = memoryview(chunk)[_CHUNK_PREFIX.size :], stream in self._truncated
+        self._check(stream, known, size_bytes, at, self._truncated.pop(stream, len(frame)), len(data))
+        is_truncated = is_truncated or (not at and not _has_room(size_bytes))
+        try:
+            # Grow the buffer as chunks arrive, so that a sender cannot allocate memory by announcing a large frame.
+            # Large blocks of memory grow without being copied (mremap).
+            if not is_truncated or len(frame) < head_bytes(frame):
+                frame += data
+        except MemoryError:
+            if len(frame) < head_bytes(frame):
+                raise
+            is_truncated = True
+        if is_truncated:
+            del frame[head_bytes(frame) :]
+        if at + len(data) == size_bytes:
+            return Truncated(bytes(frame), size_bytes) if is_truncated else memoryview(frame).toreadonly()
         self._open[stream] = (size_bytes, frame)
+        if is_truncated:
+            self._truncated[stream] = at + len(data)
         return None
 
     def _check(self, stream: int, known_bytes: int, size_bytes: int, at: int, have_bytes: int, more_bytes: int) -> None:
@@ -471,3 +525,13 @@ class Assembly:
             raise ProtocolError(
                 f"a stream of {size_bytes} bytes exceeds the limit of {self._max_bytes} bytes for all open streams"
             )
+
+
+def _has_room(size_bytes: int) -> bool:
+    """Whether the system would grant the memory for a frame. Without this check, other allocations could fail first."""
+    if size_bytes > 4 * CHUNK_BYTES:
+        try:
+            mmap.mmap(-1, size_bytes + size_bytes // 8 + 4 * CHUNK_BYTES, access=mmap.ACCESS_COPY).close()
+        except (OSError, OverflowError):
+            return False
+    return True

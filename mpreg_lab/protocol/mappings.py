@@ -70,20 +70,27 @@ def place_of(buffer: bytes | memoryview) -> tuple[Region, int] | None:
     return found.region, ctypes.addressof(ctypes.c_char.from_buffer(buffer)) - found.address
 
 
+def places_of(buffers: Sequence[bytes | memoryview]) -> dict[int, tuple[Region, int]]:
+    """Return the places of buffers by their positions, except of those that are only a small part of their region."""
+    if not _mappings:
+        return {}
+    places = {number: place for number, buffer in enumerate(buffers) if (place := place_of(buffer)) is not None}
+    used_bytes = Counter[Region]()
+    for number, (region, _) in places.items():
+        used_bytes[region] += len(buffers[number])
+    return {n: (region, at) for n, (region, at) in places.items() if _SMALL * used_bytes[region] >= region.size_bytes}
+
+
 def writable(buffers: Sequence[bytes | memoryview]) -> list[bytearray | memoryview]:
     """Return copies of buffers that the caller may modify."""
-    places = list(map(place_of, buffers)) if _mappings else ()
-    if not any(places):
+    if not (places := places_of(buffers)):
         return list(map(bytearray, buffers))
-    used_bytes = Counter[Region]()
-    for buffer, place in zip(buffers, places, strict=True):
-        if place is not None:
-            used_bytes[place[0]] += len(buffer)
-    again = {region: _mapped(region) for region, used in used_bytes.items() if _SMALL * used >= region.size_bytes}
-    return [
-        whole[place[1] : place[1] + len(buffer)] if place and (whole := again.get(place[0])) else bytearray(buffer)
-        for buffer, place in zip(buffers, places, strict=True)
-    ]
+    again = {region: _mapped(region) for region in {region for region, _ in places.values()}}
+    copies: list[bytearray | memoryview] = []
+    for number, buffer in enumerate(buffers):
+        whole = again[places[number][0]] if number in places else None
+        copies.append(bytearray(buffer) if whole is None else whole[places[number][1] :][: len(buffer)])
+    return copies
 
 
 def _mapped(region: Region, *, is_original: bool = False) -> memoryview | None:

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from typing import Any
 
-from mpreg_lab.errors import MpregError, UnserialisableResultError
+from mpreg_lab.errors import MpregError, NotEnoughMemoryError, UnserialisableResultError
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import Ref, follow, substitute
 
+from . import shared_memory
 from .blame import CannotTravelError, check_serialisable, is_plain
 from .code_pickling import _cached, _made_code, _set_class_state, code_pickler, module_as_code
 from .copying import IMMUTABLE, StepMemo, copied, copied_arguments
 from .differences import received
 from .error_pickling import _load_error, _set_state, add_note, message_of, notes_of, pack_error
 from .fingerprint import Fingerprint, fingerprint, from_trailer, trailer_of
+from .libraries import module_of
 from .mappings import place_of
 from .moved_values import LocalPickle, MovedValue, NoRoomError, Write
 from .pickling import pack_by_value, pack_value
@@ -34,6 +36,7 @@ __all__ = [
     "is_plain",
     "loaded_error",
     "message_of",
+    "not_received",
     "notes_of",
 ]
 
@@ -80,6 +83,11 @@ class Payload:
     def packed(cls, head: bytes | memoryview, buffers: tuple[bytes | memoryview, ...] = ()) -> Payload:
         """Wrap received bytes. They must come from a client that has the token."""
         return cls(_NOT_LOADED, (head, buffers))
+
+    @classmethod
+    def missing(cls, size_bytes: int) -> Payload:
+        """Stand for a value of a message for which there was no memory. Loading it raises NotEnoughMemoryError."""
+        return cls.packed(pickle.dumps(_Missing(size_bytes), 5))
 
     def value(self) -> Any:
         """Return the value. All callers get the same object and must not modify it. Raises UnserialisableResultError if
@@ -166,11 +174,27 @@ class Payload:
         loaded, known = Payload(self._load()), getattr(self, "_fingerprint", None)
         return (loaded if known is None else loaded.with_fingerprint(known)).pack()
 
-    def move(self, write: Write, on_load: Callable[[Payload], object] | None = None) -> bool:
+    def share(self) -> bool:
+        """Move a value that mainly consists of arrays to shared memory. Return whether it has moved.
+
+        Its copies are then mappings, in all processes of the machine. The original object is no longer used.
+        """
+        packed = self._packed
+        if hasattr(self, "_moved") or not shared_memory.available() or (packed and _has_mapped_arrays(packed)):
+            return False
+        try:
+            return self.move(shared_memory.written, only_arrays=True)
+        except NoRoomError:
+            return False
+
+    def move(
+        self, write: Write, on_load: Callable[[Payload], object] | None = None, *, only_arrays: bool = False
+    ) -> bool:
         """Move the value to a file. Return False if it stays, because it cannot be pickled and unpickled.
 
         Args:
             on_load: Called when `value()` has loaded the value and keeps it. Moving it again writes nothing.
+            only_arrays: Whether it also stays unless most of it is buffers.
 
         Raises:
             NoRoomError: If there is no room in the file. The payload is unchanged.
@@ -180,8 +204,13 @@ class Payload:
         try:
             if packed is not None and not hasattr(self, "_fingerprint") and (known := from_trailer(packed[0])):
                 self._fingerprint = known
+            if only_arrays and packed is not None and not _are_mainly_buffers([packed[0]], packed[1]):
+                return False
             if moved is None and value is not _NOT_LOADED:
-                moved = self._moved_value(value, write)
+                pickled = LocalPickle(value)
+                if only_arrays and not _are_mainly_buffers(pickled.head, pickled.buffers):
+                    return False
+                moved = self._written(pickled, write)
             elif moved is None or moved.region.in_memory:
                 head, buffers = self._read()
                 moved = MovedValue([head], buffers, moved and moved.kept, write)
@@ -196,8 +225,8 @@ class Payload:
         self._packed = None
         return True
 
-    def _moved_value(self, value: Any, write: Write) -> MovedValue:
-        pickled, known = LocalPickle(value), getattr(self, "_fingerprint", None)
+    def _written(self, pickled: LocalPickle, write: Write) -> MovedValue:
+        known = getattr(self, "_fingerprint", None)
         head = pickled.head if known is None else [*pickled.head, trailer_of(known)]
         moved = MovedValue(head, pickled.buffers, pickled.kept, write)
         if not pickled.is_reliable:
@@ -249,6 +278,15 @@ class Payload:
         return self._moved.packed_bytes if self._value is _NOT_LOADED else 0
 
     @property
+    def copies_lazily(self) -> bool:
+        """Whether the value never leaves this process, and is a table whose library shares columns between copies."""
+        return self._packed is None and module_of(type(self._value)).partition(".")[0] in (
+            "pandas",
+            "polars",
+            "pyarrow",
+        )
+
+    @property
     def memory_bytes(self) -> int:
         """An estimate of the memory that the payload occupies. 0 while the value is on disk."""
         value, packed = self._value, self._packed
@@ -293,7 +331,15 @@ def _is_quick(payload: Payload) -> bool:
     packed = payload._packed
     if packed is None:
         return payload._moved.head_bytes <= _QUICK_BYTES
-    return len(packed[0]) <= _QUICK_BYTES and bool(packed[1]) and place_of(max(packed[1], key=len)) is not None
+    return len(packed[0]) <= _QUICK_BYTES and _has_mapped_arrays(packed)
+
+
+def _has_mapped_arrays(packed: Packed) -> bool:
+    return bool(packed[1]) and place_of(max(packed[1], key=len)) is not None
+
+
+def _are_mainly_buffers(head: Sequence[bytes | memoryview], buffers: Sequence[bytes | memoryview]) -> bool:
+    return sum(map(len, buffers)) > 8 * sum(map(len, head))
 
 
 def loaded_error(payload: Payload) -> Exception:
@@ -352,4 +398,28 @@ def _load(packed: Packed | None) -> Any:
 
 
 def _not_loadable(error: BaseException) -> UnserialisableResultError:
+    if isinstance(error, MemoryError):
+        return NotEnoughMemoryError(
+            str(error) if type(error) is NotEnoughMemoryError else _NO_MEMORY.format("load a value")
+        )
     return UnserialisableResultError(f"the value cannot be loaded here: {type(error).__name__}: {error}")
+
+
+def not_received(size_bytes: int) -> NotEnoughMemoryError:
+    """Return the error for a message of this size, for which there was no memory."""
+    return NotEnoughMemoryError(_NO_MEMORY.format(f"receive {size_bytes / 1e6:,.0f} MB"))
+
+
+_NO_MEMORY = "there is not enough memory to {}. Split the value into parts, or give the process more memory"
+
+
+class _Missing:
+    def __init__(self, size_bytes: int) -> None:
+        self._size_bytes = size_bytes
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _raise_not_received, (self._size_bytes,)
+
+
+def _raise_not_received(size_bytes: int) -> None:
+    raise not_received(size_bytes)

@@ -6,7 +6,8 @@ descriptors of the sender. The system releases the memory when no process uses i
 New memory takes longer to allocate than to write, so the sender uses it again when it is free. A receiver locks it. The
 system releases the lock when neither the receiver nor its forks refer to the memory any more.
 
-Each use of a value maps its arrays again. They are only copied where they are modified.
+Each use of a value maps its arrays again. They are only copied where they are modified. Arrays that are already in
+shared memory are not written again: the receiver opens that memory too.
 """
 
 from __future__ import annotations
@@ -14,11 +15,12 @@ from __future__ import annotations
 import os
 import weakref
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 
 from mpreg_lab.errors import ProtocolError
 
-from .mappings import Region
+from .mappings import Region, places_of
 
 _PREFIX = "mpreg-"
 _PIECE_BYTES = 4 << 20
@@ -148,6 +150,25 @@ def _close(descriptor: int) -> None:
 
 _sizes: dict[int, int] = {}
 """The sizes of the frames by their descriptors."""
+
+
+def written(parts: Sequence[bytes | memoryview]) -> Region:
+    """Copy parts to new shared memory, which this process and others can map. Raises OSError if that is impossible."""
+    if not available() or len(_sizes) >= _most_frames() // 2:
+        raise OSError("there is no shared memory for further values")
+    with closing(OutgoingMemory(os.urandom(8).hex())) as memory:
+        size_bytes = max(memory.write(parts))
+        try:
+            return IncomingFrame("", memory.name, os.getpid(), memory.descriptor, size_bytes)
+        except ProtocolError as error:
+            raise OSError(str(error)) from None
+
+
+def shared_places(buffers: Sequence[bytes | memoryview]) -> dict[int, tuple[IncomingFrame, int]]:
+    """Return the memory and the offset of each buffer that other processes can map, by its position."""
+    return {
+        number: (region, at) for number, (region, at) in places_of(buffers).items() if type(region) is IncomingFrame
+    }
 
 
 def held_bytes() -> int:

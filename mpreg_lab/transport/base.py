@@ -41,7 +41,10 @@ class Connection(ABC):
     """The name of the peer, for messages."""
 
     max_frame_bytes: int = 1 << 30
-    """The maximum size of a frame, including frames that are sent in chunks."""
+    """The maximum size of a frame that is sent at once."""
+
+    max_stream_bytes: int = 1 << 40
+    """The maximum size of the frames that are being sent in chunks or through shared memory."""
 
     is_clear: Callable[[], bool] | None = None
     """Returns whether messages can be passed directly at the moment. None: always."""

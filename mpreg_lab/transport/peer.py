@@ -14,7 +14,7 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.errors import ConnectionLostError, MpregError, ProtocolError, UnserialisableResultError
 from mpreg_lab.protocol import codec, shared_memory, version
-from mpreg_lab.protocol.codec import CHUNK_BYTES, MAX_STREAMS, Assembly, chunks, is_chunk
+from mpreg_lab.protocol.codec import CHUNK_BYTES, MAX_STREAMS, Assembly, Truncated, chunks, is_chunk
 from mpreg_lab.protocol.messages import (
     Announce,
     Claimed,
@@ -27,11 +27,12 @@ from mpreg_lab.protocol.messages import (
     Message,
     Recalled,
     Refused,
+    SharedBuffer,
     ShareMemory,
     Welcome,
 )
 from mpreg_lab.protocol.mpreg import FromNode, InternalAnswer, InternalRpc, MpregConnection, is_mpreg
-from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.protocol.payload import Payload, not_received
 from mpreg_lab.protocol.shared_memory import IncomingFrame, OutgoingMemory
 from mpreg_lab.types import Frame
 
@@ -50,7 +51,7 @@ _STALLED_S = 30.0
 _SLOWEST_BYTES = 1 << 20
 """A monitored peer that reads less than this in 30 s is disconnected, to release the memory of its data."""
 _MAX_PENDING_BYTES = 4 << 30
-"""A peer with more unread data than this is disconnected immediately. It corresponds to four frames of maximum size."""
+"""A peer with more unread data than this is disconnected immediately. Frames in parts do not count."""
 _PIECE_S = 1.0
 _KEEP_MEMORY_S = 2.0
 """How long shared memory is kept for the next large messages."""
@@ -99,7 +100,7 @@ class Peer:
         self._pending: dict[str, asyncio.Future[Any]] = {}
         self._sent_bytes = 0
         self._streams = count(1)
-        self._outbox = Outbox(connection.max_frame_bytes)
+        self._outbox = Outbox(connection.max_stream_bytes)
         self._feeder: asyncio.Task[None] | None = None
         self._shares_memory = shared_memory.available()
         """Whether large messages are passed through shared memory, not in chunks."""
@@ -107,7 +108,9 @@ class Peer:
         """The shared memory of the last large messages."""
         self._memory_expiry: asyncio.TimerHandle | None = None
         self._incoming: IncomingFrame | None = None
-        self._assembly = Assembly(connection.max_frame_bytes)
+        self._outside: dict[int, tuple[IncomingFrame, int]] = {}
+        """The memory and the offset of each buffer that the incoming frame leaves out."""
+        self._assembly = Assembly(connection.max_stream_bytes)
         self._stall_check: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         self.heard_s = self._loop.time()
@@ -143,6 +146,11 @@ class Peer:
     def pending_bytes(self) -> int:
         """The number of bytes that have been sent but have not left this process."""
         return self._outbox.pending_bytes + self.connection.pending_bytes
+
+    @property
+    def shares_memory(self) -> bool:
+        """Whether large values may reach the other end through shared memory."""
+        return self._shares_memory and not (self.text or self.foreign or self.connection.carries_objects)
 
     @property
     def direct(self) -> bool:
@@ -205,12 +213,12 @@ class Peer:
 
     def _send_in_parts(self, parts: list[bytes | memoryview], size_bytes: int, key: str | None) -> None:
         """Send a large frame as fast as the peer reads it. Messages with other keys can be sent in between."""
-        if size_bytes > self.connection.max_frame_bytes:
+        if size_bytes > self.connection.max_stream_bytes:
             raise UnserialisableResultError(
                 f"{size_bytes} bytes exceed the limit for a message to {self.name}: "
-                f"{self.connection.max_frame_bytes}. Send it in parts"
+                f"{self.connection.max_stream_bytes}. Send it in parts"
             )
-        self._outbox.add(key, self._frames(parts), size_bytes)
+        self._outbox.add(key, self._frames(parts), size_bytes, is_large=True)
         if self._feeder is None:
             self._feeder = self._loop.create_task(self._feed(), name=f"mpreg feeds {self.name}")
         self._note_sent(size_bytes)
@@ -224,12 +232,15 @@ class Peer:
         yield from chunks(parts, next(self._streams) & 0xFFFFFFFF)
 
     async def _feed(self) -> None:
-        while not self.closed and (frame := self._outbox.take()) is not None:
-            if isinstance(frame, _Large):
-                await self._share(frame)
-            else:
-                self.connection.send(frame)
-                await self._drained()
+        try:
+            while not self.closed and (frame := self._outbox.take()) is not None:
+                if isinstance(frame, _Large):
+                    await self._share(frame)
+                else:
+                    self.connection.send(frame)
+                    await self._drained()
+        except MemoryError:
+            self.abort()  # Otherwise, the other end would wait for the rest of the frame.
         self._feeder = None
 
     async def _share(self, large: _Large) -> None:
@@ -238,9 +249,14 @@ class Peer:
         if self._memory_expiry is not None:
             self._memory_expiry.cancel()
         try:
-            memory, size_bytes = self._free_memory(u), sum(map(len, large.parts))
-            await self.request(ShareMemory(u, memory.name, os.getpid(), memory.descriptor, size_bytes))
-            for written_bytes in memory.write(large.parts):
+            places = shared_memory.shared_places(codec.buffers_in(large.parts))
+            parts = codec.without_buffers(large.parts, places)
+            outside = tuple(
+                [SharedBuffer(n, it.name, it.descriptor, it.size_bytes, at) for n, (it, at) in places.items()]
+            )
+            memory, size_bytes = self._free_memory(u), sum(map(len, parts))
+            await self.request(ShareMemory(u, memory.name, os.getpid(), memory.descriptor, size_bytes, outside))
+            for written_bytes in memory.write(parts):
                 self.post(MemoryWritten(u, written_bytes))
                 await self._drained()
             large.sent = True
@@ -271,7 +287,10 @@ class Peer:
         # A node that was dialled may be busy with a step. Heartbeats decide whether it is lost.
         if not self.dialled and self._stall_check is None and self.pending_bytes > _STALLED_BYTES:
             self._watch_for_stall()
-        if self.pending_bytes > _MAX_PENDING_BYTES:
+        if (
+            self.pending_bytes > _MAX_PENDING_BYTES
+            and self.pending_bytes - self._outbox.large_bytes > _MAX_PENDING_BYTES
+        ):
             self.abort()
 
     async def request(self, message: Message | InternalRpc) -> Any:
@@ -332,8 +351,19 @@ class Peer:
         except ConnectionLostError as exc:
             self._failure = exc
             self.abort()
+        except MemoryError:
+            self._give_up_receiving()
 
-    def _take_frame(self, frame: Frame | memoryview) -> None:
+    def _give_up_receiving(self) -> None:
+        self._failure = ConnectionLostError(f"there is not enough memory to receive a message from {self.name}")
+        self.abort()
+
+    def _take_truncated(self, frame: Truncated) -> None:
+        """Handle a message whose large values are missing. What needs them fails, and the connection continues."""
+        message = codec.decode(frame)
+        self._take(Refused(message.u, Payload(not_received(frame.size_bytes))) if type(message) is Fetched else message)
+
+    def _take_frame(self, frame: Frame | memoryview, outside: dict[int, memoryview] | None = None) -> None:
         self.text = isinstance(frame, str) or not self.connection.trusted
         whole: Frame | memoryview | None = frame
         try:
@@ -342,20 +372,22 @@ class Peer:
                 assert not isinstance(frame, memoryview)
                 message = self._mpreg.read(frame)
             else:
-                whole = self._whole(frame)
-                if whole is None:
+                if isinstance(found := self._whole(frame), Truncated):
+                    self._take_truncated(found)
+                    return
+                if (whole := found) is None:
                     return
                 if self._refuses_binary and not isinstance(whole, str) and codec.is_binary(whole):
                     if (refusal := version.refusal(whole, self.connection.protocol)) is not None:
                         self.post(refusal)
                     return
-                message = codec.decode(whole)
+                message = codec.decode(whole, outside)
         except ProtocolError as exc:
             self._take_unread(frame if whole is None else whole, exc)
         else:
             self._take(message)
 
-    def _whole(self, frame: Frame | memoryview) -> Frame | memoryview | None:
+    def _whole(self, frame: Frame | memoryview) -> Frame | memoryview | Truncated | None:
         """Return a complete frame, either this one or the one that it completes. None if chunks are missing."""
         if isinstance(frame, bytes) and not self.connection.trusted:
             raise ProtocolError("binary frames require the token. Send the token or use JSON")
@@ -386,10 +418,7 @@ class Peer:
                 return
         try:
             if isinstance(message, ShareMemory) and self.connection.trusted:
-                self._incoming = IncomingFrame(
-                    message.u, message.name, message.process, message.descriptor, message.size_bytes
-                )
-                self.post(Done(message.u))
+                self._open_memory(message)
             elif isinstance(message, MemoryWritten):
                 self._take_written(message)
             elif isinstance(message, FromNode):
@@ -400,11 +429,32 @@ class Peer:
         except Exception as exc:  # noqa: BLE001 - an error in one handler must not affect other requests
             self._refuse(message, exc)
 
+    def _open_memory(self, message: ShareMemory) -> None:
+        u, process = message.u, message.process
+        wanted = {(buffer.name, buffer.descriptor, buffer.size_bytes) for buffer in message.buffers}
+        opened = {descriptor: IncomingFrame(u, name, process, descriptor, size) for name, descriptor, size in wanted}
+        self._incoming = IncomingFrame(u, message.name, process, message.descriptor, message.size_bytes)
+        self._outside = {buffer.number: (opened[buffer.descriptor], buffer.offset) for buffer in message.buffers}
+        self.post(Done(u))
+
     def _take_written(self, message: MemoryWritten) -> None:
         incoming = self._incoming
         if incoming is not None and (incoming.u, incoming.size_bytes) == (message.u, message.size_bytes):
-            self._incoming = None
-            self._take_frame(incoming.read())
+            outside, self._incoming, self._outside = self._outside, None, {}
+            memories = {incoming, *[memory for memory, _ in outside.values()]}
+            try:
+                contents = {memory: memory.read() for memory in memories}
+            except MemoryError:
+                self._take_head(incoming, sum(memory.size_bytes for memory in memories))
+            else:
+                self._take_frame(contents[incoming], {n: contents[memory][at:] for n, (memory, at) in outside.items()})
+
+    def _take_head(self, incoming: IncomingFrame, size_bytes: int) -> None:
+        try:
+            head_bytes = codec.head_bytes(os.pread(incoming.descriptor, 16, 0))
+            self._take_truncated(Truncated(os.pread(incoming.descriptor, head_bytes, 0), size_bytes))
+        except MemoryError:
+            self._give_up_receiving()
 
     def _take_directly(self, message: Message | SingleCall) -> None:
         self.heard_s = self._loop.time()
@@ -431,7 +481,7 @@ class Peer:
             self._memory_expiry.cancel()
         self._release_memories()
         # Release the values, which can be large, because a client keeps its peer until it reconnects.
-        self._outbox, self._assembly, self._incoming = Outbox(0), Assembly(0), None
+        self._outbox, self._assembly, self._incoming, self._outside = Outbox(0), Assembly(0), None, {}
         for reply in self._pending.values():
             if not reply.done():
                 reply.set_exception(self._failure or lost or _lost(self.name))
@@ -504,6 +554,7 @@ class _Parcel:
     frames: Iterator[Frame | _Large]
     size_bytes: int
     left_bytes: int
+    is_large: bool
 
 
 class Outbox:
@@ -524,11 +575,18 @@ class Outbox:
         self.pending_bytes = 0
         """The number of bytes that have not been taken."""
 
+    @property
+    def large_bytes(self) -> int:
+        """The pending bytes of large frames. They are views of values, and occupy no further memory."""
+        return sum(parcel.left_bytes for line in self._lines.values() for parcel in line if parcel.is_large)
+
     def holds(self, key: str | None) -> bool:
         """Return whether a parcel with this key would have to wait. None: whether the outbox contains anything."""
         return bool(self._lines or self._last) if key is None else key in self._lines
 
-    def add(self, key: str | None, frames: Iterator[Frame | _Large], size_bytes: int) -> None:
+    def add(
+        self, key: str | None, frames: Iterator[Frame | _Large], size_bytes: int, *, is_large: bool = False
+    ) -> None:
         """Add a parcel. A parcel without a key is sent after all others.
 
         Args:
@@ -538,7 +596,7 @@ class Outbox:
         if key is None:
             self._last.extend(frames)
             return
-        parcel = _Parcel(key, frames, size_bytes, size_bytes)
+        parcel = _Parcel(key, frames, size_bytes, size_bytes, is_large)
         line = self._lines.setdefault(key, deque())
         line.append(parcel)
         if len(line) == 1:

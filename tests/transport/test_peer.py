@@ -402,7 +402,10 @@ async def test_a_peer_that_reads_too_slowly_is_disconnected(stuck, monkeypatch):
 
 async def test_a_peer_with_too_much_pending_data_is_disconnected_at_once(stuck, monkeypatch):
     monkeypatch.setattr(peer_module, "_MAX_PENDING_BYTES", 20_000_000)
-    stuck.peer.post(Fetched("2", Payload(bytes(20_000_000))))
+    stuck.peer.post(Fetched("2", Payload(bytes(30_000_000))))  # It is not copied, so it does not count.
+    assert not stuck.peer.connection._websocket.transport.is_closing()
+    for number in range(3, 10):
+        stuck.peer.post(Fetched(str(number), Payload(bytes(4_000_000))))
     await stuck.until(lambda: bool(stuck.closed))
     assert stuck.peer.pending_bytes == 0
 
@@ -534,7 +537,7 @@ async def test_chunks_of_large_values_are_interleaved(over_ws, monkeypatch):
 
 async def test_a_value_that_is_too_large_is_an_error_and_the_connection_stays_open(over_ws):
     one, other = over_ws
-    one.peer.connection.max_frame_bytes = 5_000_000
+    one.peer.connection.max_stream_bytes = 5_000_000
     with pytest.raises(UnserialisableResultError, match=r"\d+ bytes exceed the limit .*: 5000000"):
         one.peer.post(Fetched("1", Payload(BIG)))
     one.peer.post(Describe("2"))

@@ -1,0 +1,144 @@
+"""Large values exist once per machine, and a process that has no memory for one says so."""
+
+from __future__ import annotations
+
+import os
+import resource
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from mpreg_lab import LocalCluster, Ref, Step, Workflow
+from mpreg_lab.errors import NotEnoughMemoryError
+from mpreg_lab.protocol import shared_memory
+from mpreg_lab.transport.base import Connection
+
+COUNT = 2_500_000
+
+
+def array() -> np.ndarray:
+    return np.ones(COUNT)
+
+
+def frame() -> pd.DataFrame:
+    return pd.DataFrame({"x": np.ones(COUNT), "n": pd.array(np.ones(COUNT, "i1"), "Int8")})
+
+
+def mapping() -> dict[str, np.ndarray]:
+    return {"x": array()}
+
+
+def memory_of(values: np.ndarray) -> str:
+    """The name of the shared memory that contains an array. Empty if it is private."""
+    for line in Path("/proc/self/maps").read_text().splitlines():
+        begin, end = (int(address, 16) for address in line.split()[0].split("-"))
+        if begin <= values.ctypes.data < end:
+            return line.partition("/memfd:")[2]
+    raise AssertionError("the array is not mapped")
+
+
+def overwrite(value: Any, *_: object) -> tuple[str, float]:
+    """Return where the value is and its sum, and then modify it."""
+    values = value["x"].to_numpy() if isinstance(value, pd.DataFrame) else value
+    found = memory_of(values), float(values.sum())
+    if isinstance(value, pd.DataFrame):
+        value.loc[0, "x"] = 0.0
+    else:
+        value[0] = 0.0
+    return found
+
+
+def limit_memory(room_bytes: int | None) -> None:
+    used_bytes = int(Path("/proc/self/statm").read_text().split()[0]) * os.sysconf("SC_PAGE_SIZE")
+    hard = resource.getrlimit(resource.RLIMIT_AS)[1]
+    resource.setrlimit(resource.RLIMIT_AS, (hard if room_bytes is None else used_bytes + room_bytes, hard))
+
+
+def stop_sharing_memory() -> None:
+    """Send frames in chunks, as between two machines."""
+    shared_memory.OutgoingMemory.__init__ = lambda *_: os.close(-1)
+
+
+def zeros(size_bytes: int) -> np.ndarray:
+    return np.zeros(size_bytes, "u1")
+
+
+def length(value: Any) -> int:
+    return len(value)
+
+
+def launch(**options: Any) -> LocalCluster:
+    cluster = LocalCluster({"a": [], "b": []}, slots=1, **options)
+    for function in (array, frame, mapping, overwrite, limit_memory, stop_sharing_memory, zeros, length):
+        cluster.register(function)
+    return cluster
+
+
+@pytest.fixture(scope="module")
+def processes() -> Iterator[LocalCluster]:
+    with launch(processes=True) as cluster:
+        yield cluster
+
+
+def writers(value: Any) -> list[Step]:
+    """Steps that use a value one after the other, on both nodes."""
+    return [
+        Step(f"write {i}", "overwrite", (value, *([Ref(f"write {i - 1}")] if i else ())), node="aabb"[i % 4])
+        for i in range(6)
+    ]
+
+
+def check_one_copy(cluster: LocalCluster, value: Any, *steps: Step) -> Any:
+    run = cluster.run(Workflow([*steps, *writers(value)]))
+    places, sums = zip(*[run[f"write {i}"] for i in range(6)], strict=True)
+    assert sums == (COUNT,) * 6
+    assert len({*places[1:]}) == 1
+    assert places[-1]
+    return run
+
+
+@pytest.mark.parametrize(("function", "path"), [("array", ()), ("frame", ()), ("mapping", ("x",))])
+def test_processes_map_one_copy_of_a_result_and_do_not_see_each_others_changes(processes, function, path):
+    run = check_one_copy(processes, Ref("value", path), Step("value", function, node="a"))
+
+    assert (run["value"] if function == "array" else run["value"]["x"]).sum() == COUNT
+    if function == "frame":
+        assert run["value"].equals(frame())
+
+
+def test_threads_map_one_copy_of_a_result():
+    with launch() as cluster:
+        assert check_one_copy(cluster, Ref("value"), Step("value", "array"))["value"].sum() == COUNT
+
+
+def test_a_message_can_be_larger_than_a_frame(monkeypatch):
+    monkeypatch.setattr(Connection, "max_frame_bytes", 5_000_000)
+    steps = [Step("value", "array", node="a"), Step("length", "length", (Ref("value"),), node="b")]
+    for shares_memory in (True, False):
+        monkeypatch.setattr(shared_memory, "available", lambda found=shares_memory: found)
+        with launch(transport="ws") as cluster:
+            assert cluster.run(Workflow(steps))["length"] == COUNT
+
+
+@pytest.mark.parametrize("in_chunks", [False, True])
+def test_a_step_fails_if_its_node_has_no_memory_for_an_input(in_chunks):
+    def run(*steps: Step) -> Any:
+        return cluster.run(Workflow(steps), check=False)
+
+    steps = Step("value", "zeros", (100_000_000,), node="a"), Step("length", "length", (Ref("value"),), node="b")
+    with launch(processes=True) as cluster:
+        if in_chunks:
+            run(Step("chunks", "stop_sharing_memory", node="a"))
+        run(Step("value", "zeros", (100_000,), node="a"), steps[1])
+        run(Step("limit", "limit_memory", (60_000_000,), node="b"))
+
+        for failing in (steps, [Step("length", "length", (zeros(100_000_000),), node="b")]):
+            with pytest.raises(NotEnoughMemoryError, match="not enough memory to receive 100 MB"):
+                run(*failing)["length"]
+
+        run(Step("limit", "limit_memory", (None,), node="b"))
+        assert run(*steps)["length"] == 100_000_000
