@@ -137,6 +137,7 @@ PARAMETERS = {
     "from_": Parameter("STEP", "Run this step or fan-out again, and all steps that depend on it", "steps"),
     "functions": Parameter("FUNCTION", "Names of functions", "functions", nargs="+"),
     "jitter_s": Parameter("SECONDS", "An additional random delay, at most this long", read=delay),
+    "keep": Parameter("RESULTS", "The results that stay readable", choices=("all", "returned")),
     "memory_limit": Parameter("SIZE"),
     "name": Parameter("NAME"),
     "node": Parameter("NODE", "The name of a node", "all_nodes"),

@@ -25,7 +25,7 @@ from mpreg_lab.protocol.fingerprint import fingerprint
 from mpreg_lab.protocol.libraries import is_library
 from mpreg_lab.types import StepName
 from mpreg_lab.view.style import line
-from mpreg_lab.workflow.model import Workflow
+from mpreg_lab.workflow.model import Keep, Workflow
 from mpreg_lab.workflow.notation import Draft, Nested, parse
 from mpreg_lab.workflow.step_options import STEP_OPTIONS, signature
 from mpreg_lab.workflow.syntax import WITH_ITEMS
@@ -65,6 +65,7 @@ class WorkflowCell:
         cluster: str | None = None,
         out: str | None = None,
         timeout: float | None = None,
+        keep: Keep = "all",
         detach: bool = False,
         dry_run: bool = False,
         plain: bool = False,
@@ -81,13 +82,13 @@ class WorkflowCell:
         with self._without_traceback():
             draft = parse(self._text)
             if dry_run:
-                preview = WorkflowPreview(self._build(draft, name))
+                preview = WorkflowPreview(self._build(draft, name, keep))
                 if out:
                     notebook.names[out] = preview
                 return preview
             target = self._cluster = notebook.cluster(cluster)
             try:
-                workflow = self._build(draft, name)
+                workflow = self._build(draft, name, keep)
             except NotationError as error:
                 raise self._advised(error, draft, target) from error.__cause__
             preview = WorkflowPreview(workflow)
@@ -114,7 +115,7 @@ class WorkflowCell:
         except (MpregError, KeyboardInterrupt) as error:
             raise displayed_as(error, error_lines(error, self._text, self._lines)) from None
 
-    def _build(self, draft: Draft, name: str) -> Workflow:
+    def _build(self, draft: Draft, name: str, keep: Keep) -> Workflow:
         self._lines = dict(draft.names)
         try:
             script = draft.build(self._evaluate, retries=settings.current.retries, backoff_s=settings.current.backoff)
@@ -131,7 +132,7 @@ class WorkflowCell:
                 del names[unused]
         self._evaluated.clear()
         self._lines = dict(script.lines)
-        return msgspec.structs.replace(script.workflow, name=name)
+        return msgspec.structs.replace(script.workflow, name=name, keep=keep)
 
     def _advised(self, error: NotationError, draft: Draft, cluster: AnyCluster) -> NotationError:
         """Add a suggestion to the error if a function of the cluster was called in the notebook."""

@@ -281,7 +281,10 @@ def python_script(workflow: Workflow) -> str:
         text = to_notation(workflow)
         quoted = repr(text) if '"""' in text else f'r"""\n{text}"""'
         names = _variables(expressions)
-        return _script("parse_workflow", [f"text = {quoted}", f"workflow = parse_workflow(text, {names}).workflow"])
+        lines = [f"text = {quoted}", f"workflow = parse_workflow(text, {names}).workflow"]
+        if workflow.keep != "all":
+            lines.append(f"workflow = workflow.keeping({workflow.keep!r})")
+        return _script("parse_workflow", lines)
     uses_group = ["Group, "] if workflow.groups else []
     uses_ref = ["Ref, "] if any(map(references, workflow.steps)) else []
     parts = ["    [", *(f"        {_step(step)}," for step in workflow.steps), "    ],"]
@@ -291,6 +294,8 @@ def python_script(workflow: Workflow) -> str:
         parts.append(f"    groups=[{', '.join(map(_group, workflow.groups))}],")
     if workflow.name:
         parts.append(f"    name={workflow.name!r},")
+    if workflow.keep != "all":
+        parts.append(f"    keep={workflow.keep!r},")
     imports = f"{''.join(uses_group)}{''.join(uses_ref)}Step, Workflow"
     return _script(imports, ["workflow = Workflow(", *parts, ")"])
 

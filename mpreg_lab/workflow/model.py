@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import compress
 from operator import attrgetter, index, is_not
 from os import PathLike
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, SupportsIndex
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Self, SupportsIndex
 
 import msgspec
 from msgspec.structs import force_setattr
@@ -278,6 +278,14 @@ class Workflow(_WorkflowOptions, frozen=True):
             force_setattr(self, "returns", names)
         if type(self.groups) is not tuple:
             force_setattr(self, "groups", limited(self.groups, "fan-outs in a workflow"))
+
+    def keeping(self, keep: Keep | None) -> Self:
+        """Return the same workflow with another value of `keep`. None: it is unchanged."""
+        if keep is None:
+            return self
+        changed = msgspec.structs.replace(self, keep=keep)
+        changed.__post_init__()  # Older versions of msgspec do not call it.
+        return changed
 
     def step(self, name: str) -> Step:
         """Return the step with this name.

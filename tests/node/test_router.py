@@ -311,3 +311,12 @@ def test_the_error_for_invalid_arguments_contains_the_signature():
     assert str(caught.value) == (
         "step 'fit' cannot call train(data: str, *, epochs: int = 1) -> str: it has no parameter 'epoch'"
     )
+
+
+def test_a_step_waits_for_the_node_with_its_large_inputs_if_that_is_faster_than_moving_them():
+    for size_mb, chosen in {0: "b", 25: "b", 400: "a"}.items():
+        made = router(member("a", "", "train"), member("b", "", "train"))
+        made.ended(NodeName("a"), STEP, 0.1)
+        made.began(NodeName("a"), STEP)
+
+        assert made.choose(STEP, {NodeName("a"): size_mb * 1_000_000}) == chosen, size_mb

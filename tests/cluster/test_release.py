@@ -1,0 +1,102 @@
+"""Results leave the memory of real nodes when no step needs them."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+import numpy as np
+import pytest
+
+from mpreg_lab import LocalCluster, Ref, Step, Workflow
+from mpreg_lab.errors import StepNotFinishedError, WorkflowError
+
+MB = 1_000_000
+
+
+def load(number: int, size_mb: int = 2) -> np.ndarray:
+    return np.full(size_mb * MB // 8, float(number))
+
+
+def last(array: np.ndarray, divisor: int = 1) -> float:
+    return float(array[-1]) / divisor
+
+
+def total(*numbers: float) -> float:
+    return sum(numbers)
+
+
+@pytest.fixture(scope="module", params=[False, True], ids=["threads", "processes"])
+def cluster(request) -> Iterator[LocalCluster]:
+    with LocalCluster(2, processes=request.param, slots=1) as cluster:
+        for function in (load, last, total):
+            cluster.register(function)
+        yield cluster
+
+
+@pytest.fixture(autouse=True)
+def _no_earlier_results(cluster):
+    cluster.runs.clear()
+    wait_for_mb(cluster, 0)
+
+
+def reduction(count: int, size_mb: int = 2, **options) -> Workflow:
+    """Return a workflow in which each array is used on both nodes."""
+    steps = [Step(f"load {i}", "load", (i, size_mb)) for i in range(count)]
+    steps += [Step(f"{n} {i}", "last", (Ref(f"load {i}"),), node=f"node-{n}") for i in range(count) for n in (1, 2)]
+    return Workflow([*steps, Step("total", "total", tuple(Ref(step.name) for step in steps[count:]))], **options)
+
+
+def wait_for_mb(cluster: LocalCluster, most: int) -> None:
+    """Wait until the results in the memory of all nodes take at most so many megabytes."""
+    until_s = time.monotonic() + 30
+    while (held := sum(node.results_bytes for node in cluster.status().nodes)) > most * MB:
+        assert time.monotonic() < until_s, f"the nodes still have {held / MB} MB"
+        cluster.call("total")
+
+
+def test_intermediate_results_move_to_disk_and_stay_readable(cluster):
+    run = cluster.run(reduction(16, size_mb=20))
+
+    wait_for_mb(cluster, 2 * 128)
+    assert run["total"] == 2 * sum(range(16))
+    assert np.array_equal(run["load 0"], load(0, 20))
+    again = run.rerun(from_step="1 1")
+    assert (again["total"], again.record.steps["load 1"].status) == (run["total"], "reused")
+
+
+def test_only_returned_results_are_kept_on_request(cluster):
+    run = cluster.run(reduction(4, returns=["total", "load 3"], keep="returned"))
+
+    wait_for_mb(cluster, 2)
+    assert (run["total"], run["load 3"][0]) == (12, 3)
+    for name in ("load 0", "1 0"):
+        with pytest.raises(StepNotFinishedError, match=rf"'{name}' was discarded.*keep=\"returned\".*without"):
+            run[name]
+    assert run.rerun(from_step="total")["total"] == 12
+
+
+def test_the_inputs_of_a_failed_step_are_kept_in_any_case(cluster):
+    steps = [Step("array", "load", (7,)), Step("broken", "last", (Ref("array"), 0))]
+
+    run = cluster.run(Workflow(steps, keep="returned"), check=False)
+
+    assert type(run.exception) is ZeroDivisionError
+    assert run["array"][0] == 7
+
+
+def test_a_forgotten_run_keeps_only_the_result_that_another_run_uses(cluster):
+    first = cluster.run(reduction(6))
+    second = cluster.run(Workflow([Step("last", "last", (first.ref("load 5"),))]))
+    del first
+    cluster.runs.clear()
+
+    wait_for_mb(cluster, 4)
+
+    assert second.rerun()["last"] == 5
+
+
+def test_keep_accepts_only_its_two_values():
+    for keep in ("none", True, None, ["returned"]):
+        with pytest.raises(WorkflowError, match='"all" or "returned"'):
+            Workflow([], keep=keep)
