@@ -7,6 +7,7 @@ import json
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from contextvars import Context
+from types import FunctionType
 from typing import Any
 
 import msgspec
@@ -24,7 +25,7 @@ from mpreg_lab.protocol.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.step_context import release_slot
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.names import line_of
-from mpreg_lab.workflow.plan import SENT_FUNCTION
+from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
 from mpreg_lab.workflow.text import whole
 
 from .cache import Cache
@@ -173,8 +174,9 @@ class CachedCall:
         """Begin to observe the variables and the files of the function. Return the arguments."""
         if self._key is not None:
             args, kwargs = arguments
-            own = args[self._call.function == SENT_FUNCTION :]
-            self._watch = FileWatch(self._key.parts, own, kwargs, self._caching.files)
+            if self._call.function == SENT_FUNCTION:
+                args = () if _only_lists(args[0]) else args[1:]
+            self._watch = FileWatch(self._key.parts, args, kwargs, self._caching.files)
             self._key.begin()
             variables.run(self._watch.start)
         self._began_s = runtime.monotonic()
@@ -229,6 +231,13 @@ class CachedCall:
         if key is None:
             return Lookup(note)
         return Lookup(note, key.arguments, key.described(line_of(self._call.step), again=not self._is_hit))
+
+
+def _only_lists(function: Any) -> bool:
+    """Whether a function lists the items of a fan-out without a call. If they are paths, it does not read the files."""
+    if type(function) is not FunctionType or not is_expression(function.__code__):
+        return False
+    return function.__name__.startswith("for ") and "(" not in function.__name__
 
 
 def _pauses() -> Iterator[float]:
