@@ -124,7 +124,8 @@ def version_of(package: str) -> str:
         for distribution in metadata.distributions()
         if any(map(f"\n{distribution.read_text('RECORD')}".__contains__, starts))
     ]
-    return " ".join(sorted(found))
+    # A distribution is found twice if another thread adds to `sys.meta_path` meanwhile.
+    return " ".join(sorted(set(found)))
 
 
 def _is_installed(spec: ModuleSpec | None) -> bool:
