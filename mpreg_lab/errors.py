@@ -7,6 +7,7 @@ import sys
 import traceback
 from importlib.util import find_spec
 from pathlib import Path
+from pickle import PicklingError
 from typing import Any
 
 _NOT_THEIRS = str(Path(__file__).parent)
@@ -73,7 +74,7 @@ class ArgumentsError(WorkflowError, TypeError):
     """The function cannot be called with the arguments of the step."""
 
 
-class UnserialisableArgumentError(WorkflowError, TypeError):
+class UnserialisableArgumentError(WorkflowError, TypeError, PicklingError):
     """An argument cannot be sent to a node."""
 
 
@@ -172,7 +173,7 @@ class ReferenceValueError(RunError, LookupError):
     """The result that a reference points to has no such field or item."""
 
 
-class UnserialisableResultError(RunError, TypeError):
+class UnserialisableResultError(RunError, TypeError, PicklingError):
     """A function returned a value that cannot be sent to another node or to the client."""
 
 
@@ -220,8 +221,8 @@ class NoClusterError(ClusterError, LookupError):
     """There is no cluster of that name, or none at all."""
 
 
-class ClusterStoppedError(ClusterError):
-    """The cluster was stopped."""
+class ClusterStoppedError(ClusterError, RuntimeError):
+    """The cluster was stopped or shut down."""
 
 
 class ClusterSpecError(ClusterError, ValueError):

@@ -9,8 +9,9 @@ never held during a wait, but not for thread-local data, events and queues.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from queue import Empty, SimpleQueue
 from random import Random, random, uniform
 from secrets import token_hex, token_urlsafe
@@ -71,3 +72,9 @@ def use(other: object) -> Iterator[None]:
         yield
     finally:
         names.update(before)
+
+
+def before_exit(function: Callable[[], object]) -> None:
+    """Call a function when the program ends, as `concurrent.futures` does: before the handlers of `atexit`."""
+    with suppress(RuntimeError):  # The program is ending.
+        threading._register_atexit(function)  # type: ignore[attr-defined]

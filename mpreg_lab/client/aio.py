@@ -7,7 +7,6 @@ import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
-from operator import attrgetter
 from types import MappingProxyType, SimpleNamespace
 from typing import Any, Protocol, Self
 from weakref import WeakSet
@@ -27,10 +26,9 @@ from mpreg_lab.errors import (
     ProtocolError,
     RunCancelledError,
     RunTimeoutError,
-    UnserialisableArgumentError,
     WorkflowError,
 )
-from mpreg_lab.protocol.copying import Memo, SubmittedMemo, copied, copied_arguments
+from mpreg_lab.protocol.copying import SubmittedMemo, copied_arguments
 from mpreg_lab.protocol.messages import (
     ClearCache,
     Describe,
@@ -41,23 +39,24 @@ from mpreg_lab.protocol.messages import (
     Meet,
     Member,
     RemoteResult,
-    SharedArgument,
     Submit,
 )
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
-from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.protocol.payload import CannotTravelError, Payload
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.auth import token_for
 from mpreg_lab.transport.base import OPEN_TIMEOUT_S, Connection
-from mpreg_lab.transport.peer import Peer
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import FunctionName, RunId, Secret, StepName
-from mpreg_lab.workflow.containers import is_container
-from mpreg_lab.workflow.model import Ref, Step, Workflow, references
-from mpreg_lab.workflow.plan import SENT_FUNCTION, Plan, function_name, validate, with_sent_functions
+from mpreg_lab.workflow.chunks import shape_of
+from mpreg_lab.workflow.model import Step, Workflow, references
+from mpreg_lab.workflow.plan import Plan, validate, with_sent_functions
+from mpreg_lab.workflow.rows import NO_STEPS
 
+from .arguments import check_arguments, check_wholly, have_plain_arguments, shared_arguments
 from .history import Runs
+from .rows import RowRun
 from .run import Run
 from .session import FIRST_PAUSE_S, OVERDUE_S, Dialer, Session, call_soon, pauses
 
@@ -67,6 +66,8 @@ MAX_UNSENT_BYTES = 2 << 30
 """New runs are refused when this much data waits to be sent. It is twice the largest frame, and half of the amount at
 which the connection is closed."""
 
+OTHER_CLUSTER = "the workflow refers to a result of a run on another cluster. Pass its value: run['step']"
+
 Results = Mapping[StepName, Payload | None]
 
 _TRIES = 4
@@ -74,13 +75,6 @@ _ANSWER_S = 5.0
 """How long a new client waits for a node to accept its connection."""
 _ACCEPTED_S = 5.0
 """How long a rerun waits for the entry node to accept it. Afterwards, it counts as accepted."""
-_LONG_TEXT = 1024
-"""A string of at least this many characters is sent only once when several steps have it as an argument."""
-_FEW_ITEMS = 50
-_NUMBERS = frozenset((int, float, bool, type(None), Ref))
-"""Arguments of these types are small and immutable."""
-_PLAIN = _NUMBERS | {str}
-_arguments_of = attrgetter("args", "kwargs")
 
 
 class AsyncClient:
@@ -196,7 +190,7 @@ class AsyncClient:
         plan = validate(workflow)
         check_arguments(plan.workflow.steps)
         check_timeout(timeout)
-        objects = await self._connect_for(workflow, timeout, uses_earlier=bool(plan.earlier))
+        objects = await self.connect_for(workflow, timeout, uses_earlier=bool(plan.earlier))
         return self.start(
             plan, started, context, timeout=timeout, waits=waits, listed=listed, lazy=lazy, objects=objects
         )
@@ -243,7 +237,7 @@ class AsyncClient:
         check_arguments((step,))
         if self._functions is not None and not self._functions.is_current((step,)):
             return None
-        self._check_room(peer)
+        self.check_room()
         if not (waits or self._share_values):
             args, kwargs = copied_arguments(step.args, step.kwargs)
             step = Step(step.name, step.function, args, kwargs)
@@ -255,7 +249,7 @@ class AsyncClient:
 
     def has_run(self, run: Run) -> bool:
         """Whether this client has started the run."""
-        return self._session.has_run(run)
+        return self._session.has_run(run._on_nodes)
 
     def uses(self, function: FunctionName) -> bool:
         """Whether an active run or call of this client uses a function. Can be called on any thread."""
@@ -363,7 +357,7 @@ class AsyncClient:
             RoutingError: If no node can run one of the steps. The run is not added to `runs`.
         """
         check_timeout(timeout)
-        objects = await self._connect_for(plan.workflow, timeout, uses_earlier=bool(plan.earlier))
+        objects = await self.connect_for(plan.workflow, timeout, uses_earlier=bool(plan.earlier))
         run = self.start(plan, [], context, timeout=timeout, results=results, listed=False, lazy=lazy, objects=objects)
         await self.check_accepted(run)
         if listed:
@@ -379,6 +373,7 @@ class AsyncClient:
     async def check_accepted(self, run: Run) -> None:
         """Raise the exception of a run that has just been submitted, if the entry node has refused it."""
         try:
+            self._session.send_changes(run.id)
             # The node replies in order, so a refusal arrives before this reply.
             with contextlib.suppress(MpregError, TimeoutError):
                 await asyncio.wait_for(self.describe(), _ACCEPTED_S)
@@ -422,17 +417,10 @@ class AsyncClient:
         peer = self._session.peer
         if peer is None:  # Another thread has closed the connection.
             raise ConnectionLostError("the connection to the cluster has ended")
-        self._check_room(peer)
+        self.check_room()
         run_id = RunId(runtime.token_hex(16))
-        earlier: dict[RunId, dict[StepName, StepName]] = {}
-        sources = {source.id: source for source, _ in plan.earlier.values()}
+        earlier, sources = self.earlier_steps(plan)
         if sources:
-            for here, (source, there) in plan.earlier.items():
-                earlier.setdefault(source.id, {})[here] = there
-            if not all(map(self.has_run, sources.values())):
-                raise WorkflowError(
-                    "the workflow refers to a result of a run on another cluster. Pass its value: run['step']"
-                )
             plan = msgspec.structs.replace(plan, earlier={})  # Otherwise, each run would keep all runs before it.
         run = Run(run_id, plan, RunOwner(self), timeout=timeout)
         run.inputs = {here: (source, there) for source, steps in earlier.items() for here, there in steps.items()}
@@ -444,7 +432,11 @@ class AsyncClient:
         run.at_end(partial(contexts.pop, run_id, None))
         try:
             # While the caller waits, it does not modify the arguments, so they are not copied.
-            arguments, shared = _shared_arguments(plan, None if waits or self._share_values else SubmittedMemo())
+            arguments, shared = shared_arguments(
+                plan.workflow.steps,
+                None if waits or self._share_values else SubmittedMemo(),
+                partial(_unused_name, plan),
+            )
             workflow, steps = plan.workflow, plan.workflow.steps
             local = LocalRun(plan, run.record, values) if peer.connection.carries_objects else None
             if local is None:
@@ -455,7 +447,7 @@ class AsyncClient:
                 workflow,
                 plan.needs,
                 tuple(map(Payload, arguments)),
-                tuple([(len(step.args), tuple(step.kwargs)) for step in steps]),
+                tuple(map(shape_of, steps)),
                 shared,
                 timeout,
                 lazy=lazy,
@@ -466,15 +458,15 @@ class AsyncClient:
                 local=local,
                 settings=context.settings if local is None and peer.connection.trusted else "",
             )
-            if not waits and self._functions is not None and not _argument_types(steps) <= _PLAIN:
+            if not waits and self._functions is not None and not have_plain_arguments(steps):
                 self._functions.capture((*submit.arguments, *[each.value for each in shared]))
             started.append(run)
             send = self._session.submit_soon if soon else self._session.submit
-            send(run, submit, tuple(sources.values()))
+            send(run, submit, sources)
         except Exception as error:
             contexts.pop(run_id, None)
             if isinstance(error, MpregError):
-                check_arguments(plan.workflow.steps, _check_wholly)
+                check_arguments(plan.workflow.steps, check_wholly)
             raise
         if self.runs.stored is not None:
             run.produced = values
@@ -482,19 +474,52 @@ class AsyncClient:
             self.runs.add(run)
         return run
 
-    def _check_room(self, peer: Peer) -> None:
+    def earlier_steps(self, plan: Plan) -> tuple[dict[RunId, dict[StepName, StepName]], tuple[Run, ...]]:
+        """Return `Submit.earlier` for a plan, and the runs that must exist until the entry node has received it.
+
+        Raises:
+            WorkflowError: If one of the runs is on another cluster.
+        """
+        earlier: dict[RunId, dict[StepName, StepName]] = {}
+        for here, (source, there) in plan.earlier.items():
+            earlier.setdefault(source.id, {})[here] = source._name_on_nodes(there)
+        sources = tuple({source: None for source, _ in plan.earlier.values()})
+        if not all(map(self.has_run, sources)):
+            raise WorkflowError(OTHER_CLUSTER)
+        return earlier, sources
+
+    def _open(self, run: RowRun) -> bool:
+        """Start a run without steps, from any thread. Return whether the entry node is in another process."""
+        peer = self._session.peer
+        if peer is None:
+            raise ConnectionLostError("the connection to the cluster has ended")
+        values: dict[int, Payload | RemoteResult] = {}
+        local = LocalRun(NO_STEPS, run.record, values) if peer.connection.carries_objects else None
+        run.copies_results, run.lazy, run.can_define = not self._share_values, True, self._functions is not None
+        if self.runs.stored is not None and run._is_listed:
+            run.produced = values
+        contexts[run.id] = run._contexts
+        run.at_end(partial(contexts.pop, run.id, None))
+        workflow = Workflow((), name=run.record.name)
+        submit = Submit(run.id, workflow, (), (), timeout_s=run.timeout, keep=True, local=local, open=True)
+        self._session.submit_soon(run, submit, ())
+        return local is None
+
+    def check_room(self) -> None:
+        """Raise OverloadedError if the client has too many runs, or too much data that waits to be sent."""
+        peer = self._session.peer
         if len(self._session) >= MAX_RUNS:
             raise OverloadedError(
                 f"this client has {len(self._session)} runs in progress, the maximum is {MAX_RUNS}. "
                 "Wait until some have ended"
             )
-        if peer.pending_bytes > MAX_UNSENT_BYTES:
+        if peer is not None and peer.pending_bytes > MAX_UNSENT_BYTES:
             raise OverloadedError(
                 f"{peer.pending_bytes} bytes wait to be sent by this client, the maximum is {MAX_UNSENT_BYTES}. "
                 "Wait until some runs have ended"
             )
 
-    async def _connect_for(
+    async def connect_for(
         self, workflow: Workflow, timeout_s: float | None, *, uses_earlier: bool
     ) -> Mapping[FunctionName, Callable[..., Any]]:
         """Refresh the functions and connect. The step with the fewest retries limits the connection attempts.
@@ -558,7 +583,7 @@ class LocalFunctions(Protocol):
         Can be called on any thread.
         """
 
-    def is_current(self, steps: Sequence[Step]) -> bool:
+    def is_current(self, steps: Sequence[Step], *, uses_earlier: bool = False) -> bool:
         """Return whether the nodes have the latest version of all that these steps use. Can be called on any thread."""
 
     async def refresh(
@@ -617,6 +642,15 @@ class RunOwner:
     def call_soon(self, function: Callable[[], object]) -> None:
         call_soon(self._loop, function)
 
+    def has_run(self, run: Run) -> bool:
+        return self._client.has_run(run)
+
+    def open(self, run: RowRun) -> bool:
+        return self._client._open(run)
+
+    def send_changes(self, run: RowRun) -> None:
+        self._session.send_changes_soon(run.id)
+
     def fetch(self, run: RunId, step: StepName) -> Future[Payload]:
         if self._loop.is_closed():
             raise ConnectionLostError(f"the result of {step!r} was not fetched before the cluster was stopped")
@@ -639,14 +673,20 @@ class RunOwner:
         return False
 
 
+def _unused_name(plan: Plan, name: str) -> StepName:
+    while name in plan.keys:
+        name = f"*{name}"
+    return StepName(name)
+
+
 def _keeping(plan: Plan, source: Run, keep: Iterable[StepName]) -> Plan:
-    return msgspec.structs.replace(plan, earlier={step: source._find(step) for step in keep})
+    return msgspec.structs.replace(plan, earlier={step: (source, step) for step in keep})
 
 
 def with_saved_results(plan: Plan) -> tuple[Plan, Results]:
     """Split the earlier results: return a plan with those that are on nodes, and the others separately."""
     found: dict[StepName, Payload | None] = {}
-    for source in {run.id: run for run, _ in plan.earlier.values()}.values():
+    for source in {run: None for run, _ in plan.earlier.values()}:
         if source.saved is not None:
             names = {here: there for here, (run, there) in plan.earlier.items() if run is source}
             saved = source.saved(names.values())
@@ -670,82 +710,6 @@ def single_call(function: str, args: tuple[Any, ...], kwargs: dict[str, Any]) ->
     return Workflow((Step(StepName(function), FunctionName(function), args, kwargs),))
 
 
-def _shared_arguments(plan: Plan, memo: Memo | None) -> tuple[list[tuple[Any, Any]], tuple[SharedArgument, ...]]:
-    """Return the arguments of each step, and separately the objects that are arguments of several steps.
-
-    Args:
-        memo: For copies of the arguments, which the caller can modify afterwards. None: they are not copied.
-    """
-    steps = plan.workflow.steps
-    arguments: list[tuple[Any, Any]] = list(map(_arguments_of, steps))
-    if _argument_types(steps) <= _NUMBERS:
-        return arguments, ()
-    users: dict[int, list[int]] = {}
-    values: dict[int, Any] = {}
-    for key, step in enumerate(steps):
-        for value in (*step.args, *step.kwargs.values()) if step.kwargs else step.args:
-            if type(value) in _PLAIN and (type(value) is not str or len(value) < _LONG_TEXT):
-                continue
-            values[id(value)] = value
-            having = users.setdefault(id(value), [])
-            if not having or having[-1] != key:
-                having.append(key)
-    several = [
-        address
-        for address, having in users.items()
-        if len(having) > 1 and not is_small(values[address]) and not _refers(values[address])
-    ]
-    mark = "*"
-    while several and any(name.startswith(mark) for name in plan.keys):
-        mark += "*"
-    names = {address: StepName(f"{mark}{number}") for number, address in enumerate(several)}
-    for key in {key for address in several for key in users[address]}:
-        args, kwargs = arguments[key]
-        arguments[key] = (
-            tuple([Ref(names[id(value)]) if id(value) in names else value for value in args]),
-            {name: Ref(names[id(value)]) if id(value) in names else value for name, value in kwargs.items()},
-        )
-    if memo is not None:
-        arguments = [copied_arguments(args, kwargs, memo) for args, kwargs in arguments]
-    return arguments, tuple(
-        SharedArgument(
-            name, Payload(values[address] if memo is None else copied(values[address], memo)), tuple(users[address])
-        )
-        for address, name in names.items()
-    )
-
-
-def _argument_types(steps: Iterable[Step]) -> set[type]:
-    values: list[Any] = []
-    for step in steps:
-        values += step.args
-        if step.kwargs:
-            values += step.kwargs.values()
-    return set(map(type, values))
-
-
-def is_small(value: Any) -> bool:
-    """Whether a value is plain data with so few items that sending it repeatedly is cheaper than a reference."""
-    todo, left = [value], _FEW_ITEMS
-    while todo:
-        item = todo.pop()
-        if isinstance(item, dict):
-            todo += [*item, *item.values()] if len(item) <= left else [None] * left
-        elif isinstance(item, (list, tuple, set, frozenset)):
-            todo += item if len(item) <= left else [None] * left
-        elif type(item) not in _PLAIN or (type(item) is str and len(item) >= _LONG_TEXT):
-            return False
-        left -= 1
-        if left < 0:
-            return False
-    return True
-
-
-def _refers(value: Any) -> bool:
-    """Whether a value contains references to steps."""
-    return is_container(value) and bool(references(Step("shared", "shared", (value,))))
-
-
 async def result_of_call(run: Run) -> Any:
     """Wait for a run of one step, print its output, and return its result."""
     try:
@@ -755,53 +719,8 @@ async def result_of_call(run: Run) -> Any:
         run.print_output()
 
 
-def check_arguments(steps: Sequence[Step], check: Callable[[Any, str], object] = check_serialisable) -> None:
-    """Check that all arguments can be serialised.
-
-    Args:
-        check: Called with a value and its name. Raises CannotTravelError if the value cannot be serialised.
-
-    Raises:
-        UnserialisableArgumentError: If an argument cannot be serialised. Names the step and the argument.
-    """
-    if _argument_types(steps) <= _PLAIN:
-        return
-    checked: set[int] = set()  # The steps of a fan-out often have the same function or table as an argument.
-    for step in steps:
-        for position, value in enumerate(step.args):
-            # A sent function can refer to anything if its node is in this process. Otherwise, sending it fails.
-            is_sent = step.function == SENT_FUNCTION
-            if type(value) not in _PLAIN and id(value) not in checked and (position or not is_sent):
-                _check_argument(step, f"argument {position + (not is_sent)}", value, check)
-                checked.add(id(value))
-        for keyword, value in step.kwargs.items():
-            if type(value) not in _PLAIN and id(value) not in checked:
-                _check_argument(step, f"argument {keyword!r}", value, check)
-                checked.add(id(value))
-
-
 def check_timeout(timeout: object) -> None:
     """Raise WorkflowError unless the value is None or a positive number."""
     if timeout is None or (isinstance(timeout, (int, float)) and not isinstance(timeout, bool) and timeout > 0):
         return
     raise WorkflowError(f"timeout must be a number of seconds greater than 0, not {timeout!r:.60}")
-
-
-def _check_argument(step: Step, argument: str, value: object, check: Callable[[Any, str], object]) -> None:
-    try:
-        check(value, argument)
-    except CannotTravelError as exc:
-        advice = "Pass its result: .result()" if "CallFuture" in exc.culprit else "Pass plain data"
-        raise UnserialisableArgumentError(
-            f"step {step.name!r}: {exc.path} of {function_name(step)} is {exc.culprit}, which cannot be sent to "
-            f"another node. {advice}",
-            step=step.name,
-        ) from None
-
-
-def _check_wholly(value: object, argument: str) -> None:
-    """Like `check_serialisable`, but check all of a large value instead of a sample."""
-    try:
-        Payload(value).pack()
-    except CannotTravelError as exc:
-        raise CannotTravelError(exc.culprit, argument + exc.path.removeprefix("value")) from exc

@@ -16,39 +16,32 @@ from importlib import metadata
 from os import PathLike
 from pdb import Pdb
 from types import CodeType, FrameType, TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from mpreg_lab import files, terminal
 from mpreg_lab.errors import (
     DebugError,
-    MpregError,
     NodeLostError,
     StepTimeoutError,
     UnserialisableResultError,
-    WrongThreadError,
 )
 from mpreg_lab.protocol.copying import copied_arguments
 from mpreg_lab.protocol.parts import variables_of
 from mpreg_lab.protocol.payload import CannotTravelError, Payload, message_of
 from mpreg_lab.protocol.resources import packing_for
 from mpreg_lab.step_context import CurrentStep, enter_step, leave_step
-from mpreg_lab.types import NodeName, StepName
+from mpreg_lab.types import StepName
 from mpreg_lab.view.state import library_of
 from mpreg_lab.view.values import encodable
-from mpreg_lab.workflow.model import Ref, follow, substitute
-from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
-from mpreg_lab.workflow.record import StepStatus
+from mpreg_lab.workflow.chunks import CHUNK, for_each_call
+from mpreg_lab.workflow.model import Ref, Step, follow, substitute
+from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.text import whole
 
 from .blocking import user_frames
 from .frontend import frontend
-
-if TYPE_CHECKING:
-    from .history import SavedRun
-    from .run import Run
-
 
 _MOST_FUNCTIONS = 100
 """The maximum number of functions to search for source code. If there are more, some tracebacks lack source lines."""
@@ -209,79 +202,24 @@ def load_failure(path: str | PathLike[str]) -> StepCall:
 # --- the calls of a run -------------------------------------------------------------------------------------------
 
 
-def call_of(any_run: SavedRun, name: str | None, function: Callable[..., Any] | None) -> StepCall:
-    """Return the call of a step.
-
-    Args:
-        name: The name of the step or fan-out. None: the first step that failed.
-        function: The function. None: the one that was registered by this process.
-
-    Raises:
-        UnknownStepError: If the run has no step or fan-out of this name.
-        DebugError: If the function or an argument is not available.
-    """
-    run, name = any_run._find(_step_to_debug(any_run, name))
-    if run._owner.here:
-        raise WrongThreadError("debugging on the event loop of the cluster would block it. Use another thread")
-    record, step = run.record.steps[name], run.workflow.step(name)
-    if step.function == EARLIER_RESULT:
-        raise DebugError(f"{name!r} is a result of an earlier run. Debug the step of that run", step=name, run=run)
-    positional = step.args
-    if step.function == SENT_FUNCTION:
-        function, positional = step.args[0], step.args[1:]
-    function = function or run._owner.function(step.function)
-    if function is None:
-        raise DebugError(
-            f"step {step.name!r}: the function {step.function!r} was not registered by this program. Import it, and "
-            f"use run.debug({step.name!r}, function={step.function})",
-            step=step.name,
-            run=run,
-        )
+def call_of(
+    context: CurrentStep,
+    step: Step,
+    function: Callable[..., Any],
+    result_of: Callable[[StepName], Any],
+    exception: Exception | None,
+) -> StepCall:
+    """Return the call of a step, with results in place of its references."""
     values: dict[Ref, Any] = {}
 
     def resolve(ref: Ref) -> Any:
         if ref not in values:
-            values[ref] = follow(_result(run, ref.step, step.name), ref)
+            values[ref] = follow(result_of(ref.step), ref)
         return values[ref]
 
-    args = tuple([substitute(value, resolve) for value in positional])
+    args = tuple([substitute(value, resolve) for value in step.args[step.function == SENT_FUNCTION :]])
     kwargs = {keyword: substitute(value, resolve) for keyword, value in step.kwargs.items()}
-    context = CurrentStep(run.id, step.name, max(1, record.attempts), record.node or NodeName("notebook"))
-    return StepCall(context, function, args, kwargs, run._errors.get(step.name))
-
-
-def _step_to_debug(run: SavedRun, name: str | None) -> StepName:
-    steps = tuple(run.record.steps) if name is None else run.record.members(run.record.known(name))
-    if not run.record.steps.keys() >= set(steps):
-        raise run._unknown(name)
-    failed = [step for step in steps if run.record.steps[step].status is StepStatus.FAILED]
-    if not failed and (name is None or not steps):
-        which, example = "the run" if name is None else repr(name), next(iter(run.record.steps))
-        raise DebugError(f"no step of {which} has failed. Name the step to debug: run.debug({example!r})", run=run)
-    return (failed or steps)[0]
-
-
-def _result(run: Run, name: StepName, user: StepName) -> Any:
-    """Return a result that a step has used, without changes that the notebook has made to it since."""
-    status = run.record.steps[name].status
-    if not status.succeeded:
-        hint = f"Debug {name!r} instead" if run.done else "Wait for it: run.wait()"
-        raise DebugError(
-            f"step {user!r} has no arguments: it needs the result of {name!r}, whose status is {status}. {hint}",
-            step=user,
-            run=run,
-        )
-    if name in run._payloads and name not in run._values:
-        return run._payloads[name].value()
-    try:
-        return run._owner.fetch(run.id, name).result().value()
-    except MpregError as exc:
-        raise DebugError(
-            f"an argument of step {user!r} is gone, the result of {name!r}: {exc}. Compute it again: "
-            f"run.rerun(from_step={name!r})",
-            step=user,
-            run=run,
-        ) from exc
+    return StepCall(context, for_each_call(function) if CHUNK in kwargs else function, args, kwargs, exception)
 
 
 # --- calls --------------------------------------------------------------------------------------------------------

@@ -15,11 +15,6 @@ if TYPE_CHECKING:
     from mpreg_lab import runtime
     from mpreg_lab.view.cluster_status import ClusterStatus
 
-    from .history import OtherRun
-    from .open_run import OpenRun
-    from .run import Run
-    from .sync import Client
-
 
 class Watchable(Protocol):
     """A cluster whose status can be shown: a LocalCluster, or a Client."""
@@ -42,30 +37,30 @@ class Waitable(Protocol):
 
 
 class Frontend(Protocol):
-    """The package `notebook`, as runs and clusters use it."""
+    """The package `notebook`, as runs and clusters use it. Their types are not named, as they depend on this module."""
 
     def wait(self, run: Waitable, ended: runtime.Event, timeout_s: float | None) -> bool:
         """Wait for a run or call while the kernel handles widgets and other tasks. Returns whether it has ended."""
 
-    def show_live(self, run: Run) -> Callable[[], object]:
+    def show_live(self, run: Any) -> Callable[[], object]:
         """Display the live view of a run in the current cell. Return a function that displays its final state.
 
         Outside of a notebook, both do nothing.
         """
 
-    def run_of_cell(self, client: Client, name: str) -> OpenRun | None:
+    def run_of_cell(self, client: Any, name: str) -> Any:
         """Return the run that collects calls of the current cell, and is shown if they take longer than a moment.
 
         Outside of a notebook, return None.
         """
 
-    def follow(self, run: OtherRun) -> bool:
+    def follow(self, run: Any) -> bool:
         """Show a run of another program until it ends. Returns False outside of a notebook."""
 
-    def show_run(self, run: Run) -> bool:
+    def show_run(self, run: Any) -> bool:
         """Show a run and update that output when it ends. Returns False where an output cannot be updated."""
 
-    def run_view(self, run: Run) -> object:
+    def run_view(self, run: Any) -> object:
         """The widget of the live view of a run."""
 
     def cluster_view(self, cluster: Watchable) -> Any:

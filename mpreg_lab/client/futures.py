@@ -2,28 +2,31 @@
 
 from __future__ import annotations
 
+import concurrent.futures
 import contextvars
-import logging
-from collections import deque
-from collections.abc import Callable, Collection, Iterator
-from concurrent.futures import CancelledError, Future, InvalidStateError
+from collections.abc import Callable, Collection
+from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
-from itertools import repeat
 from typing import Any, NoReturn
 
-from mpreg_lab import runtime
-from mpreg_lab.errors import StepNotFinishedError, UnserialisableRunError
+from msgspec.structs import replace
+
+from mpreg_lab import runtime, terminal
+from mpreg_lab.deprecation import warn_deprecated
+from mpreg_lab.errors import RemoteError, StepNotFinishedError, UnserialisableRunError
 from mpreg_lab.loop_thread import uninterrupted
-from mpreg_lab.protocol.copying import are_immutable, copied_arguments
+from mpreg_lab.protocol.copying import are_immutable
+from mpreg_lab.protocol.differences import warn_again
 from mpreg_lab.step_context import cancel_with_step
-from mpreg_lab.workflow.containers import TooDeepError, find, is_container
-from mpreg_lab.workflow.model import MAX_DEPTH, Ref, substitute
+from mpreg_lab.workflow.containers import find
+from mpreg_lab.workflow.model import Ref, Step, Workflow, with_references
+from mpreg_lab.workflow.plan import EARLIER_RESULT, validate
 
 from .blocking import hide_internal_frames, wait
-from .run import MAP_TIMEOUT, Run
-
-_logger = logging.getLogger(__name__)
+from .call_runs import RunOfRows, with_arguments
+from .rows import Row, RowRun, when_ended
+from .run import Run
 
 
 class CallFuture(Future[Any]):
@@ -33,18 +36,23 @@ class CallFuture(Future[Any]):
     result is only sent to the node that needs it. An interrupt of `result()` or `exception()` cancels the call.
 
     Attributes:
-        run: The run of the call. None while the call waits for the results of others.
         thread: The id of the thread that submitted the call.
     """
 
+    _row: Row | None = None
+    """None: the call could not be submitted."""
+    _run: Run | None = None
+    _done: runtime.Event | None = None
+    _output: list[str] | None = None
+    """What the call has printed, until it is printed here."""
+    _cluster: object = None
+    """The cluster, while only it has the result."""
+
     def __init__(self) -> None:
         super().__init__()
-        self.run: Run | None = None
         self.thread = runtime.current_thread().ident
-        self._done = runtime.Event()
         self._on_end: list[Callable[[], object]] = []
-        self._context = contextvars.copy_context()
-        self._printed = False
+        self._context: contextvars.Context | None = contextvars.copy_context()
         self.error_seen = False
         """Whether `result` or `exception` has raised or returned the exception of the call."""
         cancel_with_step(self)
@@ -59,18 +67,16 @@ class CallFuture(Future[Any]):
             Exception: The exception of the call.
         """
         self._wait(timeout)
-        if self.run is not None and not self._printed:
-            self._printed = True
-            self.run.print_output()
-        try:
-            super().result(0)
-        except Exception:
-            self.error_seen = not self.cancelled()
-            raise
-        assert self.run is not None
-        name = self.run.workflow.steps[0].name
-        self.run.taken[name] = b""  # It counts as modified: the digests of many results would take too long.
-        return self.run._item(name)
+        row = self._row
+        if self._output:
+            print_output(self._output)
+        if (error := self.error) is not None:
+            self._note_error()
+            raise _with_exit(error) if type(error) is RemoteError and error.type_name == "SystemExit" else error
+        value = super().result(0)
+        if row is not None:
+            value, self._cluster = _run_of(row)._result_of(row), None
+        return value
 
     @hide_internal_frames
     def exception(self, timeout: float | None = None) -> BaseException | None:
@@ -81,32 +87,62 @@ class CallFuture(Future[Any]):
             CancelledError: If the call was cancelled.
         """
         self._wait(timeout)
-        error = super().exception(0)
-        self.error_seen = self.error_seen or error is not None
-        return error
+        self._note_error()
+        return super().exception(0)
 
     @uninterrupted  # As in `_end`.
     def cancel(self) -> bool:
         """Cancel the call. Return False if it has ended."""
         if self.cancelled():
             return True
-        # In this order, because the run may end before the next line.
+        # In this order, because the row may end before the next line.
         if not super().cancel():
             return False
         with self._condition:
             if self._state == "CANCELLED":  # Otherwise, another thread was faster.
                 self.set_running_or_notify_cancel()
-        if self.run is not None:
-            self.run.cancel()
+        if (row := self._row) is not None and not row.ended:
+            _run_of(row)._drop([row])
         return True
 
     def running(self) -> bool:
-        """Whether the call was sent to the cluster and has not ended."""
-        return self.run is not None and not self.done()
+        """Whether the call was sent to a node and has not ended."""
+        row = self._row
+        if row is None or self.done():
+            return False
+        table = row.run.record.table
+        return 0 <= row.key < len(table) and table.sent_s[row.key] is not None
 
     def __repr__(self) -> str:
         # The base class must not know that the call runs, because `cancel` would then refuse.
         return super().__repr__().replace("state=pending", "state=running" if self.running() else "state=pending")
+
+    @property
+    def run(self) -> Run | None:
+        """The run of the call, with its node, times and output. None while the call waits for the results of others."""
+        row = self._row
+        if self._run is not None or row is None:
+            return self._run
+        whole = _run_of(row)
+        whole._number()
+        if row.key < 0:
+            return None
+        table = whole.record.table
+        needs = table.needs[row.key]
+        if not all(table.status[need].succeeded for need in needs):
+            return None
+        step = with_arguments(row.step)
+        # An input keeps its name in the whole run, unless this is the name of the call.
+        names = {name: name if name != step.name else f"{name} 2" for name in (table.names[need] for need in needs)}
+        if len({*names.values()}) < len(names):
+            names[step.name] = f"earlier {step.name}"
+        step = with_references(step, lambda ref: replace(ref, step=names[ref.step]), plain={})
+        plan = validate(Workflow((step, *[Step(n, EARLIER_RESULT, (n,)) for n in names.values()]), step.name))
+        run = RunOfRows(whole, plan, (row.key, *needs), (row.key,), row=row)
+        with self._condition:
+            self._run = self._run or run
+        when_ended(row, lambda ended: run.row_ended(ended.key))
+        return self._run
 
     def ref(self) -> Ref:
         """Return a reference to the result, for use as an argument in workflows on the same cluster.
@@ -117,9 +153,9 @@ class CallFuture(Future[Any]):
         """
         if self.done():
             super().result()
-        if self.run is None:
+        if (run := self.run) is None:
             raise StepNotFinishedError("the call is waiting for other calls. Wait for it: future.result()")
-        found: Ref = self.run.ref(self.run.workflow.steps[0].name)
+        found: Ref = run.ref(run.workflow.steps[0].name)
         return found
 
     def on_end(self, callback: Callable[[], object]) -> None:
@@ -134,65 +170,122 @@ class CallFuture(Future[Any]):
         raise UnserialisableRunError("a future cannot be pickled. In a workflow, use future.ref()")
 
     def start(self, start: Callable[[], Run], needs: list[CallFuture]) -> None:
-        """Start the call when the futures in its arguments have ended. These are removed from the list `needs`."""
-        while needs and needs[-1].done():
-            needs.pop()
-        if needs:
-            _starts.call_after(needs.pop(), partial(self.start, start, needs))
-            return
-        if self.done():
-            return  # It was cancelled in the meantime.
-        try:
-            self.run = start()
-        except CancelledError:
-            self.cancel()
-            return
-        except Exception as error:  # noqa: BLE001  # as in other executors, the future raises all errors
-            self._end(error)
-            return
-        if self.cancelled():
-            self.run.cancel()
-        self.run.at_end(self._run_ended)
+        """Deprecated: use `cluster.submit`, with the futures as arguments."""
+        warn_deprecated("CallFuture.start", instead="cluster.submit(function, *futures)")
 
-    # --- helpers ---
+        def follow() -> None:
+            concurrent.futures.wait(needs)
+            try:
+                self._run = run = start()
+                self.on_end(run.cancel)
+                self.set_result(run.wait()[run.workflow.steps[0].name])
+            except Exception as error:  # noqa: BLE001  # the future raises it
+                self._end(error)
+
+        runtime.Thread(target=follow, name="mpreg-starts", daemon=True).start()
 
     @property
     def error(self) -> BaseException | None:
         """The exception, if the call has ended with one. Reading it does not change `error_seen`."""
         return super().exception(0) if self.done() and not self.cancelled() else None
 
-    def _wait(self, timeout: float | None) -> None:
-        if self.done():
-            return
-        try:
-            ended = wait(self, self._done, timeout)
-        except KeyboardInterrupt:
-            self.cancel()
-            raise
-        if not ended:
-            raise TimeoutError(f"the call has not ended after {timeout:g} s and continues. Use cancel() to stop it")
+    # --- for the client ---
 
-    def _run_ended(self) -> None:
-        assert self.run is not None
-        self._end(self.run.exception)
+    def _follow(self, row: Row) -> None:
+        """End when a row ends. Must be called before the row is added."""
+        self._row = row
+        row.on_end.append(self._row_ended)
+
+    def _withdraw(self) -> None:
+        """Cancel the call, unless it has started."""
+        if self._row is not None:
+            _run_of(self._row)._drop([self._row], unless_started=True)
+
+    @property
+    def _is_unfetched(self) -> bool:
+        """Whether the call, which has ended, has a result that is only on a node."""
+        row = self._row
+        return row is not None and not _run_of(row)._holds_result(row) and not self.cancelled() and self.error is None
+
+    def _fetch(self) -> None:
+        if self._row is not None:
+            _run_of(self._row)._fetch_result(self._row)
+
+    def _row_ended(self, row: Row) -> None:
+        run = _run_of(row)
+        if printed := run._record.table.printed.get(row.key):
+            self._output = [printed]
+        if run._was_cancelled(row.key):
+            self.cancel()
+        else:
+            self._end(run._error_of(row.key))
 
     @uninterrupted  # Otherwise, it could count as done without notifying those that wait for it.
     def _end(self, error: Exception | None) -> None:
         with suppress(InvalidStateError):  # It was cancelled.
             self.set_result(None) if error is None else self.set_exception(error)
 
+    def _ended(self) -> runtime.Event:
+        """Return an event that is set when the call has ended. Most futures never need one."""
+        with self._condition:
+            if self._done is None:
+                self._done = runtime.Event()
+                if self.done():
+                    self._done.set()
+            return self._done
+
+    def _wait(self, timeout: float | None) -> None:
+        if self.done():
+            return
+        try:
+            ended = wait(self, self._ended(), timeout)
+        except KeyboardInterrupt:
+            self.cancel()
+            raise
+        if not ended:
+            raise TimeoutError(f"the call has not ended after {timeout:g} s and continues. Use cancel() to stop it")
+
+    def _note_error(self) -> None:
+        if (error := self.error) is not None:
+            self.error_seen = True
+            if self._row is not None:
+                _run_of(self._row)._received(error)
+
     def _invoke_callbacks(self) -> None:
         """Called by the base class when the future has ended, once."""
-        self._done.set()
         # The callbacks can refer to this future, which would then only be freed by the garbage collector.
         callbacks, self._on_end = self._on_end, []
-        context, self._context = self._context, contextvars.Context()  # It refers to the open run, if any.
+        context, self._context = self._context, None  # It refers to the open run, if any.
         for callback in callbacks:
             callback()
-        if self._done_callbacks:  # type: ignore[attr-defined]
+        if self._done is not None:
+            self._done.set()
+        if self._done_callbacks and context is not None:  # type: ignore[attr-defined]
             # The current thread may be passing messages of a node, and a callback of the user may block.
             callback = partial(context.run, super()._invoke_callbacks)  # type: ignore[misc]
             runtime.Thread(target=callback, name="mpreg-callback", daemon=True).start()
+
+
+class _RemoteExitError(RemoteError, SystemExit):
+    """The function has called `sys.exit`. As with other executors, this ends the program unless it is caught."""
+
+
+def _with_exit(error: RemoteError) -> RemoteError:
+    both = _RemoteExitError(*error.args)
+    vars(both).update(vars(error))
+    both.code = str(error)
+    return both.with_traceback(error.__traceback__)
+
+
+def print_output(output: list[str]) -> None:
+    """Print the output of a call, unless this has been done."""
+    with suppress(IndexError):
+        terminal.write(warn_again(output.pop()))
+
+
+def _run_of(row: Row) -> RowRun:
+    run: RowRun = row.run  # type: ignore[assignment]  # Only inputs are rows of other runs.
+    return run
 
 
 def futures_in(values: Collection[Any]) -> list[CallFuture]:
@@ -200,101 +293,3 @@ def futures_in(values: Collection[Any]) -> list[CallFuture]:
     if are_immutable(values):
         return []
     return find((values,), CallFuture)
-
-
-class _Place(int):
-    """Represents a future while arguments are copied: its position in a list."""
-
-
-def copied_except_futures(
-    args: tuple[Any, ...], kwargs: dict[str, Any], futures: list[CallFuture]
-) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """Copy arguments, but not the futures in them, which would keep their containers from being copied."""
-    values = (*args, *kwargs.values())
-    if are_immutable([value for value in values if type(value) is not CallFuture]):
-        return args, kwargs
-    try:
-        find(filter(is_container, values), CallFuture, MAX_DEPTH)
-    except TooDeepError:
-        return args, kwargs  # The call fails when it starts.
-    places = {future: _Place(position) for position, future in enumerate(futures)}
-    copies = copied_arguments(*substitute((args, kwargs), places.__getitem__, CallFuture))
-    args, kwargs = substitute(copies, futures.__getitem__, _Place)
-    return args, kwargs
-
-
-def results_of(calls: list[CallFuture], timeout: float | None) -> Iterator[Any]:
-    """Yield the results of calls in order. At the end, cancel the others. See `results_in_order`."""
-    until_s = None if timeout is None else runtime.monotonic() + timeout
-    left = deque(calls)
-
-    def results() -> Iterator[Any]:
-        try:
-            while left:
-                try:
-                    left[0]._wait(None if until_s is None else max(0.0, until_s - runtime.monotonic()))
-                except TimeoutError:
-                    raise TimeoutError(MAP_TIMEOUT) from None
-                yield left.popleft().result()
-        finally:
-            for call in left:
-                call.cancel()
-
-    return map(hide_internal_frames(next), repeat(results()))
-
-
-def close_after(
-    calls: Collection[CallFuture | Run], close: Callable[[], object], *, blocks: bool, cancel: bool
-) -> None:
-    """Close a client or cluster after its calls have ended.
-
-    Args:
-        blocks: Whether to block until it is closed.
-        cancel: Whether to cancel the calls instead of waiting for them.
-    """
-
-    def end() -> None:
-        try:
-            for call in tuple(calls):
-                wait(call, call._done, None)
-        finally:
-            close()
-
-    if cancel:
-        for call in tuple(calls):
-            call.cancel()
-    if blocks or not calls:
-        end()
-    else:
-        runtime.Thread(target=end, name="mpreg-shutdown", daemon=True).start()
-
-
-class _StartThread:
-    """Starts calls that wait for others, on a daemon thread, which exists while there are any."""
-
-    def __init__(self) -> None:
-        self._lock = runtime.Lock()
-        self._waiting = 0
-
-    def call_after(self, future: CallFuture, function: Callable[[], object]) -> None:
-        with self._lock:
-            if not self._waiting:
-                self._ready: runtime.SimpleQueue[Callable[[], object]] = runtime.SimpleQueue()
-                runtime.Thread(target=self._work, args=(self._ready,), name="mpreg-starts", daemon=True).start()
-            self._waiting += 1
-            ready = self._ready
-        future.on_end(partial(ready.put, function))
-
-    def _work(self, ready: runtime.SimpleQueue[Callable[[], object]]) -> None:
-        while True:
-            try:
-                ready.get()()
-            except BaseException:
-                _logger.exception("a call could not be started")  # The others must still start.
-            with self._lock:
-                self._waiting -= 1
-                if not self._waiting:
-                    return
-
-
-_starts = _StartThread()

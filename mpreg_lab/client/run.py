@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from concurrent.futures import Future
-from itertools import repeat
+from functools import partial
 from os import PathLike
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
@@ -18,6 +18,7 @@ from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.engine.driver import LIVE_S
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import (
+    DebugError,
     MpregError,
     NodeLostError,
     RemoteError,
@@ -39,8 +40,8 @@ from mpreg_lab.protocol.fingerprint import fingerprint
 from mpreg_lab.protocol.messages import RemoteResult, RunDone, StepError
 from mpreg_lab.protocol.mpreg import raised
 from mpreg_lab.protocol.payload import Payload, add_note, loaded_error, message_of
-from mpreg_lab.step_context import cancel_with_step
-from mpreg_lab.types import FunctionName, RunId, StepName
+from mpreg_lab.step_context import CurrentStep, cancel_with_step
+from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 from mpreg_lab.view.style import listed
 from mpreg_lab.workflow.export import python_script
 from mpreg_lab.workflow.model import Group, GrowingWorkflow, Ref, Workflow
@@ -49,6 +50,7 @@ from mpreg_lab.workflow.plan import (
     DEFINE,
     EARLIER_RESULT,
     REGISTER,
+    SENT_FUNCTION,
     Plan,
     did_you_mean,
     kept_steps,
@@ -59,10 +61,12 @@ from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepStatus
 
 from .blocking import hide_internal_frames, in_a_thread, wait, wait_async
 from .frontend import frontend
-from .history import SavedRun
+from .saved_run import SavedRun
 
 if TYPE_CHECKING:
     from mpreg_lab.workflow.events import Event
+
+    from .debug import StepCall
 
 
 class Owner(Protocol):
@@ -82,6 +86,9 @@ class Owner(Protocol):
 
     def call_soon(self, function: Callable[[], object]) -> None:
         """Call a function on the event loop of the client."""
+
+    def has_run(self, run: Run) -> bool:
+        """Whether the client has started this run."""
 
     @property
     def here(self) -> bool:
@@ -249,14 +256,14 @@ class Run(SavedRun):
             name = self._step_with(name)
         if (group := self.record.group(name)) is not None:
             return self._items(group)
-        run, step = self._find(StepName(name))
-        return run._result(step)
+        return self._result(StepName(name))
 
     def _result(self, name: StepName) -> Any:
         if name in self._payloads:
             return self._own(name)
         self._check_result(name)
-        return self._fetched(name)
+        self._payloads[name] = self._fetch(name)
+        return self._own(name)
 
     def _check_result(self, name: StepName) -> None:
         """Raise the exception that says why a step has no result, unless it has one."""
@@ -401,9 +408,8 @@ class Run(SavedRun):
         name = self.record.known(name)
         if (group := self.record.group(name)) is not None:
             return [self.ref(member) for member in group.steps]
-        run, found = self._find(StepName(name))
-        run._check_result(found)
-        return Ref(found, run=run)
+        self._check_result(StepName(name))
+        return Ref(name, run=self)
 
     def cancel(self) -> None:
         """Cancel the run. Results of steps that have ended are kept. Has no effect if the run has ended."""
@@ -483,7 +489,7 @@ class Run(SavedRun):
 
     def _rerun(self, keep: tuple[StepName, ...], from_step: str | None, timeout: float | None) -> Future[Run]:
         workflow = with_latest_functions(self.template or self.workflow)
-        earlier = {step: self._find(step) for step in keep}
+        earlier = {step: (self, step) for step in keep}
         plan = replace(self.plan, workflow=workflow, earlier=earlier, fresh=self._fresh(from_step))
         return self._owner.rerun(plan, self.timeout if timeout is None else timeout)
 
@@ -585,8 +591,7 @@ class Run(SavedRun):
             self._refused = loaded_error(done.refused)
             if isinstance(self._refused, MpregError) and hasattr(self._refused, "run"):
                 self._refused.run = self
-            if isinstance(self._refused, UnknownFunctionError):
-                self._suggest_function(self._refused)
+            self._suggest_function(self._refused)
         self._end()
 
     def lose(self, error: MpregError, now_s: float) -> None:
@@ -603,7 +608,7 @@ class Run(SavedRun):
         self.record = self.record.copy()
         skipped = self._skipped_by_cause()
         for step in self.record.failed:
-            if step.failure is not None:
+            if step.failure is not None and step.name not in self._errors:
                 # Only the text of this exception is known: the original would have arrived at the end of the run.
                 self._errors[step.name] = self._with_notes(step.name, _from_text(step.failure, step.name), skipped)
         failure = (
@@ -617,9 +622,12 @@ class Run(SavedRun):
 
     # --- helpers ---
 
-    def _suggest_function(self, error: UnknownFunctionError) -> None:
+    def _suggest_function(self, error: Exception) -> None:
         """Name the function of the notebook that the user meant. The nodes only know those that they have received."""
-        wanted = next((step.function for step in self.workflow.steps if step.name == error.step), "")
+        if not isinstance(error, UnknownFunctionError):
+            return
+        key = self._plan.keys.get(StepName(error.step or ""), -1)
+        wanted = "" if key < 0 else self.record.table.functions[key]
         program = [name for name, value in tuple(vars(sys.modules["__main__"]).items()) if callable(value)]
         hint = did_you_mean(wanted, [name for name in program if self._owner.function(FunctionName(name))], "")
         if hint.endswith("?"):
@@ -705,17 +713,67 @@ class Run(SavedRun):
             raise in_coroutine(stop)  # `run.exception` returns the original.
         return self.wait()
 
-    def _find(self, step: StepName) -> tuple[Run, StepName]:
-        return self, step
+    @property
+    def _on_nodes(self) -> Run:
+        """The run that the nodes know. This one may only show some of its rows."""
+        return self
 
-    def _fetched(self, step: StepName) -> Any:
+    def _uses(self, function: FunctionName) -> bool:
+        """Whether a step that may still run calls this function."""
+        return any(step.function == function for step in self.workflow.steps)
+
+    def _name_on_nodes(self, step: StepName) -> StepName:
+        return step
+
+    def _call_of(self, name: str | None, function: Callable[..., Any] | None) -> StepCall:
+        from .debug import call_of  # It imports pdb.
+
+        name = self._step_to_debug(name)
+        if self._owner.here:
+            raise WrongThreadError("debugging on the event loop of the cluster would block it. Use another thread")
+        record, step = self.record.steps[name], self.workflow.step(name)
+        if step.function == EARLIER_RESULT:
+            raise DebugError(f"{name!r} is a result of an earlier run. Debug the step of that run", step=name, run=self)
+        function = function or (step.args[0] if step.function == SENT_FUNCTION else self._owner.function(step.function))
+        if function is None:
+            raise DebugError(
+                f"step {name!r}: the function {step.function!r} was not registered by this program. Import it, and "
+                f"use run.debug({name!r}, function={step.function})",
+                step=name,
+                run=self,
+            )
+        context = CurrentStep(self.id, name, max(1, record.attempts), record.node or NodeName("notebook"))
+        return call_of(context, step, function, partial(self._used_result, user=name), self._errors.get(name))
+
+    def _used_result(self, name: StepName, user: StepName) -> Any:
+        """Return a result that a step has used, without changes that the notebook has made to it since."""
+        status = self.record.steps[name].status
+        if not status.succeeded:
+            hint = f"Debug {name!r} instead" if self.done else "Wait for it: run.wait()"
+            raise DebugError(
+                f"step {user!r} has no arguments: it needs the result of {name!r}, whose status is {status}. {hint}",
+                step=user,
+                run=self,
+            )
+        if name in self._payloads and name not in self._values:
+            return self._payloads[name].value()
+        try:
+            return self._owner.fetch(self.id, name).result().value()
+        except MpregError as exc:
+            raise DebugError(
+                f"an argument of step {user!r} is gone, the result of {name!r}: {exc}. Compute it again: "
+                f"run.rerun(from_step={name!r})",
+                step=user,
+                run=self,
+            ) from exc
+
+    def _fetch(self, step: StepName) -> Payload:
         if self._owner.here:
             raise WrongThreadError(
                 "fetching a result on the event loop of the cluster would deadlock. "
                 f"Request it in advance: Workflow(..., returns=[{step!r}])"
             )
-        self._payloads[step] = self._owner.fetch(self.id, step).result()
-        return self._own(step)
+        return self._owner.fetch(self.id, step).result()
 
     def _own(self, step: StepName) -> Any:
         """Return a result that the caller may modify. It is the same object on each call, and not used by any step."""
@@ -736,7 +794,7 @@ class Run(SavedRun):
             return RunCancelledError(f"step {name!r} has no result: the run was cancelled", step=name, run=self)
         if self.done and self._refused is not None:
             return self._refused
-        state = f"is {step.status}"
+        state = "is waiting for other steps" if step.status is StepStatus.WAITING else f"is {step.status}"
         if step.status is StepStatus.FAILED:
             state = "has failed. Its exception is available when the run has ended"
         return StepNotFinishedError(f"step {name!r} {state}. Wait for it: run.wait()", step=name, run=self)
@@ -749,50 +807,20 @@ class Run(SavedRun):
                 skipped.setdefault(step.because, []).append(step.name)
         return skipped
 
+    def _place_of(self, key: int, name: StepName) -> str:
+        """Return the note that says where a step has failed."""
+        table = self.record.table
+        where = f" on node {table.node[key]!r}" if table.node[key] is not None else ""
+        label = f", {text}" if (text := self.record.label(table.names[key])) else ""
+        return f"in step {name!r} ({table.functions[key]}{label}){where}, attempt {max(1, table.attempts[key])}"
+
     def _with_notes(self, name: StepName, error: Exception, skipped: Mapping[StepName, list[StepName]]) -> Exception:
-        step = self.record.steps[name]
-        where = f" on node {step.node!r}" if step.node is not None else ""
-        label = f", {text}" if (text := self.record.label(name)) else ""
-        notes = [f"in step {name!r} ({step.plan.function}{label}){where}, attempt {max(1, step.attempts)}"]
+        notes = [self._place_of(self._plan.keys[name], name)]
         if name in skipped:
             notes.append(f"skipped because of it: {listed(skipped[name], 8)}")
         for note in notes:
             add_note(error, note)
         return error
-
-
-MAP_TIMEOUT = "the next result was not available in time, so the remaining calls were cancelled"
-
-
-def results_in_order(runs: Sequence[Run], timeout: float | None, take: Callable[[Run, StepName], Any]) -> Iterator[Any]:
-    """Yield the results of all steps in order, and print their output. At the end, cancel the runs.
-
-    Args:
-        take: Returns the result of a step.
-
-    Raises:
-        TimeoutError: If the next result is not available within the timeout, in seconds since this call.
-        Exception: The exception of the next step, if it failed.
-    """
-    until_s = None if timeout is None else runtime.monotonic() + timeout
-
-    def results() -> Iterator[Any]:
-        try:
-            for run in runs:
-                change = _NextChange(run)
-                for key, step in enumerate(run.workflow.steps):
-                    while not (run.done or run.record.table.status[key].succeeded):
-                        if run.record.table.status[key].ended:
-                            run.cancel()  # Exceptions arrive at the end of a run.
-                        change.wait(until_s)
-                    if key in run.record.table.printed:
-                        terminal.write(warn_again(run.record.table.printed[key]))
-                    yield take(run, step.name)
-        finally:
-            for run in runs:
-                run.cancel()
-
-    return map(hide_internal_frames(next), repeat(results()))
 
 
 class _NextChange:
@@ -811,15 +839,10 @@ class _NextChange:
             callback()
 
     @hide_internal_frames
-    def wait(self, until_s: float | None = None) -> None:
-        """Wait until the run has changed since the last call. An interrupt cancels it.
-
-        Raises:
-            TimeoutError: If the run has not changed until this time of the monotonic clock.
-        """
+    def wait(self) -> None:
+        """Wait until the run has changed since the last call. An interrupt cancels it."""
         try:
-            if not wait(self, self._changed, None if until_s is None else max(0.0, until_s - runtime.monotonic())):
-                raise TimeoutError(MAP_TIMEOUT)
+            wait(self, self._changed, None)
         except KeyboardInterrupt:
             self.cancel()
             raise

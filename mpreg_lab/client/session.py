@@ -13,6 +13,8 @@ from functools import partial
 from itertools import count
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from mpreg_lab import runtime
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.workers import WorkerThreads
@@ -24,7 +26,7 @@ from mpreg_lab.errors import (
     RunCancelledError,
     RunTimeoutError,
 )
-from mpreg_lab.protocol.messages import Attach, Attached, Cancel, Forget, Message, RunDone, RunUpdate, Submit
+from mpreg_lab.protocol.messages import Append, Attach, Attached, Cancel, Forget, Message, RunDone, RunUpdate, Submit
 from mpreg_lab.protocol.version import PROTOCOL, mismatch
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
@@ -33,6 +35,7 @@ from mpreg_lab.types import FunctionName, RunId, StepName
 from mpreg_lab.view.style import listed
 from mpreg_lab.workflow.record import RunRecord, in_doubt
 
+from .rows import Row, RowRun
 from .run import Run
 
 FIRST_PAUSE_S = 0.05
@@ -77,6 +80,14 @@ class _KnownRun(weakref.ref[Run]):
     id: RunId
 
 
+class _KnownRow(weakref.ref[Row]):
+    """The same for a single call."""
+
+    __slots__ = ("name", "run")
+    run: RunId
+    name: StepName
+
+
 @dataclass(slots=True, eq=False)
 class _ActiveRun:
     """A run that has not ended, as far as the client knows."""
@@ -102,6 +113,10 @@ class _ActiveRun:
     """Whether the message has not been sent yet. Then it must not be sent again after a reconnection."""
     cancelled: bool = False
     deadline: asyncio.TimerHandle | None = None
+    appends: dict[int, tuple[Append, list[object]]] = field(default_factory=dict)
+    """The messages of an open run that the node has not confirmed, with the results that they refer to."""
+    appended_over: _Contact | None = None
+    """The connection over which all of them were sent."""
 
     @property
     def seen(self) -> int:
@@ -159,6 +174,8 @@ class Session:
         # Weak references, as the nodes discard the results of a run when its client has deleted it.
         self._runs: dict[RunId, _KnownRun] = {}
         self._deleted: deque[weakref.ref[Run]] = deque()
+        self._rows: set[_KnownRow] = set()
+        self._deleted_rows: deque[weakref.ref[Row]] = deque()
         self._forgetting: asyncio.TimerHandle | None = None
         self._reconnecting: asyncio.Task[None] | None = None
         self._pauses = pauses()
@@ -171,9 +188,9 @@ class Session:
         return len(self._active) + len(self._calls)
 
     def uses(self, function: FunctionName) -> bool:
-        runs = [active.run.workflow.steps for active in list(self._active.values())]
-        calls = [call.step for call in list(self._calls.values())]
-        return any(step.function == function for steps in (*runs, calls) for step in steps)
+        return any(active.run._uses(function) for active in list(self._active.values())) or any(
+            call.step.function == function for call in list(self._calls.values())
+        )
 
     @property
     def peer(self) -> Peer | None:
@@ -184,6 +201,16 @@ class Session:
     def is_direct(self) -> bool:
         """Whether runs and calls can be passed to the node on its threads, because it is in this process."""
         return self._workers is not None and self._contact is not None and self._contact.peer.direct
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the latest connection is open."""
+        return (contact := self._contact) is not None and not contact.peer.closed
+
+    @property
+    def sends_bytes(self) -> bool:
+        """Whether the node is in another process."""
+        return (contact := self._contact) is None or not contact.peer.connection.carries_objects
 
     @property
     def accepts_runs(self) -> bool:
@@ -268,7 +295,7 @@ class Session:
         if (contact := self._contact) is None:  # Read it once, as the loop can change it at any time.
             raise ConnectionLostError("the connection to the cluster has ended")
         active = self._add(run, submit, sources, contact)
-        if submit.local is not None:
+        if submit.local is not None and self._workers is not None and submit.timeout_s is None:
             self._start_soon(partial(self._deliver, active))
         elif not call_soon(self.loop, self._send_late, active):
             self._lose(run.id, _STOPPED)
@@ -335,7 +362,7 @@ class Session:
 
     def _add(self, run: Run, submit: Submit, sources: tuple[Run, ...], contact: _Contact) -> _ActiveRun:
         shared = None if submit.local is None else run.record
-        active = _ActiveRun(run, contact, submit, sources, self.loop.time(), shared)
+        active = _ActiveRun(run, contact, submit, sources, self.loop.time(), shared, appended_over=contact)
         known = self._runs[run.id] = _KnownRun(run, self._deleted.append)
         known.id = run.id
         self._active[run.id] = active
@@ -364,8 +391,7 @@ class Session:
         if active.run.id not in self._active or submit is None:
             return  # The run was lost in the meantime.
         # Before the next run, because a node keeps the results of a limited number of runs.
-        while peer.direct and (forgotten := self._next_forgotten()) is not None:
-            peer.deliver(Forget(forgotten))
+        self._send_forgotten()
         if peer.deliver(submit):
             active.submit, active.sources, active.unsent = None, (), False
             if active.cancelled:
@@ -375,6 +401,60 @@ class Session:
                 call_soon(self.loop, self._attach, active)
         elif not call_soon(self.loop, self._send, active):
             self._lose(active.run.id, _STOPPED)
+
+    # --- open runs ---
+
+    def send_changes_soon(self, run_id: RunId) -> None:
+        """Send what has changed in an open run. Can be called from any thread."""
+        if self.is_direct:
+            self._start_soon(partial(self.send_changes, run_id))
+        else:
+            call_soon(self.loop, self.send_changes, run_id)
+
+    def send_changes(self, run_id: RunId) -> None:
+        """Same as `send_changes_soon`, but now. Must be called on the loop, or on a worker thread."""
+        active = self._active.get(run_id)
+        if active is None or not isinstance(active.run, RowRun):
+            return
+        if self._deleted_rows or self._deleted:
+            self._send_forgotten()
+        for message, held in active.run._take_changes():
+            active.appends[message.number] = message, held
+            contact = self._contact
+            if contact is not None and contact.peer.deliver(message) and not contact.peer.closed:
+                active.appends.pop(message.number, None)
+            elif self._on_loop:
+                self._post_append(active, message)
+            else:
+                call_soon(self.loop, self._post_append, active, message)
+
+    def _post_append(self, active: _ActiveRun, message: Append) -> None:
+        """Send a message. Over a new connection, send all that the node has not confirmed instead."""
+        contact, run = self._contact, active.run
+        if contact is None or not isinstance(run, RowRun):
+            return
+        is_new, active.appended_over = active.appended_over is not contact, contact
+        for each in [sent for sent, _ in tuple(active.appends.values())] if is_new else [message]:
+            if not contact.peer.connection.trusted:
+                each = replace(each, added=tuple([replace(new, settings="") for new in each.added]))
+            try:
+                contact.peer.post(each)
+            except MpregError as error:
+                each = run._without_values(each, error)
+                active.appends[each.number] = each, []
+                contact.peer.post(each)
+
+    def release_with(self, row: Row) -> None:
+        """Let the nodes discard the result of a row when it is deleted. Can be called from any thread."""
+        known = _KnownRow(row, self._deleted_rows.append)
+        known.run, known.name = row.run.id, row.name
+        self._rows.add(known)
+
+    @property
+    def _on_loop(self) -> bool:
+        return asyncio._get_running_loop() is self.loop
+
+    # --- results that are no longer needed ---
 
     def forget(self, run_id: RunId, step: StepName) -> None:
         """Let the nodes discard a result."""
@@ -392,10 +472,27 @@ class Session:
             self._forgetting.cancel()
         self._forgetting = self.loop.call_later(_FORGET_S, self._forget_regularly)
         self._send_forgotten()
+        for active in [active for active in list(self._active.values()) if isinstance(active.run, RowRun)]:
+            active.run._tick()  # type: ignore[attr-defined]
+            self.send_changes(active.run.id)
 
     def _send_forgotten(self) -> None:
+        """Report the rows and runs that were deleted. Must be called on the loop, or on a worker thread."""
+        if not self.is_connected:
+            return
+        steps: dict[RunId, list[StepName]] = {}
+        with suppress(IndexError):  # The queue is empty.
+            while isinstance(row := self._deleted_rows.popleft(), _KnownRow):
+                self._rows.discard(row)
+                steps.setdefault(row.run, []).append(row.name)
         while (run_id := self._next_forgotten()) is not None:
-            self._post(Forget(run_id))
+            steps[run_id] = []
+        for run_id, names in steps.items():
+            message, peer = Forget(run_id, tuple(names)), self.peer
+            if self._on_loop:
+                self._post(message)
+            elif peer is None or not peer.deliver(message):
+                call_soon(self.loop, self._post, message)
 
     def _next_forgotten(self) -> RunId | None:
         """Return a run that was deleted, so that its node can discard the results. Can be called on any thread."""
@@ -438,11 +535,17 @@ class Session:
         active.submit, active.sources = None, ()
         self._reconnected_s = -math.inf
         active.version = max(active.version, message.changes.version)
-        if active.shared is None:
-            active.run.record.apply(message.changes)
+        is_current = active.shared is not None or active.run.record.apply(message.changes)
         if isinstance(message, RunDone):
             active.version = max(active.version, message.version)
             active.done = message
+        elif isinstance(active.run, RowRun):
+            for number in [number for number in tuple(active.appends) if number < message.appended]:
+                active.appends.pop(number, None)
+            if is_current and message.ended:  # Otherwise, the missing changes come with their outcomes.
+                active.run._take_outcomes(message.ended)
+            if self._deleted_rows:
+                self._send_forgotten()
         self._finish_if_complete(active)
 
     def _finish_if_complete(self, active: _ActiveRun) -> None:
@@ -477,6 +580,8 @@ class Session:
             active.contact = contact
             if active.shared is not None:
                 active.run.record = active.shared
+            if active.appended_over is not contact:
+                self._post_append(active, Append(active.run.id))
 
     def _on_unknown(self, active: _ActiveRun, contact: _Contact) -> None:
         """Handle a run that the node does not know: send it again if it never arrived, otherwise it is lost."""
@@ -494,10 +599,14 @@ class Session:
     def _on_close(self, peer: Peer) -> None:
         if len(self) and self._contact is not None and self._contact.peer is peer:
             for active in list(self._active.values()):
-                if active.shared is not None:
+                if isinstance(active.run, RowRun):
+                    if active.run._give_up_if_idle():
+                        self._end_run(active, RunCancelledError("the connection has ended"))
+                elif active.shared is not None:
                     # The client must not see what happens on the node until it has reconnected.
                     active.run.record = active.shared.copy()
-            self._start_reconnecting()
+            if len(self):
+                self._start_reconnecting()
 
     def _start_reconnecting(self) -> None:
         if self._reconnecting is None or self._reconnecting.done():

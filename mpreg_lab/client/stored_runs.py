@@ -4,20 +4,17 @@ from __future__ import annotations
 
 import concurrent.futures
 import logging
-import weakref
-from collections.abc import Iterable, Iterator
-from concurrent.futures import Future
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import MpregError, StoreError, UnserialisableResultError
 from mpreg_lab.protocol.copying import Memo, copied, copied_arguments
-from mpreg_lab.protocol.messages import RunDone, StepError
 from mpreg_lab.protocol.payload import CannotTravelError, Packed, Payload, Separate, is_plain
 from mpreg_lab.protocol.resources import may_name_files, packing_for
 from mpreg_lab.store import (
@@ -35,19 +32,14 @@ from mpreg_lab.store import (
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.view.style import counted
 from mpreg_lab.workflow.attributes import attribute_of
-from mpreg_lab.workflow.growth import Growth
-from mpreg_lab.workflow.model import GrowingWorkflow, Ref, Step, Workflow, references, with_references
-from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, map_steps, plan_of, validate
+from mpreg_lab.workflow.model import Ref, Step, Workflow, references
+from mpreg_lab.workflow.plan import map_steps
 from mpreg_lab.workflow.record import Failure, RunRecord, StepTable
 
-from .aio import RunOwner
-from .history import MAX_KEPT, SavedRun
-from .open_run import OpenRun, start_growing
+from .rows import RowRun
 from .run import Run
+from .saved_run import SavedRun
 from .session import connection_lost
-
-if TYPE_CHECKING:
-    from .sync import Client
 
 SAVE_S = 0.1
 """The interval at which changes are saved."""
@@ -63,7 +55,7 @@ _MOST_STEPS = 20_000
 """The maximum number of steps of all earlier runs in the history. Loading them takes about a second."""
 _LARGE = 1 << 20
 """Arguments of at least this size are compared, so that equal ones are saved once."""
-_INTERRUPTED = "the program that ran the workflow ended before the run did"
+INTERRUPTED = "the program that ran the workflow ended before the run did"
 
 _logger = logging.getLogger(__name__)
 
@@ -77,7 +69,7 @@ class StoredRuns:
 
     def __init__(self, store: Store) -> None:
         self.store = store
-        self._client: weakref.ref[Client] | None = None
+        self._restore: Callable[[LoadedRun], Run | None] = lambda _: None
         self._writer = StoreWriter(store)
         self._lock = runtime.Lock()
         self._unsaved: dict[RunId, _UnsavedRun] = {}
@@ -93,9 +85,9 @@ class StoredRuns:
         self._reported: str | None = None
         """The consequence of the last problem that was logged, until the store works again."""
 
-    def attach(self, client: Client) -> None:
-        """Set the client that runs stored workflows again."""
-        self._client = weakref.ref(client)
+    def attach(self, restore: Callable[[LoadedRun], Run | None]) -> None:
+        """Set the function that returns a run which can run again, or None if there is no client for that."""
+        self._restore = restore
 
     # --- saving ---
 
@@ -217,27 +209,24 @@ class StoredRuns:
 
     # --- loading ---
 
-    def earlier(self) -> list[tuple[RunId, RunRecord]]:
+    def earlier(self, most: int) -> list[tuple[RunId, RunRecord]]:
         """Return the last runs of other clients that have ended, the newest last."""
         try:
-            found = self.store.last(MAX_KEPT, _MOST_STEPS, writer=self._writer.id)
+            found = self.store.last(most, _MOST_STEPS, writer=self._writer.id)
         except StoreError as exc:
             self._report(exc)
             return []
         for loaded in found:
             if loaded.interrupted:
-                error = connection_lost(loaded.record, _INTERRUPTED)
+                error = connection_lost(loaded.record, INTERRUPTED)
                 loaded.record.give_up(Failure(type(error).__name__, str(error)), loaded.record.now_s)
         return [(loaded.id, loaded.record) for loaded in found]
 
     def load(self, run_id: RunId, record: RunRecord) -> SavedRun:
         """Return a run that can be repeated. If it is not in the store any more, return only its record."""
-        client = None if self._client is None else self._client()
         try:
             loaded = self.store.load(run_id)
-            if client is None or loaded is None:
-                return SavedRun(record)
-            return _run(loaded, client, self.store)
+            return (None if loaded is None else self._restore(loaded)) or SavedRun(record)
         except MpregError as exc:
             _logger.warning("only the record of the run is available: %s", exc)
             return SavedRun(record)
@@ -266,7 +255,7 @@ class _UnsavedRun:
 
     def __init__(self, run: Run) -> None:
         self._run, self.id = run, run.id
-        self._lock: AbstractContextManager[object] = run._growing if isinstance(run, OpenRun) else nullcontext()
+        self._lock: AbstractContextManager[object] = run._growing if isinstance(run, RowRun) else nullcontext()
         self._calls: dict[int, Any] = {}
         """Unsaved copies of the workflow, or of steps and large arguments that were added later, by their keys."""
         self._arguments: dict[bytes, int] = {}
@@ -278,12 +267,12 @@ class _UnsavedRun:
         self._kept: dict[int, int] = {}
         """The number of attempts of each step whose result was saved."""
         self._reachable = True
-        if isinstance(run, OpenRun):
+        if isinstance(run, RowRun):
             self._calls[WORKFLOW] = _snapshot(run.template or Workflow(()))
             with self._lock:
                 run.on_steps = self._add
-                for part in run._parts:
-                    self._add(run.steps_of(part))
+                if run._steps:
+                    self._add(dict(enumerate(run._steps)))
         else:
             self._calls[WORKFLOW] = _snapshot(run.workflow)
 
@@ -353,10 +342,7 @@ class _UnsavedRun:
 
     def release(self) -> None:
         """Release the results after the end of the run. Otherwise, they would outlive the nodes."""
-        parts = self._run._parts if isinstance(self._run, OpenRun) else ()
-        for run in (self._run, *(part.run for part in parts)):
-            if run is not None:
-                run.produced = {}
+        self._run.produced = {}
 
     def _new_values(self, table: StepTable, steps: Iterable[int], *, ended: bool) -> Iterator[tuple[int, Packed]]:
         for key, calls in self._saving.items():
@@ -366,21 +352,21 @@ class _UnsavedRun:
                 yield from _packed(key, payload)
         if ended:
             keys = {name: key for key, name in enumerate(table.names)}
-            for name, error in self._run._errors.items():
+            for name, error in tuple(self._run._errors.items()):
                 yield from _packed(keys[name], Payload(error))
             if self._run._refused is not None:
                 yield from _packed(CAUSE, Payload(self._run._refused))
 
     def _result(self, name: StepName) -> Payload | None:
         """Return a result as the function returned it. None if it is not available."""
-        run, step = self._run._find(name)
-        value = run.produced.get(run.plan.keys[step])
+        run = self._run
+        value = run.produced.get(run._plan.keys[name])
         if isinstance(value, Payload):
             return value
         if not self._reachable:
             return None
         try:
-            return run._owner.fetch(run.id, step).result(_FETCH_S)
+            return run._owner.fetch(run.id, name).result(_FETCH_S)
         except TimeoutError:
             self._reachable = False
             _logger.warning("the node of step %r does not answer, so not all results of its run are saved", name)
@@ -423,120 +409,6 @@ def _snapshot(workflow: Workflow) -> Workflow:
     return map_steps(workflow, copy)
 
 
-# --- runs from the store ------------------------------------------------------------------------------------------
-
-
-def _runnable(step: Step) -> Step:
-    """Return a step that raises a StoreError if one of its arguments could not be loaded."""
-    missing = [value for value in (*step.args, *step.kwargs.values()) if isinstance(value, _Unavailable)]
-    if not missing:
-        return step
-    error = StoreError(f"step {step.name!r} cannot run again, because of an argument: {missing[0].reason}")
-    return replace(step, function=SENT_FUNCTION, args=(partial(_refuse, error), *references(step)), kwargs={})
-
-
 def _refuse(error: StoreError, *_: Any) -> NoReturn:
+    """The function of a stored step that cannot run again."""
     raise error
-
-
-def _run(loaded: LoadedRun, client: Client, store: Store) -> Run:
-    """Return a run that has ended, with the results and exceptions in the store."""
-    try:
-        workflow: Workflow = map_steps(_value(store, loaded.id, WORKFLOW), _runnable)
-        template = workflow if isinstance(workflow, GrowingWorkflow) else None
-        plan = _grown(loaded, template, store) if template or not workflow.steps else validate(workflow)
-    except (StoreError, UnserialisableResultError) as error:
-        _logger.warning("the results of the run are available by name, but its workflow is not: %s", error)
-        template, plan = None, _without_calls(loaded.record, error)
-    record, names = loaded.record, tuple(plan.keys)
-    record.table.names = names  # Restore surrogates, which the stored names cannot contain.
-    owner = StoredRunOwner(client, store, plan)
-    run = Run(loaded.id, plan, owner, timeout=loaded.timeout_s, record=record)
-    run.saved, run.template = partial(owner.results, loaded.id), template
-    status = record.table.status
-    results = store.values(loaded.id, [key for key in sorted(plan.wanted) if status[key].succeeded])
-    arrived = {names[key]: payload for key, payload in results.items()}
-    if loaded.interrupted:
-        run._payloads.update(arrived)
-        run.lose(connection_lost(record, _INTERRUPTED), record.now_s)
-        return run
-    errors = store.values(loaded.id, [CAUSE, *record.table.failure])
-    cause = errors.pop(CAUSE, None)
-    run.finish(RunDone(run.id, arrived, tuple(StepError(names[key], error) for key, error in errors.items()), cause))
-    return run
-
-
-def _value(store: Store, run: RunId, key: int) -> Any:
-    if (payload := store.value(run, key)) is None:
-        raise StoreError("it was not saved")
-    return payload.value()
-
-
-def _without_calls(record: RunRecord, error: MpregError) -> Plan:
-    """Return a plan whose steps raise an error, for a run whose workflow cannot be loaded."""
-    table, refuse = record.table, partial(_refuse, StoreError(f"the workflow cannot run again: {error}"))
-    steps = [
-        Step(name, SENT_FUNCTION, (refuse, *(Ref(table.names[need]) for need in needs)))
-        for name, needs in zip(table.names, table.needs, strict=True)
-    ]
-    keys = {name: key for key, name in enumerate(table.names)}
-    return plan_of(Workflow(steps, None, record.groups, record.name), keys, table.needs)
-
-
-def _grown(loaded: LoadedRun, template: GrowingWorkflow | None, store: Store) -> Plan:
-    """Return the plan of a run that has grown. It contains the steps that were added before the run ended."""
-    table, groups = loaded.record.table, loaded.record.groups
-    arguments: dict[SavedArgument, Any] = {}
-
-    def argument(saved: SavedArgument) -> Any:
-        if saved not in arguments:
-            try:
-                arguments[saved] = _value(store, loaded.id, saved.key)
-            except MpregError as error:
-                arguments[saved] = _unavailable([], error)
-        return arguments[saved]
-
-    steps: dict[int, Step] = {}
-    for calls in store.values(loaded.id, [ADDED - key for key in range(len(table))]).values():
-        steps |= {key: _runnable(with_references(step, argument, SavedArgument)) for key, step in calls.value().items()}
-    known = [
-        steps.get(key) or Step(name, EARLIER_RESULT, (name,))  # A call that could not be pickled, or never started.
-        for key, name in enumerate(table.names)
-    ]
-    keys = {step.name: key for key, step in enumerate(known)}
-    returns = None
-    if template is not None:
-        returns = [name for name in Growth(template).returns if name in {*keys, *(group.name for group in groups)}]
-    return plan_of(Workflow(known, returns, groups, loaded.record.name), keys, table.needs)
-
-
-class StoredRunOwner(RunOwner):
-    """Loads the results of a run from the store, and runs it again on a new cluster."""
-
-    def __init__(self, client: Client, store: Store, plan: Plan) -> None:
-        super().__init__(client._aio)
-        self._blocking, self._store, self._keys = client, store, plan.keys
-
-    def fetch(self, run: RunId, step: StepName) -> Future[Payload]:
-        found: Future[Payload] = Future()
-        try:
-            payload = self._store.value(run, self._keys[step])
-            if payload is None:
-                raise StoreError(
-                    f"the result of {step!r} is not in the store. Compute it again: run.rerun(from_step={step!r})",
-                    step=step,
-                )
-            found.set_result(payload)
-        except StoreError as exc:
-            found.set_exception(exc)
-        return found
-
-    def rerun(self, plan: Plan, timeout: float | None) -> Future[Run]:
-        if isinstance(plan.workflow, GrowingWorkflow):
-            return start_growing(self._blocking, plan.workflow, timeout, plan.earlier, plan.fresh)
-        return super().rerun(plan, timeout)
-
-    def results(self, run: RunId, steps: Iterable[StepName]) -> dict[StepName, Payload]:
-        """Load the results of several steps, omitting those that are not in the store or have foreign code."""
-        names, found = tuple(self._keys), self._store.values(run, [self._keys[s] for s in steps], omit_foreign=True)
-        return {names[key]: result for key, result in found.items()}

@@ -16,27 +16,29 @@ from mpreg_lab import runtime
 from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.engine.program import program
-from mpreg_lab.errors import ConnectionLostError
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
-from mpreg_lab.types import StepName
 from mpreg_lab.view.cluster_status import ClusterStatus
-from mpreg_lab.workflow.attributes import name_of
-from mpreg_lab.workflow.limits import mapped_arguments
-from mpreg_lab.workflow.model import Group, GrowingWorkflow, Step, Workflow, substitute
-from mpreg_lab.workflow.plan import MAX_STEPS, SENT_FUNCTION, Plan
+from mpreg_lab.workflow.model import GrowingWorkflow, Step, Workflow
+from mpreg_lab.workflow.plan import validate
 
-from .aio import AsyncClient, is_small, result_of_call, with_saved_results
+from .aio import AsyncClient, check_timeout, result_of_call
 from .blocking import async_variant, hide_internal_frames, in_a_thread, wait, wait_async
+from .call_runs import RunOfRows
 from .frontend import frontend
-from .futures import CallFuture, close_after, copied_except_futures, futures_in, results_of
+from .futures import CallFuture
+from .growing_run import GrowingRun, start_growing
 from .history import Runs
-from .open_run import GrowingRun, OpenRun, open_run_of, start_growing
-from .run import Run, in_coroutine, results_in_order, started_run
+from .mapping import Mapping
+from .open_run import OpenRun
+from .rows import RowRun
+from .run import Run, in_coroutine, started_run
 from .session import Session
+from .shutdown import cancel_calls, shut_down, wait_at_exit
+from .submitter import Placed, Submitter
 from .watch import RemoteWatch, StatusWatch, when_heard
 
 T = TypeVar("T")
@@ -44,7 +46,7 @@ T = TypeVar("T")
 _ANSWER_S = 1.0
 
 
-class Client(Executor):
+class Client(Submitter, Executor):
     """A connection to one node of a cluster, through which workflows run on all nodes. Can be used from any thread.
 
     It is also an executor, as in `concurrent.futures`.
@@ -60,12 +62,7 @@ class Client(Executor):
     """
 
     def __init__(self, url: str, *, token: str | None = None, tls: TlsLike | None = None) -> None:
-        self._loop = LoopThread("mpreg-client")
-        self._owns_loop = True
-        self._watch: RemoteWatch | None = None
-        self.calls: set[CallFuture | Run] = set()
-        """The submitted calls that have not ended. A run contains those of `map`."""
-        self._aio = AsyncClient(url, token=token, tls=tls)
+        self._use(LoopThread("mpreg-client"), AsyncClient(url, token=token, tls=tls), owns_loop=True)
         with ExitStack() as cleanup:
             cleanup.callback(self._loop.stop)
             self._loop.call(self._aio.connect())
@@ -81,9 +78,13 @@ class Client(Executor):
     def on(cls, loop: LoopThread, client: AsyncClient) -> Self:
         """Return a blocking client for an AsyncClient on this loop thread. It does not stop the thread when closed."""
         blocking = cls.__new__(cls)
-        blocking._loop, blocking._owns_loop, blocking._aio = loop, False, client
-        blocking._watch, blocking.calls = None, set()
+        blocking._use(loop, client, owns_loop=False)
         return blocking
+
+    def _use(self, loop: LoopThread, client: AsyncClient, *, owns_loop: bool) -> None:
+        super().__init__(loop, client, owns_loop=owns_loop)
+        self._watch: RemoteWatch | None = None
+        wait_at_exit(self)
 
     @hide_internal_frames
     def run(self, workflow: Workflow, *, timeout: float | None = None, check: bool = True) -> Run:
@@ -113,56 +114,8 @@ class Client(Executor):
             work = kwargs.pop("workflow")
         if isinstance(work, Workflow):
             return self._submit_workflow(work, None, *args, **kwargs)
-        needs = futures_in((*args, *kwargs.values()))
-        waits = not all(need.done() for need in needs)
-        work = self._offered(work, waits=waits)
-        if isinstance(work, str):
-            name = function = work
-        else:
-            name = name_of(work)
-            function, args = SENT_FUNCTION, (work, *args)
-        if waits:
-            # The caller may modify them before the call starts.
-            if (functions := self._aio._functions) is not None:
-                first = int(function == SENT_FUNCTION)
-                args = (*args[:first], *map(functions.kept_argument, args[first:]))
-                kwargs = {key: functions.kept_argument(value) for key, value in kwargs.items()}
-            args, kwargs = copied_except_futures(args, kwargs, needs)
-        future, context = CallFuture(), CallerContext()
-        open_run, part = open_run_of(self), None
-
-        def start() -> Run:
-            given = substitute((args, kwargs), self._argument, CallFuture) if needs else (args, kwargs)
-            workflow = Workflow((self._by_name(Step(name, function, *given)),))
-            with _CancelledByInterrupt(self._loop) as started:
-                run = self._submit(workflow, None, started, "submit()", context, listed=False, lazy=True)
-            if open_run is not None and part is not None:
-                open_run.started(part, run)
-            return run
-
-        try:
-            future.on_end(partial(self.calls.discard, future))
-            self.calls.add(future)
-            if open_run is not None:
-                part = open_run.add_call(Step(name, function, args, kwargs), needs, future)
-            future.start(start, [*needs])
-        except KeyboardInterrupt:
-            future.cancel()
-            raise
-        return future
-
-    def _offered(self, function: str | Callable[..., Any], *, waits: bool = False) -> str | Callable[..., Any]:
-        """Return the name of a function if the nodes have it. See LocalFunctions."""
-        functions = self._aio._functions
-        return function if functions is None or isinstance(function, str) else functions.offered(function, waits=waits)
-
-    def _by_name(self, step: Step) -> Step:
-        """Return a step without the function that it sends, if the nodes have it: its variables may be large."""
-        functions = self._aio._functions
-        if step.function != SENT_FUNCTION or functions is None:
-            return step
-        name = functions.name_of_kept(step.args[0])
-        return step if name is None else replace(step, function=name, args=step.args[1:])
+        self._check_accepts_calls()
+        return self._submit_call(work, args, kwargs)
 
     def open_run(self, name: str = "") -> OpenRun:
         """Return a run that grows: `with cluster.open_run("grid") as run:`.
@@ -173,72 +126,34 @@ class Client(Executor):
         self.runs.add(run)
         return run
 
-    def _rerun(
-        self,
-        plan: Plan,
-        timeout: float | None,
-        context: CallerContext | None,
-        *,
-        listed: bool = True,
-        lazy: bool = False,
-    ) -> Run:
-        """Run a workflow again, with the results in `plan.earlier`. See AsyncClient.begin."""
-        plan, results = with_saved_results(plan)
-        return self._call(self._aio.rerun(plan, timeout, results, context, listed=listed, lazy=lazy), "rerun()")
-
     def map(
         self,
         fn: str | Callable[..., Any],
         *iterables: Iterable[Any],
         timeout: float | None = None,
         chunksize: int = 1,
+        buffersize: int | None = None,
     ) -> Iterator[Any]:
         """Call a function for each item in parallel, and yield the results in order.
 
-        All calls belong to one run, which `runs` contains. They start immediately. A large result is released when it
-        has been yielded, unless the cluster has a store.
+        The calls belong to one run, which `runs` contains. They start immediately. A large result is released when it
+        has been yielded, unless the cluster has a store. `close()` of the iterator cancels the remaining calls.
 
         Args:
             fn: The name of a registered function, or any callable.
             iterables: The arguments: the first call gets the first item of each.
             timeout: The maximum time until the last result, in seconds.
-            chunksize: Not used, because all calls are sent together.
+            chunksize: The number of calls in each step. Thousands of short calls are faster in chunks.
+            buffersize: The maximum number of steps whose results have not been yielded. The iterables are then read as
+                the results are used, and can be endless. None: they are read at once.
 
         Raises:
-            WorkflowError: If the iterables are ranges or iterators with more than 5,000,000 items.
+            WorkflowError: Without `buffersize`, if ranges or iterators have more than 5,000,000 items.
             TimeoutError: If the next result is not available within the timeout.
             Exception: The exception of the next call, if it failed. The other calls are cancelled.
         """
-        calls = mapped_arguments(iterables)
-        if futures_in([value for args in calls for value in args]):
-            return results_of([self.submit(fn, *args) for args in calls], timeout)
-        fn = self._offered(fn)
-        name = fn if isinstance(fn, str) else name_of(fn)
-        called, first = (fn, ()) if isinstance(fn, str) else (SENT_FUNCTION, (fn,))
-        with _CancelledByInterrupt(self._loop) as runs:
-            for start in range(0, len(calls), MAX_STEPS):
-                steps = [
-                    Step(f"{name}[{i}]", called, (*first, *args))
-                    for i, args in enumerate(calls[start:][:MAX_STEPS], start)
-                ]
-                workflow = Workflow(steps, groups=[Group(name, [step.name for step in steps])], name=name)
-                run = self._submit(workflow, None, runs, "map()")
-                self.calls.add(run)
-                run.at_end(partial(self.calls.discard, run))
-        return results_in_order(runs, timeout, self._take)
-
-    def _take(self, run: Run, step: StepName) -> Any:
-        """Return a result, and release it if it is large. With a store, it may still have to be saved."""
-        value = run._result(step)
-        if self.runs.stored is not None or is_small(value):
-            return run._noted(step, value)
-        run._discard(step)
-        self._loop.call_soon(self._aio._session.forget, run.id, step)
-        return value
-
-    def _argument(self, future: CallFuture) -> Any:
-        """Return a reference to the result of a future that has ended, or the result if it is on another cluster."""
-        return future.ref() if future.run is None or self.has_run(future.run) else future.result()
+        self._check_accepts_calls()
+        return Mapping(self, fn, iterables, timeout=timeout, chunksize=chunksize, buffersize=buffersize).start()
 
     def _submit_workflow(
         self, workflow: Workflow, context: CallerContext | None, /, *, timeout: float | None = None
@@ -247,17 +162,19 @@ class Client(Executor):
             return self._submit(workflow, timeout, started, "submit()", context)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Close the connection after the submitted calls have ended.
+        """Accept no more calls, and close the connection after the submitted ones have ended.
+
+        The results of futures remain available.
 
         Args:
             wait: Whether to return only then.
-            cancel_futures: Whether to cancel the calls instead of waiting for them.
+            cancel_futures: Whether to cancel the calls that have not started.
         """
-        close_after(self.calls, self.close, blocks=wait, cancel=cancel_futures)
+        shut_down(self, self.close, blocks=wait, cancel_waiting=cancel_futures)
 
     def has_run(self, run: Run) -> bool:
         """Whether workflows of this client can use results of a run by reference: see `run.ref`."""
-        return run._client is self if isinstance(run, OpenRun) else self._aio.has_run(run)
+        return self._aio.has_run(run)
 
     @property
     def runs(self) -> Runs:
@@ -277,16 +194,42 @@ class Client(Executor):
         self._loop.check_not_here(doing, waits=options.get("waits", False))
         if isinstance(workflow, GrowingWorkflow):
             started.append(GrowingRun(self, workflow, timeout, context=context))
-            self.runs.add(started[-1])
+            if options.get("listed", True):
+                self.runs.add(started[-1])
             return started[-1]
-        # The steps of a future are added by `submit`, as it may start later.
-        open_run = None if options.get("lazy") else open_run_of(self)
-        options["listed"] = options.get("listed", True) and open_run is None
+        if (open_run := self._open_run()) is not None:
+            added = self._add_workflow(open_run, workflow, timeout, context, doing, waits=options.get("waits", False))
+            if added is not None:
+                started.append(added)
+                return added
         if not (self._loop.alive and self._aio.begin_now(workflow, timeout, started, context, **options)):
             self._call(self._aio.begin(workflow, timeout, started, context, **options), doing)
-        if open_run is not None:
-            open_run.add_run(started[-1])
         return started[-1]
+
+    def _add_workflow(
+        self,
+        whole: RowRun,
+        workflow: Workflow,
+        timeout: float | None,
+        context: CallerContext,
+        doing: str,
+        *,
+        waits: bool,
+    ) -> Run | None:
+        """Add a workflow to an open run, and return a run of its steps. None: the open run has ended."""
+        plan, runs = validate(workflow), []
+        check_timeout(timeout)
+
+        def listen(placed: Placed) -> Callable[[int], object]:
+            runs.append(RunOfRows(whole, replace(plan, earlier={}), placed.keys, placed.own, timeout=timeout))
+            return runs[0].row_ended
+
+        if self._add_plan(whole, plan, context, doing, listen=listen, waits=waits) is None:
+            return None
+        whole._request()
+        if timeout is not None:
+            self._loop.call_soon(runs[0].limit, timeout)
+        return runs[0]
 
     @hide_internal_frames
     def call(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
@@ -310,7 +253,7 @@ class Client(Executor):
     def _call_now(self, step: Step, *, waits: bool) -> SingleCall | None:
         """Make a call without a run. Return None if that is not possible. See AsyncClient.call_now."""
         # After a fork, this process has no thread that would pass on the answer.
-        can_call = self._loop.alive and open_run_of(self) is None
+        can_call = self._loop.alive and self._open_run() is None
         return self._aio.call_now(step, waits=waits) if can_call else None
 
     @hide_internal_frames
@@ -387,15 +330,15 @@ class Client(Executor):
         return await self._submit_async(workflow, timeout)
 
     async def _submit_async(self, workflow: Workflow, timeout: float | None = None, **options: bool) -> Run:
-        open_run = open_run_of(self)
-        options["listed"] = options.get("listed", True) and open_run is None
+        if (open_run := self._open_run()) is not None:
+            add = partial(self._add_workflow, open_run, workflow, timeout, CallerContext(), "submit()", waits=False)
+            if (added := await in_a_thread(add)) is not None:
+                return added
         started: list[Run] = []
         context = CallerContext()
         try:
             if not (self._loop.alive and self._aio.begin_now(workflow, timeout, started, context, **options)):
                 await self._awaited(self._aio.begin(workflow, timeout, started, context, **options))
-            if open_run is not None:
-                open_run.add_run(started[0])
             return started[0]
         except asyncio.CancelledError:
             # The run may have started although its submission was still awaited.
@@ -443,21 +386,14 @@ class Client(Executor):
 
     close_async = async_variant(close)
 
-    def _check_open(self, coroutine: Coroutine[Any, Any, Any]) -> None:
-        if self._owns_loop and not self._loop.alive:
-            coroutine.close()
-            raise ConnectionLostError("the client was closed. Create another one: Client(url, token=...)")
-
     async def _awaited(self, coroutine: Coroutine[Any, Any, T]) -> T:
         self._check_open(coroutine)
         return await asyncio.wrap_future(self._loop.spawn(coroutine))
 
-    def _call(self, coroutine: Coroutine[Any, Any, T], doing: str) -> T:
-        self._check_open(coroutine)
-        return self._loop.call(coroutine, doing=doing)
-
     def __exit__(self, error: object, *_: object) -> None:
-        self.shutdown(cancel_futures=error is not None)
+        if error is not None:
+            cancel_calls(self)
+        self.shutdown()
 
     async def __aenter__(self) -> Self:
         return self

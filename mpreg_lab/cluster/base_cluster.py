@@ -19,10 +19,11 @@ from mpreg_lab import runtime
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.blocking import async_variant, hide_internal_frames, in_a_thread
 from mpreg_lab.client.frontend import frontend
-from mpreg_lab.client.futures import CallFuture, close_after
+from mpreg_lab.client.futures import CallFuture
 from mpreg_lab.client.history import Runs, add_other_run
 from mpreg_lab.client.open_run import OpenRun
 from mpreg_lab.client.run import Run
+from mpreg_lab.client.shutdown import cancel_calls, shut_down
 from mpreg_lab.client.sync import Client
 from mpreg_lab.client.watch import StatusWatch
 from mpreg_lab.errors import ClusterSpecError, ClusterStoppedError, ConnectError
@@ -110,8 +111,11 @@ class BaseCluster(Executor, ABC):
             cleanup.pop_all()
         self._keep_token()
         self._client = Client.on(self._loop, self._aio)
+        self._client._cluster = weakref.ref(self)
         if self._stored_runs is not None:
-            self._stored_runs.attach(self._client)
+            from mpreg_lab.client.loaded_runs import restore_for  # It imports the store.
+
+            self._stored_runs.attach(restore_for(self._client, self._stored_runs.store))
             self._aio.runs = Runs(self._stored_runs)
         self._clusters[self.name] = self
 
@@ -176,23 +180,28 @@ class BaseCluster(Executor, ABC):
         *iterables: Iterable[Any],
         timeout: float | None = None,
         chunksize: int = 1,
+        buffersize: int | None = None,
     ) -> Iterator[Any]:
         """Call a function for each item in parallel, and yield the results in order. See Client.map."""
         self._check_running()
-        return self._client.map(fn, *iterables, timeout=timeout)
+        return self._client.map(fn, *iterables, timeout=timeout, chunksize=chunksize, buffersize=buffersize)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Stop the cluster after the submitted calls have ended.
+        """Accept no more calls, and stop the cluster after the submitted ones have ended.
+
+        The results of futures remain available.
 
         Args:
             wait: Whether to block until the cluster has stopped.
-            cancel_futures: Whether to cancel the calls instead of waiting for them.
+            cancel_futures: Whether to cancel the calls that have not started.
         """
         if self.running:
-            close_after(self._client.calls, self.stop, blocks=wait, cancel=cancel_futures)
+            shut_down(self._client, self.stop, blocks=wait, cancel_waiting=cancel_futures)
 
     def __exit__(self, error: object, *_: object) -> None:
-        self.shutdown(cancel_futures=error is not None)
+        if error is not None:
+            cancel_calls(self._client)
+        self.shutdown()
 
     @property
     @abstractmethod

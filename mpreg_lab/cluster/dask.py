@@ -13,7 +13,8 @@ from typing import Any, TypeVar, overload
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
-from mpreg_lab.client.aio import check_arguments, check_timeout, result_of_call, single_call
+from mpreg_lab.client.aio import check_timeout, result_of_call, single_call
+from mpreg_lab.client.arguments import check_arguments
 from mpreg_lab.client.blocking import async_variant, hide_internal_frames
 from mpreg_lab.client.run import Run
 from mpreg_lab.client.sync import Client

@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import sys
 import weakref
-from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -28,7 +27,7 @@ from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from .late_variables import LateVariables
 from .launcher import Handle, Launcher, Location
 from .sent_functions import Registration, SentFunctions
-from .shared_state import SharedState, Use, has_shared, shared_state_of, warn_of_change
+from .shared_state import SharedState, Use, has_shared
 from .variables import FUNCTIONS, namesake, with_current_variables
 from .versions import FunctionVersions, functions_of_program
 
@@ -49,8 +48,6 @@ class FunctionRegistry:
         self._registering = runtime.Lock()
         self._kept = weakref.WeakKeyDictionary[Function, tuple[FunctionName, int | None]]()
         """The functions of calls that wait for others, if the registered version is the same."""
-        self._shared_then = weakref.WeakKeyDictionary[Function, deque[dict[str, Any]]]()
-        """For these calls, the state of the modules and classes that they use when they were submitted."""
         self._location = Location.here() if by_code else None
         self._placed: dict[FunctionName, Registration] = {}
         self._packed = SentFunctions({})
@@ -81,10 +78,6 @@ class FunctionRegistry:
             kept = with_current_variables(function, walked[name], copies_large=False) if walked else function
             if not is_changed:
                 self._kept[kept] = name, self._versions.number(name)
-        if waits and self._shared is not None and type(kept) in FUNCTIONS:
-            shared = shared_state_of(parts_of(function, only_references))
-            if shared:
-                self._shared_then.setdefault(kept, deque()).append(shared)
         return kept
 
     def capture(self, arguments: Iterable[Payload]) -> None:
@@ -97,16 +90,9 @@ class FunctionRegistry:
         return self._sent(value) if type(value) in (*FUNCTIONS, functools.partial) else value
 
     def name_of_kept(self, function: Function) -> FunctionName | None:
-        if type(function) not in FUNCTIONS:
+        if type(function) not in FUNCTIONS or (kept := self._kept.get(function)) is None:
             return None
-        if earlier := self._shared_then.get(function):
-            then, now = earlier.popleft(), shared_state_of(parts_of(function, only_references))
-            for what in [what for what in then if now.get(what, then[what]) != then[what]][:1]:
-                warn_of_change(what)
-        if function not in self._kept:
-            return None
-        name, number = self._kept[function]
-        return name if self._versions.number(name) == number and not self._versions.changed({name}) else None
+        return kept[0] if self._versions.number(kept[0]) == kept[1] else None
 
     def _name_of(self, function: Function) -> FunctionName | None:
         """Return the name under which a function is registered. None if it is not, or was redefined since."""
@@ -213,14 +199,14 @@ class FunctionRegistry:
             await self._shared.send_classes(handle)
         return placed_now
 
-    def is_current(self, steps: Sequence[Step]) -> bool:
+    def is_current(self, steps: Sequence[Step], *, uses_earlier: bool = False) -> bool:
         names = {step.function for step in steps}
         walked: dict[FunctionName, Parts] = {}
         if self._versions.changed(names, walked) or self._versions.missing(names):
             return False
         if self._shared is None:
             return True
-        uses = self._uses(steps, walked, uses_earlier=EARLIER_RESULT in names)
+        uses = self._uses(steps, walked, uses_earlier=uses_earlier or EARLIER_RESULT in names)
         return self._location == Location.here() and self._shared.is_current(uses)
 
     def latest(self, name: FunctionName) -> Function | None:

@@ -18,6 +18,7 @@ from mpreg_lab.errors import RemoteError
 from mpreg_lab.protocol.copying import IMMUTABLE, Memo, copied, copied_arguments, copied_result
 from mpreg_lab.protocol.differences import check_arguments, received
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.workflow.chunks import CHUNK, await_each_call, for_each_call
 from mpreg_lab.workflow.model import follow, substitute
 from mpreg_lab.workflow.record import Failure
 
@@ -69,6 +70,8 @@ def invoke(  # each step pays for keywords
     """
     args, kwargs = arguments
     observed = None if observe is None else observe(args[0] if is_sent else function)
+    if kwargs and CHUNK in kwargs:
+        function = for_each_call(function, is_sent)
     try:
         if interrupt_key is None:
             value = variables.run(function, *args, **kwargs)
@@ -102,7 +105,7 @@ async def invoke_async(
     args, kwargs = arguments
     observed = None if observe is None else observe(function)
     try:
-        value = function(*args, **kwargs)
+        value = await_each_call(function, *args, **kwargs) if CHUNK in kwargs else function(*args, **kwargs)
         if inspect.isawaitable(value):
             if variables is not None:
                 value = awaited_in(variables, value)
@@ -115,7 +118,12 @@ async def invoke_async(
     return value if share else copied_result(value)
 
 
-_INTERNAL_FILES = (__file__, interruptible.__code__.co_filename, awaited_in.__code__.co_filename)
+_INTERNAL_FILES = (
+    __file__,
+    interruptible.__code__.co_filename,
+    awaited_in.__code__.co_filename,
+    for_each_call.__code__.co_filename,
+)
 
 
 def reportable(error: BaseException, files: Collection[str]) -> tuple[Exception, Failure]:

@@ -19,8 +19,10 @@ from mpreg_lab.errors import (
 from mpreg_lab.protocol.messages import (
     AwaitCalls,
     Call,
+    CallHandedBack,
     Calls,
     CancelCalls,
+    Chain,
     Fetch,
     Fetched,
     Forget,
@@ -249,13 +251,30 @@ class Sender:
 
     def refuse_calls(self, name: NodeName, calls: Calls, error: MpregError) -> None:
         """Handle calls that cannot be sent to a node, because a value in them cannot be encoded."""
-        if isinstance(cause := error.__cause__, CannotTravelError):
-            call, text = calls.chains[0].calls[0], str(cause)
-            if call.function == SENT_FUNCTION:
-                text = text.replace("value[0][0]", "its function", 1)
-            name_of_step = f"step {call.step!r}: " if len(calls.chains) == 1 else ""
-            error = UnserialisableArgumentError(f"{name_of_step}{text}. Create such objects inside the function")
-        self.runs.take_outcomes(calls.run, name, failed_calls(calls, error))
+        has_culprit = any(map(_obstacle, calls.chains))
+        outcomes: list[Outcome] = []
+        for chain in calls.chains:
+            first = chain.calls[0]
+            if has_culprit and _obstacle(chain) is None:  # Unrelated futures can share a message.
+                outcomes.insert(0, CallHandedBack(first.key, first.attempt, calls.number))
+                continue
+            own = error
+            if isinstance(cause := _obstacle(chain) or error.__cause__, CannotTravelError):
+                text = str(cause).replace("value[0][0]", "its function", first.function == SENT_FUNCTION)
+                text = f"step {first.step!r}: {text}. Create such objects inside the function"
+                own = UnserialisableArgumentError(text, step=first.step)
+            outcomes += failed_calls(Calls(calls.run, (chain,)), own)
+        self.runs.take_outcomes(calls.run, name, outcomes)
+
+
+def _obstacle(chain: Chain) -> CannotTravelError | None:
+    """Return why the arguments of a chain cannot be pickled. None: they can."""
+    try:
+        for call in chain.calls:
+            call.arguments.pack()
+    except CannotTravelError as error:
+        return error
+    return None
 
 
 def _unique() -> str:

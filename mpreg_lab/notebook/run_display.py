@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any, cast
 from IPython.core.getipython import get_ipython
 from IPython.display import display
 
-from mpreg_lab.client.history import DRAWING, OtherRun
 from mpreg_lab.client.open_run import OpenRun
 from mpreg_lab.client.run import Run
+from mpreg_lab.client.saved_run import DRAWING, OtherRun
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import MpregError
 from mpreg_lab.loop_thread import uninterrupted

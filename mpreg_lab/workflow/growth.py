@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable
 from functools import partial
+from typing import NoReturn
 
 import msgspec
 
@@ -23,14 +24,15 @@ from .model import (
     references,
     with_references,
 )
-from .plan import MAX_STEPS, unused
-from .record import StepStatus
+from .plan import MAX_STEPS, SENT_FUNCTION, function_name, unused
 
-Status = Callable[[StepName], StepStatus | None]
-"""Returns the status of a step. None: it has not started."""
 Parameters = dict[str, tuple[ParameterValue, ...]]
-Describe = Callable[[FanOut], tuple[int, Parameters]]
-"""Returns the number of items of a fan-out whose list of items is available, and their parameters."""
+Items = tuple[int, Parameters]
+"""The number of items of a list, and their parameters."""
+NO_ITEMS: Items = (-1, {})
+"""The list has no value, because its step has failed."""
+Describe = Callable[[FanOut], Items | None]
+"""Describes the list of a fan-out. None: it is not known yet."""
 
 
 def sketch(workflow: Workflow) -> Workflow:
@@ -47,68 +49,49 @@ def sketch(workflow: Workflow) -> Workflow:
         ref.path[0] for step in steps for ref in references(step, growth._plain) if ref.step in names and ref.path
     )
     length = max([1, *(index + 1 if index >= 0 else -index for index in indices if type(index) is int)])
-    growth.expand(lambda _: StepStatus.DONE, lambda _: (length, {}))
+    growth.expand(lambda _: (length, {}))
     return Workflow(tuple(growth.waiting.values()), workflow.returns, growth.groups, workflow.name)
 
 
-class Skipped(msgspec.Struct, frozen=True):
-    """A step, or a fan-out of unknown length, that never starts because another step failed."""
-
-    step: Step
-    because: StepName
-
-
 class Growth:
-    """The steps of a growing workflow that have not started.
+    """The steps of a growing workflow that have not been added to its run.
 
     Attributes:
         groups: The fan-outs whose number of steps is known.
-        waiting: The steps of these fan-outs, and all others, that have not started.
-        skipped: The steps that never start, and fan-outs that have no steps, because another step failed.
+        waiting: The steps of these fan-outs, and all others, that have not been taken.
         returns: The steps and fan-outs whose results the workflow returns.
     """
 
     def __init__(self, workflow: GrowingWorkflow) -> None:
         self.groups = workflow.groups
         self.waiting = {step.name: step for step in workflow.steps}
-        self.skipped: dict[StepName, Skipped] = {}
         self._fan_outs = {fan_out.step.name: fan_out for fan_out in workflow.fan_outs}
         self._members: dict[StepName, Group] = {}
-        self._items: dict[StepName, tuple[int, Parameters]] = {}
         self._plain: PlainArguments = {}
         names = (*self.waiting, *self._fan_outs)
-        self.returns = unused(names, self.groups, self._needed) if workflow.returns is None else workflow.returns
+        self.returns = unused(names, self.groups, self.needed) if workflow.returns is None else workflow.returns
 
     @property
     def left(self) -> bool:
-        """Whether some steps have not started."""
+        """Whether some steps have not been taken."""
         return bool(self.waiting or self._fan_outs)
 
-    def take(self, status: Status, describe: Describe) -> list[Step]:
-        """Remove and return the steps that can start now.
+    @property
+    def lists(self) -> set[StepName]:
+        """The steps whose results decide the lengths of the remaining fan-outs."""
+        return {fan_out.items for fan_out in self._fan_outs.values()}
 
-        Steps start when all results that they need are available, or are computed by steps that start with them. Steps
-        that can never start are added to `skipped`.
-
-        Raises:
-            WorkflowError: If there are too many steps.
-            ReferenceValueError: If a step refers to a member that a fan-out does not have.
-        """
-        self.expand(status, describe)
+    def take(self) -> list[Step]:
+        """Remove and return the steps that do not depend on a fan-out of unknown length."""
         dependents: dict[StepName, list[StepName]] = {}
-        blocked: dict[StepName, StepName] = {}
-        lost: dict[StepName, StepName] = {}
-        for step in self.waiting.values():
+        for step in self.waiting.values() if self._fan_outs else ():
             for need in {ref.step for ref in references(step, self._plain) if ref.run is None}:
-                if need in self.waiting:
-                    dependents.setdefault(need, []).append(step.name)
-                elif cause := self._lost_with(need, status(need)):
-                    lost[step.name] = cause
-                elif need in self._fan_outs or not _has_result(status(need)):
-                    blocked[step.name] = need
-        for name, cause in with_dependents(lost, dependents).items():
-            self.skipped[name] = Skipped(self.waiting.pop(name), cause)
-        later = with_dependents(blocked, dependents)
+                dependents.setdefault(need, []).append(step.name)
+        later, todo = set(), list(self._fan_outs)
+        for name in todo:  # The loop extends this list.
+            if name not in later:
+                later.add(name)
+                todo += dependents.get(name, ())
         return [self.waiting.pop(name) for name in tuple(self.waiting) if name not in later]
 
     def returned(self, steps: Iterable[Step]) -> tuple[StepName, ...]:
@@ -117,43 +100,38 @@ class Growth:
         wanted = set(self.returns)
         return tuple([step.name for step in steps if not wanted.isdisjoint((step.name, group_of.get(step.name)))])
 
-    def needed_later(self, names: Iterable[StepName]) -> tuple[StepName, ...]:
-        """Return those of these steps whose results are needed by steps that have not started."""
-        needed = self._needed
-        return tuple([name for name in names if name in needed])
-
     @property
-    def _needed(self) -> set[StepName]:
-        """The steps and fan-outs whose results are needed by steps that have not started."""
+    def needed(self) -> set[StepName]:
+        """The steps and fan-outs whose results are needed by steps that have not been taken."""
         left = (*self.waiting.values(), *(fan_out.step for fan_out in self._fan_outs.values()))
         needed = {ref.step for step in left for ref in references(step, self._plain)}
         return needed | {fan_out.items for fan_out in self._fan_outs.values()}
 
-    def expand(self, status: Status, describe: Describe) -> None:
-        """Replace each fan-out by its steps if their number is known. See `take`."""
-        changed = True
-        while changed:
-            changed = False
+    def expand(self, describe: Describe) -> None:
+        """Replace each fan-out by its steps if their number is known.
+
+        A fan-out over a list that has no value becomes one step that needs the list, and is therefore skipped.
+
+        Raises:
+            WorkflowError: If there are too many steps.
+            ReferenceValueError: If a step refers to a member that a fan-out does not have.
+        """
+        count = len(self._fan_outs) + 1
+        while len(self._fan_outs) < count:
+            count = len(self._fan_outs)
             for name, fan_out in tuple(self._fan_outs.items()):
                 step, items = fan_out.step, fan_out.items
-                if cause := self._lost_with(items, status(items)):
-                    self.skipped[name] = Skipped(self._fan_outs.pop(name).step, cause)
-                elif items in self._members:
+                if items in self._members:
                     group = self._members[items]
                     self._add_steps(step, len(group.steps), group.parameters)
-                elif items not in self._fan_outs and _has_result(status(items)):
-                    if items not in self._items:
-                        self._items[items] = describe(fan_out)
-                    self._add_steps(step, *self._items[items])
-                else:
+                elif items in self._fan_outs or (found := describe(fan_out)) is None:
                     continue
-                changed = True
-
-    def _lost_with(self, name: StepName, status: StepStatus | None) -> StepName | None:
-        """Return the step whose failure prevents the result of this one."""
-        if name in self.skipped:
-            return self.skipped[name].because
-        return name if status is not None and status.ended and not status.succeeded else None
+                elif found is NO_ITEMS:
+                    del self._fan_outs[name]
+                    inputs = [Ref(ref.step) for ref in references(step, self._plain) if ref.run is None]
+                    self.waiting[name] = with_references(_needing(step, [Ref(items), *inputs]), self._member)
+                else:
+                    self._add_steps(step, *found)
 
     def _add_steps(self, template: Step, count: int, parameters: Parameters) -> None:
         if len(self.waiting) + count > MAX_STEPS:
@@ -188,19 +166,12 @@ class Growth:
         return Ref(members[path[0]], path[1:], ref.otherwise)
 
 
-def _has_result(status: StepStatus | None) -> bool:
-    return status is not None and status.succeeded
+def _needing(step: Step, inputs: list[Ref]) -> Step:
+    """Return a step that needs these inputs, and is shown with the function of another step."""
+    function = partial(_no_items, step.name)
+    vars(function)["__name__"] = function_name(step)
+    return Step(step.name, SENT_FUNCTION, (function, *inputs))
 
 
-def with_dependents(
-    names: Mapping[StepName, StepName], dependents: Mapping[StepName, Sequence[StepName]]
-) -> dict[StepName, StepName]:
-    """Return the steps and their direct and indirect dependents, which inherit the value of the step they need."""
-    found = dict(names)
-    todo = list(names)
-    for name in todo:
-        for dependent in dependents.get(name, ()):
-            if dependent not in found:
-                found[dependent] = found[name]
-                todo.append(dependent)
-    return found
+def _no_items(name: StepName, *_: object) -> NoReturn:
+    raise WorkflowError(f"{name!r} has no steps, because its list had no value. Run the workflow again", step=name)

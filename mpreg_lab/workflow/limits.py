@@ -44,7 +44,7 @@ def mapped_arguments(iterables: Sequence[Iterable[Any]]) -> list[tuple[Any, ...]
         values.clear()  # The traceback keeps this frame.
     raise WorkflowError(
         f"map() would make more than {MAX_MAPPED:,} calls. It reads all items before the first call, so the iterables "
-        "must end. Do more work in each call, or pass a list"
+        "must end. To read them as the results are used, pass buffersize=100"
     )
 
 

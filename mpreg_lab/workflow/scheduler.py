@@ -1028,7 +1028,9 @@ class RunScheduler:
         while self._newly_ready:
             self._place_new(now_s)
         if not self._left and not self.is_open and self.record.duration_s is None:
-            self.record.end(RunStatus.FAILED if self.errors else RunStatus.DONE, now_s)
+            # The owner of an open run can do other work between its last step and `Closed`.
+            ended_s = now_s if self.ended is None else self.record.now_s
+            self.record.end(RunStatus.FAILED if self.errors else RunStatus.DONE, ended_s)
             self._tried.clear()
         todo, self._todo = self._todo, []
         return todo

@@ -76,7 +76,7 @@ LIBRARIES = {
     "nest_asyncio2": ("notebook.waiting",),
     "numpy": ("examples.ml_inference", "testing", "view"),
     "pandas": ("notebook", "view"),
-    "pickle": ("protocol",),
+    "pickle": ("errors", "protocol"),
     "pyodide": ("browser",),
     "pyodide_js": ("browser",),
     "psutil": ("examples.monitoring",),

@@ -14,9 +14,7 @@ def test_every_import_of_the_package_keeps_the_rules():
 
 
 def test_no_modules_import_each_other():
-    found = cycles(read_tree(ROOT))
-
-    assert [cycle for cycle in found if not all(name.startswith("client.") for name in cycle)] == []
+    assert cycles(read_tree(ROOT)) == []
 
 
 @pytest.mark.parametrize(
@@ -83,7 +81,7 @@ def test_the_package_is_found_at_all():
         (
             "node/entry_run.py",
             "from pickle import loads",
-            "pickle may be imported by protocol; not by node.entry_run",
+            "pickle may be imported by errors, protocol; not by node.entry_run",
         ),
         ("node/entry_run.py", "import shelve", "shelve may be imported by nobody; not by node.entry_run"),
         ("client/sync.py", "import pandas as pd", "pandas may be imported by notebook, view; not by client.sync"),

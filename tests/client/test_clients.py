@@ -11,7 +11,8 @@ from typing import Any
 import psutil
 import pytest
 
-from mpreg_lab.client.aio import AsyncClient, check_arguments
+from mpreg_lab.client.aio import AsyncClient
+from mpreg_lab.client.arguments import check_arguments
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.errors import (

@@ -21,7 +21,6 @@ from IPython.extensions.autoreload import ModuleReloader
 from sklearn.linear_model import LinearRegression
 
 from mpreg_lab import Client, DaskCluster, LocalCluster, Ref, Step, Workflow
-from mpreg_lab.client.debug import call_of
 from mpreg_lab.cluster import module_files
 from mpreg_lab.cluster.versions import FunctionVersions
 from mpreg_lab.errors import UnknownFunctionError
@@ -442,7 +441,7 @@ def test_nodes_do_not_keep_the_object_of_a_method(way: str, monkeypatch: pytest.
 
         assert run.results == {"b": 4}
         assert run.record.steps[StepName("b")].plan.function == "model.predict"
-        assert call_of(run, "a", None).function(1) == 2
+        assert run._call_of("a", None).function(1) == 2
         assert "model.predict" not in [function.name for function in cluster.nodes["a"].functions]
 
 

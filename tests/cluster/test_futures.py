@@ -134,6 +134,7 @@ def test_a_call_starts_when_its_arguments_are_available(cluster: LocalCluster, t
     path = str(tmp_path / "go")
     first = cluster.submit(wait_for, path)
     second = cluster.submit(add, first, ".")
+    until(first.running)
 
     assert second.run is None
     assert [call.running() for call in (first, second)] == [True, False]
@@ -146,7 +147,9 @@ def test_a_call_starts_when_its_arguments_are_available(cluster: LocalCluster, t
     assert second.result() == path + "."
 
 
-def test_a_long_chain_of_calls_needs_one_thread(cluster: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_a_long_chain_of_calls_needs_no_thread_of_its_own(
+    cluster: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
     started: list[str] = []
 
     class NotedThread(threading.Thread):
@@ -162,7 +165,7 @@ def test_a_long_chain_of_calls_needs_one_thread(cluster: LocalCluster, tmp_path:
     Path(path).touch()
 
     assert last.result() == path + 50 * "."
-    assert started.count("mpreg-starts") == 1
+    assert [name for name in started if not name.startswith("mpreg-worker")] == []
 
 
 def test_a_large_result_is_used_where_it_is(cluster: LocalCluster):
@@ -487,7 +490,7 @@ def test_a_lost_result_of_an_earlier_run_is_an_error():
         assert rows.exception() is None
         cluster.kill("b")
 
-        with pytest.raises(NodeLostError, match=r"'zeros' of an earlier run was lost or discarded. Run that workflow"):
+        with pytest.raises(NodeLostError, match=r"'zeros' (of an earlier run )?was lost"):
             cluster.submit(length, rows).result()
 
 

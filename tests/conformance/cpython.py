@@ -64,20 +64,6 @@ NOT_APPLICABLE = {
 }
 """Tests that use private behaviour of the standard executors, or what only they offer, and the reasons."""
 
-FAILING = {
-    "test_run_after_shutdown": "ClusterStoppedError is no RuntimeError.",
-    "test_cancel_futures": "shutdown(cancel_futures=True) also cancels the calls that have started.",
-    "test_interpreter_shutdown": "The program ends without waiting for its calls and printing their output.",
-    "test_hang_gh83386": "The program ends without waiting for its calls and printing their output.",
-    "test_map_chunksize": "map() accepts a negative chunksize.",
-    "test_executor_map_current_future_cancel": "The iterator of map() has no close().",
-    "ProcessPoolSpawnProcessPoolExecutorTest.test_no_stale_references": "A function that was sent is kept.",
-    "test_error_at_task_pickle": "UnserialisableArgumentError is no PicklingError.",
-    "test_error_during_result_pickle_on_worker": "UnserialisableResultError is no PicklingError.",
-    "test_exit_during_func_exec_on_worker": "SystemExit of a function arrives as RemoteError.",
-    "test_exit_during_result_pickle_on_worker": "SystemExit of a function arrives as RemoteError.",
-}
-"""Tests of public behaviour that do not pass, and the causes. One that passes must be removed from here."""
 
 
 def _use_clusters() -> None:
@@ -107,19 +93,12 @@ def _tests() -> Iterator[unittest.TestCase]:
                 # Their modules have fixtures that clean up after the standard pools.
                 own = type(title, (found,), {"__module__": __name__})
                 for method in unittest.defaultTestLoader.getTestCaseNames(own):
-                    if method in FAILING or f"{title}.{method}" in FAILING:
-                        setattr(own, method, _expected_to_fail(getattr(own, method)))
                     if method not in NOT_APPLICABLE and f"{title}.{method}" not in NOT_APPLICABLE:
                         yield own(method)
 
 
-def _expected_to_fail(test: Any) -> Any:
-    # The decorator marks the function itself, which other classes share.
-    return unittest.expectedFailure(lambda self: test(self))
-
-
 def main() -> int:
-    """Return 0 if all applicable tests pass, except those that are known to fail."""
+    """Return 0 if all applicable tests pass."""
     try:
         import_module(f"{_SUITE}.util")
     except ImportError as error:

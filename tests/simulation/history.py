@@ -299,8 +299,7 @@ class History:
         """Whether the message that releases a result can get lost. It is sent only once."""
         cuts = any(isinstance(action, Cut) for _, action in self.scenario.faults)
         cuts = cuts or any(ambush.cut_from for ambush in self.scenario.ambushes)
-        # The client does not notice if it cannot pass the message directly to a node of its process.
-        return cuts or self.scenario.transport == "memory"
+        return cuts
 
     def _watch(self, name: str, run: Run) -> None:
         self.runs.append((name, run))

@@ -8,11 +8,10 @@ import numpy as np
 import pytest
 
 from mpreg_lab.errors import NotationError, ReferenceValueError, WorkflowError
-from mpreg_lab.workflow.growth import Growth, sketch
+from mpreg_lab.workflow.growth import NO_ITEMS, Growth, sketch
 from mpreg_lab.workflow.model import Group, GrowingWorkflow, Ref, Workflow
 from mpreg_lab.workflow.notation import parse_workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION, validate
-from mpreg_lab.workflow.record import StepStatus
 
 
 def parsed(text: str, **names: object) -> Workflow:
@@ -25,13 +24,14 @@ def growth_of(text: str, **names: object) -> Growth:
     return Growth(workflow)
 
 
-def taken(growth: Growth, length: int = 2, **status: StepStatus) -> list[str]:
-    """Return the steps that can start when these steps have this status, and the lists have this length."""
-    known: dict[Any, StepStatus] = {name.replace("_", " "): value for name, value in status.items()}
-    return [str(step.name) for step in growth.take(known.get, lambda _: (length, {}))]
+def grown(growth: Growth, length: int | None = None) -> list[Any]:
+    """Return the steps that can be added to the run when all lists have this length. None: no length is known."""
+    growth.expand(lambda _: None if length is None else (length, {}))
+    return growth.take()
 
 
-DONE, FAILED, RUNNING = StepStatus.DONE, StepStatus.FAILED, StepStatus.RUNNING
+def taken(growth: Growth, length: int | None = None) -> list[str]:
+    return [str(step.name) for step in grown(growth, length)]
 
 
 @pytest.mark.parametrize(
@@ -162,9 +162,9 @@ def test_a_fan_out_over_a_result_starts_when_its_length_is_known():
     growth = growth_of("a = f()\nx = [g(r, n) | retry(2) for r in a]\ntotal = sum(x)\nlater = h(x[1].y, total)", n=5)
 
     assert taken(growth) == ["a", "for r in a"]
-    assert taken(growth, a=DONE, for_r_in_a=RUNNING) == []
+    assert taken(growth) == []
     assert growth.left
-    ready = growth.take(lambda _: DONE, lambda _: (2, {}))
+    ready = grown(growth, 2)
 
     assert [step.name for step in ready] == ["total", "later", "x[0]", "x[1]"]
     steps = {str(step.name): step for step in ready}
@@ -178,23 +178,23 @@ def test_a_fan_out_can_iterate_over_the_result_of_one_step_of_another():
     growth = growth_of("s = [f(i) for i in (1, 2)]\nx = [g(r) for r in s[1]['top']]")
 
     assert taken(growth) == ["s[0]", "s[1]", "for r in s[1]['top']"]
-    assert [step.name for step in growth.take(lambda _: DONE, lambda _: (2, {}))] == ["x[0]", "x[1]"]
+    assert [step.name for step in grown(growth, 2)] == ["x[0]", "x[1]"]
 
 
 def test_conditions_and_several_loops_are_evaluated_on_the_cluster():
     growth = growth_of("a = f()\nx = [g(k, v + 1) for k, vs in a.items() if k > 1 for v in vs]")
-    items = growth.take(lambda _: None, lambda _: (0, {}))[1]
+    items = grown(growth)[1]
     function, *_ = items.args
 
     assert function({1: [1], 2: [5, 6]}) == [(2, [5, 6], 5), (2, [5, 6], 6)]
-    ready = growth.take(lambda _: DONE, lambda _: (1, {}))
+    ready = grown(growth, 1)
     assert [step.args[-1] for step in ready if step.name == "x[0]"] == [Ref("v + 1[0]")]
 
 
 def test_a_fan_out_over_another_one_has_one_step_for_each_of_its_steps():
     growth = growth_of("a = f()\nx = [g(r) for r in a]\ny = [h(r, r.z) for r in x]")
     taken(growth)
-    ready = growth.take(lambda _: DONE, lambda _: (2, {}))
+    ready = grown(growth, 2)
 
     assert {str(step.name): step.args for step in ready if step.name[0] == "y"} == {
         "y[0]": (Ref("x[0]"), Ref("x[0]").attr("z")),
@@ -202,34 +202,27 @@ def test_a_fan_out_over_another_one_has_one_step_for_each_of_its_steps():
     }
 
 
-def test_steps_wait_for_slower_ones_but_do_not_hold_up_others():
-    growth = growth_of("a = f()\nslow = f()\nx = [g(r) for r in a]\ny = h(x)\nz = h(x, slow)")
-    taken(growth)
-
-    assert taken(growth, a=DONE, for_r_in_a=DONE, slow=RUNNING) == ["y", "x[0]", "x[1]"]
-    assert [step.name for step in growth.take(lambda _: DONE, lambda _: (0, {}))] == ["z"]
-
-
-def test_what_depends_on_a_failed_step_is_skipped():
+def test_a_fan_out_over_a_list_without_a_value_becomes_one_step_that_needs_the_list():
     growth = growth_of("a = f()\nb = f()\nx = [g(r) for r in a]\ny = h(x)\nz = [g(r) for r in b]\nlast = h(z, x)")
     taken(growth)
 
-    assert taken(growth, a=FAILED, for_r_in_a=StepStatus.SKIPPED, b=DONE, for_r_in_b=DONE) == ["z[0]", "z[1]"]
-    assert {name: skipped.because for name, skipped in growth.skipped.items()} == dict.fromkeys(
-        ["x", "y", "last"], "for r in a"
-    )
+    growth.expand(lambda fan_out: NO_ITEMS if fan_out.items == "for r in a" else (2, {}))
+
+    steps = {str(step.name): step for step in growth.take()}
+    assert sorted(steps) == ["last", "x", "y", "z[0]", "z[1]"]
+    assert (set(steps["x"].args), steps["y"].args) == ({Ref("for r in a")}, (Ref("x"),))
     assert not growth.left
 
 
 def test_a_list_can_be_empty_and_a_missing_item_is_an_error():
     growth = growth_of("a = f()\nx = [g(r) for r in a]\ny = h(x)")
     taken(growth)
-    assert taken(growth, length=0, a=DONE, for_r_in_a=DONE) == ["y"]
+    assert taken(growth, length=0) == ["y"]
 
     growth = growth_of("a = f()\nx = [g(r) for r in a]\ny = h(x[3])")
     taken(growth)
     with pytest.raises(ReferenceValueError, match=r"the reference x\[3\] has no value: 'x' has 2 steps"):
-        taken(growth, a=DONE, for_r_in_a=DONE)
+        taken(growth, 2)
 
 
 def test_too_many_steps_are_an_error():
@@ -237,7 +230,7 @@ def test_too_many_steps_are_an_error():
     taken(growth)
 
     with pytest.raises(WorkflowError, match="'x' would have 1,000,000 steps"):
-        taken(growth, length=1_000_000, a=DONE, for_r_in_a=DONE)
+        taken(growth, length=1_000_000)
 
 
 def test_steps_can_use_any_member_of_a_fan_out_over_a_result():
@@ -246,7 +239,7 @@ def test_steps_can_use_any_member_of_a_fan_out_over_a_result():
     validate(sketch(workflow))
     growth = Growth(workflow)  # type: ignore[arg-type]
     taken(growth)
-    assert growth.take(lambda _: DONE, lambda _: (4, {}))[0].args == (Ref("x[2]"), Ref("x[3]"))
+    assert grown(growth, 4)[0].args == (Ref("x[2]"), Ref("x[3]"))
 
 
 def test_a_growing_workflow_can_be_checked_but_not_planned():

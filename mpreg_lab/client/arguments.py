@@ -1,0 +1,154 @@
+"""The arguments of submitted steps: whether they can be sent, their copies, and those that several steps share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from operator import attrgetter
+from typing import Any
+
+from mpreg_lab.errors import UnserialisableArgumentError
+from mpreg_lab.protocol.copying import Memo, copied, copied_arguments
+from mpreg_lab.protocol.messages import SharedArgument
+from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.types import StepName
+from mpreg_lab.workflow.containers import is_container
+from mpreg_lab.workflow.model import Ref, Step, references
+from mpreg_lab.workflow.plan import SENT_FUNCTION, function_name
+
+_LONG_TEXT = 1024
+"""A string of at least this many characters is sent only once when several steps have it as an argument."""
+_FEW_ITEMS = 50
+_NUMBERS = frozenset((int, float, bool, type(None), Ref))
+"""Arguments of these types are small and immutable."""
+_PLAIN = _NUMBERS | {str}
+_arguments_of = attrgetter("args", "kwargs")
+
+
+def are_plain(values: Iterable[Any]) -> bool:
+    """Whether all values are numbers, strings or references, which need no copy and no check."""
+    return _PLAIN.issuperset(map(type, values))
+
+
+def have_plain_arguments(steps: Iterable[Step]) -> bool:
+    """Whether all arguments of these steps are plain. See `are_plain`."""
+    return _argument_types(steps) <= _PLAIN
+
+
+def shared_arguments(
+    steps: Sequence[Step], memo: Memo | None, unique: Callable[[str], StepName]
+) -> tuple[list[tuple[Any, Any]], tuple[SharedArgument, ...]]:
+    """Return the arguments of each step, and separately the objects that are arguments of several steps.
+
+    Args:
+        memo: For copies of the arguments, which the caller can modify afterwards. None: they are not copied.
+        unique: Returns a name that no step and no other shared argument has.
+    """
+    arguments: list[tuple[Any, Any]] = list(map(_arguments_of, steps))
+    if _argument_types(steps) <= _NUMBERS:
+        return arguments, ()
+    users: dict[int, list[int]] = {}
+    values: dict[int, Any] = {}
+    for key, step in enumerate(steps):
+        for value in (*step.args, *step.kwargs.values()) if step.kwargs else step.args:
+            if type(value) in _PLAIN and (type(value) is not str or len(value) < _LONG_TEXT):
+                continue
+            values[id(value)] = value
+            having = users.setdefault(id(value), [])
+            if not having or having[-1] != key:
+                having.append(key)
+    several = [
+        address
+        for address, having in users.items()
+        if len(having) > 1 and not is_small(values[address]) and not _refers(values[address])
+    ]
+    names = {address: unique(f"*{number}") for number, address in enumerate(several)}
+    for key in {key for address in several for key in users[address]}:
+        args, kwargs = arguments[key]
+        arguments[key] = (
+            tuple([Ref(names[id(value)]) if id(value) in names else value for value in args]),
+            {name: Ref(names[id(value)]) if id(value) in names else value for name, value in kwargs.items()},
+        )
+    if memo is not None:
+        arguments = [copied_arguments(args, kwargs, memo) for args, kwargs in arguments]
+    return arguments, tuple(
+        SharedArgument(
+            name, Payload(values[address] if memo is None else copied(values[address], memo)), tuple(users[address])
+        )
+        for address, name in names.items()
+    )
+
+
+def _argument_types(steps: Iterable[Step]) -> set[type]:
+    values: list[Any] = []
+    for step in steps:
+        values += step.args
+        if step.kwargs:
+            values += step.kwargs.values()
+    return set(map(type, values))
+
+
+def is_small(value: Any) -> bool:
+    """Whether a value is plain data with so few items that sending it repeatedly is cheaper than a reference."""
+    todo, left = [value], _FEW_ITEMS
+    while todo:
+        item = todo.pop()
+        if isinstance(item, dict):
+            todo += [*item, *item.values()] if len(item) <= left else [None] * left
+        elif isinstance(item, (list, tuple, set, frozenset)):
+            todo += item if len(item) <= left else [None] * left
+        elif type(item) not in _PLAIN or (type(item) is str and len(item) >= _LONG_TEXT):
+            return False
+        left -= 1
+        if left < 0:
+            return False
+    return True
+
+
+def _refers(value: Any) -> bool:
+    """Whether a value contains references to steps."""
+    return is_container(value) and bool(references(Step("shared", "shared", (value,))))
+
+
+def check_arguments(steps: Sequence[Step], check: Callable[[Any, str], object] = check_serialisable) -> None:
+    """Check that all arguments can be serialised.
+
+    Args:
+        check: Called with a value and its name. Raises CannotTravelError if the value cannot be serialised.
+
+    Raises:
+        UnserialisableArgumentError: If an argument cannot be serialised. Names the step and the argument.
+    """
+    if _argument_types(steps) <= _PLAIN:
+        return
+    checked: set[int] = set()  # The steps of a fan-out often have the same function or table as an argument.
+    for step in steps:
+        for position, value in enumerate(step.args):
+            # A sent function can refer to anything if its node is in this process. Otherwise, sending it fails.
+            is_sent = step.function == SENT_FUNCTION
+            if type(value) not in _PLAIN and id(value) not in checked and (position or not is_sent):
+                _check_argument(step, f"argument {position + (not is_sent)}", value, check)
+                checked.add(id(value))
+        for keyword, value in step.kwargs.items():
+            if type(value) not in _PLAIN and id(value) not in checked:
+                _check_argument(step, f"argument {keyword!r}", value, check)
+                checked.add(id(value))
+
+
+def _check_argument(step: Step, argument: str, value: object, check: Callable[[Any, str], object]) -> None:
+    try:
+        check(value, argument)
+    except CannotTravelError as exc:
+        advice = "Pass its result: .result()" if "CallFuture" in exc.culprit else "Pass plain data"
+        raise UnserialisableArgumentError(
+            f"step {step.name!r}: {exc.path} of {function_name(step)} is {exc.culprit}, which cannot be sent to "
+            f"another node. {advice}",
+            step=step.name,
+        ) from None
+
+
+def check_wholly(value: object, argument: str) -> None:
+    """Like `check_serialisable`, but check all of a large value instead of a sample."""
+    try:
+        Payload(value).pack()
+    except CannotTravelError as exc:
+        raise CannotTravelError(exc.culprit, argument + exc.path.removeprefix("value")) from exc

@@ -1,0 +1,354 @@
+"""The run that holds the single calls of a client, and runs that show some rows of another run."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import weakref
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, NoReturn
+
+from msgspec.structs import replace
+
+from mpreg_lab.errors import (
+    ConnectionLostError,
+    MpregError,
+    RunCancelledError,
+    RunTimeoutError,
+    WorkflowError,
+)
+from mpreg_lab.protocol.payload import Payload, add_note
+from mpreg_lab.types import FunctionName, RunId, StepName
+from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.plan import SENT_FUNCTION, Plan, function_name
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepState, StepStatus, in_doubt
+
+from .rows import Row, RowOwner, RowRun
+from .run import Run
+
+MOST_CALLS = 10_000
+"""After this many rows, a client begins a new run of calls, so that the tables stay small."""
+_TINY_BYTES = 256
+"""Smaller results are not worth a message of their own. They are released with their run."""
+_TIMES = ("ready_s", "sent_s", "started_s", "ended_s", "known_s")
+
+
+class CallsRun(RowRun):
+    """The calls that a client submits outside of open runs. It ends when it is full, or when it has become idle.
+
+    Each row holds its own result. The nodes release it when nothing refers to the row any more.
+    """
+
+    _is_listed = False
+
+    def __init__(self, owner: RowOwner, release_with: Callable[[Row], object]) -> None:
+        super().__init__(owner, "calls")
+        self._release_with = release_with
+        self._outside = weakref.WeakValueDictionary()
+        self._labels: dict[int, StepName] = {}
+        self._count_at_tick = -1
+
+    @property
+    def has_room(self) -> bool:
+        """Whether more calls should be added."""
+        return self._record.can_grow and len(self._names) < MOST_CALLS
+
+    def cancel(self) -> None:
+        """Do nothing. The calls are unrelated, and the step that has submitted the first one may be cancelled."""
+
+    def _added_row(self, row: Row) -> None:
+        """Leave the numbering to the thread that sends the rows, which handles many at once."""
+
+    def _keep_steps(self, rows: Sequence[Row]) -> None:
+        """Leave the arguments to the rows."""
+
+    def _tick(self) -> None:
+        count, self._count_at_tick = self._count_at_tick, len(self._names)
+        if count == self._count_at_tick and not self._unfinished and not self._new:
+            self.close()
+
+    def _give_up_if_idle(self) -> bool:
+        with self._growing:
+            if self._unfinished or self._new:
+                return False
+            self._record.can_grow = False
+            return True
+
+    def _keep(self, key: int, row: Row | None, payload: Payload | None) -> None:
+        if row is None:
+            return
+        row.payload = row.payload or payload
+        if row.ended:
+            return
+        if row.step.args or row.step.kwargs:
+            row.step = _weakly(row.step)
+        if payload is None or not _is_tiny(payload):
+            self._release_with(row)
+
+    def _holds_result(self, row: Row) -> bool:
+        return row.payload is not None
+
+    def _result_of(self, row: Row) -> Any:
+        payload = row.payload or self._fetch(row.name)
+        if type(payload) is not _Taken:
+            value = payload.copy() if self.copies_results else payload.value()
+            with self._lock:
+                if type(row.payload) is not _Taken:
+                    row.payload = _Taken(value)
+        assert row.payload is not None
+        return row.payload.value()
+
+    def _end_step(self, key: int) -> None:
+        if (row := self._rows.get(key)) is not None and not self._record.table.status[key].succeeded:
+            self._labels[key] = row.step.name
+        super()._end_step(key)
+
+    def _error_of(self, key: int) -> Exception | None:
+        error = super()._error_of(key)
+        if error is None or error is not self._refused or not isinstance(error, MpregError):
+            return error
+        # Each call gets an exception of its own, which does not name the others.
+        label = self._labels.get(key, self._record.table.names[key])
+        error = copy.copy(error)
+        if isinstance(error, ConnectionLostError):
+            why = str(error).partition(". These steps")[0]
+            error.args, error.step = (f"{why}. These steps may or may not have run: {label!r}",), label
+        return error
+
+    def _described(self, key: int, error: Exception) -> Exception:
+        """Use the name of the function. The number of a call depends on what else the client has submitted."""
+        name = self._record.table.names[key]
+        label = self._labels.get(key, name)
+        self._suggest_function(error)
+        if isinstance(error, MpregError) and error.step == name and error.args:
+            error.args, error.step = (str(error).replace(repr(name), repr(label)),), label
+        add_note(error, self._place_of(key, label))
+        return error
+
+
+class _Taken(Payload):
+    """The copy of a result that the caller has received, and may have modified."""
+
+    __slots__ = ()
+
+
+def _is_tiny(payload: Payload) -> bool:
+    size_bytes = payload.packed_bytes
+    return size_bytes < _TINY_BYTES if size_bytes else type(payload.value()) in (int, float, bool, type(None))
+
+
+class _Weak(weakref.ref[Any]):
+    """An argument of a call that has succeeded. It stays available for as long as the caller keeps it."""
+
+    __slots__ = ()
+
+
+def _weakly(step: Step) -> Step:
+    """Return a step that does not keep its arguments alive, as far as their types allow this."""
+    values = (*step.args, *step.kwargs.values()) if step.kwargs else step.args
+    if not any(type(value).__weakrefoffset__ for value in values):
+        return step
+
+    def weak(value: Any) -> Any:
+        is_code = type(value) is type(weak) and value.__closure__ is None
+        return _Weak(value) if type(value).__weakrefoffset__ and not is_code else value
+
+    return replace(step, args=tuple(map(weak, step.args)), kwargs={k: weak(v) for k, v in step.kwargs.items()})
+
+
+def with_arguments(step: Step) -> Step:
+    """Return the step of a row with its arguments, or one that says that they are gone."""
+    values = [value() if type(value) is _Weak else value for value in (*step.args, *step.kwargs.values())]
+    if any(
+        new is None and old is not None for new, old in zip(values, (*step.args, *step.kwargs.values()), strict=True)
+    ):
+        return without_arguments(step)
+    count = len(step.args)
+    return replace(step, args=tuple(values[:count]), kwargs=dict(zip(step.kwargs, values[count:], strict=True)))
+
+
+def without_arguments(step: Step) -> Step:
+    """Return a step that raises an exception, in place of one whose arguments were released."""
+    refuse = partial(_arguments_are_gone, step.name)
+    vars(refuse)["__name__"] = function_name(step)
+    return Step(step.name, SENT_FUNCTION, (refuse,))
+
+
+def _arguments_are_gone(step: str) -> NoReturn:
+    raise WorkflowError(
+        f"step {step!r} cannot run again: its arguments were released when it had succeeded. Submit it again", step=step
+    )
+
+
+class RunOfRows(Run):
+    """Some rows of a run that grows, as a run of their own: a single call, or a workflow in an open run.
+
+    Args:
+        plan: The steps, with the names that the caller has given them.
+        keys: For each of them, its key in `whole`. Call `row_ended` for each of `own` when it has ended.
+        own: The keys of the rows that belong to this run. The others are its inputs.
+        row: The row of a single call, which has the result.
+    """
+
+    def __init__(
+        self,
+        whole: RowRun,
+        plan: Plan,
+        keys: Sequence[int],
+        own: Sequence[int],
+        *,
+        row: Row | None = None,
+        timeout: float | None = None,
+    ) -> None:
+        self._whole, self._keys, self._own_keys, self._row = whole, keys, own, row
+        self._positions = {key: position for position, key in enumerate(keys)}
+        self._left = set(own)
+        self._version: int | None = -1
+        """The version of the whole record that was read last. None: this record is final."""
+        self._began_s: float | None = None
+        self._is_cancelled = False
+        names = whole.record.table.names
+        owner = _OwnerOfRows(whole, own, {name: names[keys[position]] for name, position in plan.keys.items()})
+        super().__init__(whole.id, plan, owner, timeout=timeout)
+        self.lazy, self.copies_results = True, whole.copies_results
+
+    @property
+    def record(self) -> RunRecord:
+        """The status, times and output of the steps. See RunRecord."""
+        if self._version is not None and hasattr(self, "_refused"):  # The constructor has ended.
+            with self._loading:
+                self._read_rows()
+        return self._record
+
+    @record.setter
+    def record(self, record: RunRecord) -> None:
+        self._record = record
+
+    def _read_rows(self) -> None:
+        whole, record, since = self._whole.record, self._record, self._version
+        if since is None or (since == whole.version and self._left):
+            return
+        self._version, record.nodes = whole.version, whole.nodes
+        keys = self._keys if since < 0 or not self._left else whole.changed_steps(since) & self._positions.keys()
+        if self._began_s is None:
+            self._began_s = min(
+                (s for key in self._own_keys if (s := whole.table.ready_s[key]) is not None), default=None
+            )
+        if self._began_s is not None and whole.began_at is not None:
+            record.began_at = whole.began_at + self._began_s
+        own = set(self._own_keys) if len(self._own_keys) < len(self._keys) else None
+        for key in keys:
+            state = whole.table.state(key)
+            if own is not None and key not in own and state.status.succeeded:
+                state = StepState(status=StepStatus.REUSED, node=state.node)
+            state = self._local(state)
+            record.table.set(self._positions[key], state)
+            record.changed(self._positions[key], state.known_s or state.started_s or 0.0)
+
+    def _local(self, state: StepState) -> StepState:
+        """Return a row with times since this run began, and with its names."""
+        began_s = self._began_s or 0.0
+        for name in _TIMES:
+            if (at_s := getattr(state, name)) is not None:
+                setattr(state, name, at_s - began_s)
+        state.earlier = tuple(
+            replace(each, **{n: s - began_s for n in _TIMES if (s := getattr(each, n, None)) is not None})
+            for each in state.earlier
+        )
+        if state.because is not None and (key := self._whole._names[state.because]) in self._positions:
+            state.because = self._record.table.names[self._positions[key]]
+        return state
+
+    def row_ended(self, key: int) -> None:
+        """Note that a row has ended. The run ends with the last one."""
+        with self._loading:
+            if key not in self._left:
+                return
+            self._left.remove(key)
+            if self._left:
+                return
+            self._read_rows()
+            self._version = None
+        whole, record = self._whole, self._record
+        stopped = [key for key in self._own_keys if whole.record.table.status[key] is StepStatus.CANCELLED]
+        self._refused = self._refused or next(filter(None, map(whole._error_of, stopped)), None)
+        if stopped and self._refused is None:
+            self._refused = RunCancelledError("the run was cancelled", run=self)
+        if isinstance(self._refused, RunCancelledError | RunTimeoutError):
+            record.end(RunStatus.CANCELLED, record.now_s)
+        else:
+            record.end(RunStatus.FAILED if record.failed or self._refused else RunStatus.DONE, record.now_s)
+        self._end()
+
+    def limit(self, timeout_s: float) -> None:
+        """Cancel the run after a time. Must be called on the event loop of the client."""
+        self.on_end(asyncio.get_running_loop().call_later(timeout_s, self._time_out).cancel)
+
+    def _time_out(self) -> None:
+        if not self.done:
+            steps = ", ".join(in_doubt(self.record)[:8]) or "no step"
+            error = RunTimeoutError(f"the run took longer than {self.timeout:g} s. In progress: {steps}", run=self)
+            self._refused = self._whole._refusals[self._own_keys[0]] = error
+            self.cancel()
+
+    @property
+    def _on_nodes(self) -> Run:
+        return self._whole
+
+    def _name_on_nodes(self, step: StepName) -> StepName:
+        return self._whole.record.table.names[self._keys[self._plan.keys[step]]]
+
+    @property
+    def _errors(self) -> dict[StepName, Exception]:
+        if not self.done:
+            return {}
+        table = self._record.table
+        failed = (
+            (name, self._keys[position]) for position, name in enumerate(table.names) if position in table.failure
+        )
+        return {name: error for name, key in failed if (error := self._whole._error_of(key)) is not None}
+
+    def _as_it_came(self, error: Exception) -> Exception:
+        self.raised = True
+        self._whole._received(self._refused, *self._errors.values())
+        return error.with_traceback(self._whole._frames.get(id(error)))
+
+    def _result(self, name: StepName) -> Any:
+        self._check_result(name)
+        if self._row is not None and self._keys[self._plan.keys[name]] == self._row.key:
+            return self._whole._result_of(self._row)
+        return self._whole._result(self._name_on_nodes(name))
+
+    def single_result(self) -> Any:
+        return self._result(self.workflow.steps[0].name)
+
+
+class _OwnerOfRows:
+    """Passes the requests of a RunOfRows to the run that has its rows. Implements Owner."""
+
+    def __init__(self, whole: RowRun, keys: Sequence[int], names: Mapping[StepName, StepName]) -> None:
+        self._whole, self._keys, self._names = whole, keys, names
+
+    def cancel(self, run: RunId) -> None:
+        self._whole._drop(self._keys)
+
+    def fetch(self, run: RunId, step: StepName) -> Future[Payload]:
+        return self._whole._owner.fetch(run, self._names[step])
+
+    def function(self, name: FunctionName) -> Callable[..., Any] | None:
+        return self._whole._owner.function(name)
+
+    def rerun(self, plan: Plan, timeout: float | None) -> Future[Run]:
+        return self._whole._owner.rerun(plan, timeout)
+
+    def has_run(self, run: Run) -> bool:
+        return self._whole._owner.has_run(run)
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        self._whole._owner.call_soon(function)
+
+    @property
+    def here(self) -> bool:
+        return self._whole._owner.here

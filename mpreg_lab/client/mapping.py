@@ -1,0 +1,302 @@
+"""`map`: adds a row for each call or chunk of calls, and yields their results in order."""
+
+from __future__ import annotations
+
+import weakref
+from collections import deque
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from concurrent.futures import CancelledError
+from functools import partial
+from itertools import chain, islice
+from typing import Any, Self
+
+from mpreg_lab import runtime, terminal
+from mpreg_lab.engine.caller_context import CallerContext
+from mpreg_lab.protocol.differences import warn_again
+from mpreg_lab.types import StepName
+from mpreg_lab.workflow.attributes import name_of
+from mpreg_lab.workflow.chunks import CHUNK
+from mpreg_lab.workflow.limits import MAX_STEPS, mapped_arguments
+from mpreg_lab.workflow.model import Group, Step, Workflow
+from mpreg_lab.workflow.plan import SENT_FUNCTION, validate
+
+from .aio import RunOwner
+from .arguments import is_small
+from .blocking import hide_internal_frames, wait
+from .call_runs import MOST_CALLS, without_arguments
+from .futures import futures_in
+from .map_items import steady
+from .rows import RowRun
+from .submitter import Submitter, with_futures_as_references
+
+MAP_TIMEOUT = "the next result was not available in time, so the remaining calls were cancelled"
+
+_CANCEL_S = 1.0
+
+Calls = Sequence[tuple[Any, ...]]
+
+
+class MapRun(RowRun):
+    """The calls of one `map`, or a part of them."""
+
+    def __repr__(self) -> str:
+        return self._text("Run")
+
+    def cancel(self) -> None:
+        """Cancel the calls that have not ended, and make no others."""
+        with self._growing:
+            self._cancelled = self._cancelled or not self.done
+            self.close()
+        super().cancel()
+
+    def loadable_results(self) -> dict[str, Any]:
+        """Return the list of all results, if they are in this process."""
+        there = super().loadable_results()
+        groups = [group for group in self.record.groups if there.keys() >= set(group.steps)]
+        return {str(group.name): [there[step] for step in group.steps] for group in groups}
+
+
+class MapResults(Iterator[Any]):
+    """The results of `map`, in order. `close` cancels the remaining calls."""
+
+    def __init__(self, mapping: Mapping) -> None:
+        self._mapping = mapping
+        self._results = mapping.results()
+        # If it is never used, its calls continue. The garbage collector can run on any thread, and must not wait.
+        weakref.finalize(self, mapping.owner.call_soon, mapping.close).atexit = False
+
+    def __iter__(self) -> Self:
+        return self
+
+    @hide_internal_frames
+    def __next__(self) -> Any:
+        return next(self._results)
+
+    def close(self) -> None:
+        """Cancel the calls whose results have not been yielded."""
+        self._results.close()
+        self._mapping.cancel()
+
+
+class Mapping:
+    """The calls of one `map`. See `Client.map` for the arguments."""
+
+    def __init__(
+        self,
+        client: Submitter,
+        function: str | Callable[..., Any],
+        iterables: Sequence[Iterable[Any]],
+        *,
+        timeout: float | None,
+        chunksize: int,
+        buffersize: int | None,
+    ) -> None:
+        _check_size("chunksize", chunksize)
+        if buffersize is not None:
+            _check_size("buffersize", buffersize)
+        self.owner = RunOwner(client._aio)
+        self._client, self._function, self._context = client, function, CallerContext()
+        self._until_s = None if timeout is None else runtime.monotonic() + timeout
+        self._name = function if isinstance(function, str) else name_of(function)
+        # A server of MPREG cannot make several calls in one step.
+        is_ours = not isinstance(function, str) or self.owner.function(function) is not None  # type: ignore[arg-type]
+        self._chunksize = chunksize if is_ours else 1
+        self._buffered = None if buffersize is None else buffersize * chunksize
+        self._open_run = client._open_run()
+        self._run: RowRun | None = None
+        self._group = StepName(self._name)
+        self._rows: deque[tuple[RowRun, range]] = deque()
+        """The steps whose results have not been yielded."""
+        self._count = 0
+        self._unread: Iterator[tuple[Any, ...]] | None = None
+        self._error: Exception | None = None
+        """Why no more calls could be added. It is raised after the results before it."""
+        self._iterables = steady(iterables)
+
+    def start(self) -> MapResults:
+        """Add all calls, or as many as the buffer has room for."""
+        iterables, self._iterables = self._iterables, []
+        try:
+            if self._buffered is None:
+                calls, size = mapped_arguments(iterables), MAX_STEPS * self._chunksize
+                for first in range(0, len(calls), size):
+                    self._add(calls[first : first + size])
+                self.close()
+            else:
+                self._unread = zip(*iterables, strict=False)
+                self._read(self._buffered)
+        except BaseException:
+            self.cancel()
+            raise
+        return MapResults(self)
+
+    def results(self) -> Generator[Any, None, None]:
+        """Yield the results in order, and print the output of their calls. At the end, cancel the remaining calls."""
+        try:
+            while self._rows:
+                run, keys = self._rows[0]
+                for key in keys:
+                    if not run._has_ended(key):
+                        self._wait(run, key)
+                    if self._unread is not None:
+                        self._read_next()
+                    if self._chunksize == 1:
+                        yield self._take(run, key)
+                    else:
+                        chunk = self._take(run, key)[::-1]
+                        while chunk:
+                            yield chunk.pop()
+                self._rows.popleft()
+            if self._error is not None:
+                raise self._error
+        finally:
+            self._unread = self._error = None
+            if self._rows:
+                self.owner.call_soon(self.cancel)  # The garbage collector may be the caller.
+
+    def close(self) -> None:
+        """Add no more calls."""
+        run, self._run, self._unread = self._run, None, None
+        if isinstance(run, MapRun):
+            run.close()
+
+    def cancel(self) -> None:
+        """Cancel the calls that have not ended."""
+        rows, self._rows = self._rows, deque()
+        for run, keys in rows:
+            if isinstance(run, MapRun):
+                run.cancel()
+            else:
+                run._drop(keys)
+        self.close()
+
+    # --- adding calls ---
+
+    def _read(self, count: int) -> None:
+        assert self._unread is not None
+        calls: list[tuple[Any, ...]] = []
+        try:
+            calls += islice(self._unread, count)
+        except Exception as error:
+            if not self._count and not calls:
+                raise
+            self._error = error  # As in a loop, the items before it have their results.
+        if calls:
+            self._add(calls)
+        if len(calls) < count:
+            self.close()
+
+    def _read_next(self) -> None:
+        try:
+            self._client._check_accepts_calls()
+            self._read(self._chunksize)
+        except Exception as error:  # noqa: BLE001  # raised after the results of the calls that have begun
+            self._error = error
+            self.close()
+
+    def _add(self, calls: Calls) -> None:
+        futures = futures_in(list(chain.from_iterable(calls)))
+        waits = not all(future.done() for future in futures)
+        function = self._client._offered(self._function, waits=waits)
+        called, first = (function, ()) if isinstance(function, str) else (SENT_FUNCTION, (function,))
+        size, kwargs = self._chunksize, {} if self._chunksize == 1 else {CHUNK: len(calls[0])}
+        if size > 1:
+            calls = [tuple(chain.from_iterable(calls[i : i + size])) for i in range(0, len(calls), size)]
+        while True:
+            run = self._next_run()
+            name = self._group
+            steps = [Step(f"{name}[{i}]", called, (*first, *args), kwargs) for i, args in enumerate(calls, self._count)]
+            if futures:
+                steps = list(map(with_futures_as_references, steps))
+            names = [step.name for step in steps]
+            is_whole = self._buffered is None and not self._count
+            plan = validate(Workflow(steps, None, [Group(name, names)] if is_whole else ()))
+            if (placed := self._client._add_plan(run, plan, self._context, "map()")) is not None:
+                break
+            if run._cancelled or run._refused is not None:
+                raise run._refused or CancelledError()
+            self._run = self._open_run = None
+        self._rows.append((run, placed.own))
+        self._count += len(steps)
+        if not is_whole:
+            with run._growing:
+                run._add_members(name, {run._record.table.names[key]: {} for key in placed.own})
+        run._request()
+
+    def _next_run(self) -> RowRun:
+        """Return the run for further calls. An endless map begins new ones, so that the tables stay small."""
+        run = self._run
+        if run is not None and (not isinstance(run, MapRun) or len(run._record.table) < MOST_CALLS):
+            return run
+        if run is not None:
+            run.close()
+        if self._open_run is not None:
+            self._run = self._open_run
+            if self._buffered is not None:
+                self._group = self._run._unique(self._name)
+            return self._run
+        self._run = run = MapRun(self.owner, self._name)
+        self._client._aio.runs.add(run)
+        self._client.calls.add(run)
+        self._client._keep_cluster_for(run)
+        run.at_end(partial(self._client.calls.discard, run))
+        return run
+
+    # --- results ---
+
+    @hide_internal_frames
+    def _wait(self, run: RowRun, key: int) -> None:
+        step = _AwaitedStep(self.cancel)
+        run._listen(key, step.end)
+        left_s = None if self._until_s is None else max(0.0, self._until_s - runtime.monotonic())
+        if not wait(step, step.ended, left_s):
+            raise TimeoutError(MAP_TIMEOUT)
+
+    def _take(self, run: RowRun, key: int) -> Any:
+        """Return a result, and release it if it is large. With a store, it may still have to be saved."""
+        table = run._record.table
+        name = table.names[key]
+        if key in table.printed:
+            terminal.write(warn_again(table.printed[key]))
+        if not table.status[key].succeeded:
+            error = run._error_of(key)
+            error = run._why_no_result(name) if error is None else error
+            run._received(error)
+            self.cancel()
+            if isinstance(run, MapRun):
+                run.join(_CANCEL_S)  # The caller may look at it next.
+            raise run._as_it_came(error)
+        value = run._result(name)
+        if self._buffered is not None and isinstance(run, MapRun) and not is_small(run._steps[key].args):
+            run._steps[key] = without_arguments(run._steps[key])
+        if self._client._aio.runs.stored is not None or is_small(value):
+            return run._noted(name, value)
+        run._discard(name)
+        self.owner.call_soon(partial(self._client._aio._session.forget, run.id, name))
+        return value
+
+
+class _AwaitedStep:
+    """A step that `map` waits for. Implements Waitable."""
+
+    def __init__(self, cancel: Callable[[], object]) -> None:
+        self.cancel = cancel
+        self.ended = runtime.Event()
+        self._callbacks: list[Callable[[], object]] = []
+
+    def end(self, _: int) -> None:
+        self.ended.set()
+        for callback in self._callbacks:
+            callback()
+
+    def on_end(self, callback: Callable[[], object]) -> None:
+        self._callbacks.append(callback)
+        if self.ended.is_set():
+            callback()
+
+
+def _check_size(name: str, size: object) -> None:
+    if not hasattr(size, "__index__"):
+        raise TypeError(f"{name} must be an integer{' or None' if name == 'buffersize' else ''}, not {size!r:.40}")
+    if size.__index__() < 1:
+        raise ValueError(f"{name} must be {'None or > 0' if name == 'buffersize' else '>= 1'}, not {size}")

@@ -1,0 +1,87 @@
+"""The end of an executor, as `concurrent.futures` documents it: at `shutdown`, and when the program exits."""
+
+from __future__ import annotations
+
+import sys
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+
+from mpreg_lab import runtime
+
+from .blocking import wait
+from .futures import CallFuture, print_output
+from .rows import RowRun
+from .submitter import Submitter
+
+_clients = weakref.WeakSet[Submitter]()
+
+
+def shut_down(client: Submitter, close: Callable[[], object], *, blocks: bool, cancel_waiting: bool) -> None:
+    """Accept no more calls. Close a client or cluster when its calls have ended, and their results are here.
+
+    Args:
+        blocks: Whether to block until it is closed.
+        cancel_waiting: Whether to cancel the calls that have not started.
+    """
+    client._is_shut_down = True
+    if cancel_waiting:
+        for call in tuple(client.calls):
+            if isinstance(call, CallFuture | RowRun):
+                call._withdraw()
+
+    def end() -> None:
+        try:
+            _wait_for_calls(client)
+            for future in tuple(client._unfetched):
+                with suppress(Exception):  # `result` raises it.
+                    future._fetch()
+        finally:
+            close()
+
+    if blocks or not has_work(client):
+        end()
+    else:
+        runtime.Thread(target=end, name="mpreg-shutdown", daemon=True).start()
+
+
+def cancel_calls(client: Submitter) -> None:
+    """Cancel all calls, also those that are running."""
+    for call in tuple(client.calls):
+        call.cancel()
+
+
+def has_work(client: Submitter) -> bool:
+    """Whether calls have not ended, or futures have results that are only on nodes."""
+    return bool(client.calls or client._unfetched)
+
+
+def wait_at_exit(client: Submitter) -> None:
+    """Let the program wait for the calls of a client before it exits."""
+    _clients.add(client)
+
+
+def _wait_for_calls(client: Submitter) -> None:
+    while calls := tuple(client.calls):  # Steps can submit further calls.
+        for call in calls:
+            if isinstance(call, RowRun):
+                call.close()  # A `map` with a buffer reads no more items.
+            wait(call, call._ended() if isinstance(call, CallFuture) else call._done, None)
+            client.calls.discard(call)
+    for output in tuple(client._outputs):
+        print_output(output)
+
+
+def _before_exit() -> None:
+    kernel = sys.modules.get("ipykernel.kernelapp")
+    if kernel is not None and kernel.IPKernelApp.initialized():
+        return  # Whoever restarts a kernel wants its work to end.
+    if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
+        return
+    with suppress(KeyboardInterrupt):
+        for client in tuple(_clients):
+            if client._loop.alive:
+                _wait_for_calls(client)
+
+
+runtime.before_exit(_before_exit)

@@ -1,0 +1,387 @@
+"""Turns single calls and workflows into rows of runs that grow."""
+
+from __future__ import annotations
+
+import weakref
+from collections import deque
+from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
+from concurrent.futures import CancelledError
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
+
+from msgspec.structs import replace
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.caller_context import CallerContext
+from mpreg_lab.errors import ClusterStoppedError, ConnectionLostError, MpregError, WorkflowError
+from mpreg_lab.loop_thread import LoopThread, uninterrupted
+from mpreg_lab.protocol.copying import SubmittedMemo, copied_arguments
+from mpreg_lab.protocol.messages import NewSteps
+from mpreg_lab.protocol.payload import CannotTravelError, Payload
+from mpreg_lab.step_context import is_in_step
+from mpreg_lab.types import FunctionName, StepName
+from mpreg_lab.workflow.attributes import name_of
+from mpreg_lab.workflow.chunks import shape_of
+from mpreg_lab.workflow.model import Group, Ref, Step, Workflow, references, with_references
+from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, named_groups, validate, with_sent_functions
+
+from .aio import OTHER_CLUSTER, AsyncClient, RunOwner, with_saved_results
+from .arguments import are_plain, check_arguments, check_wholly, have_plain_arguments, shared_arguments
+from .call_runs import CallsRun
+from .futures import CallFuture, futures_in
+from .rows import Row, RowRun
+from .run import Run
+
+T = TypeVar("T")
+
+collecting: ContextVar[tuple[Submitter, RowRun] | None] = ContextVar("mpreg_open_run", default=None)
+"""The open run whose `with` block is being executed, and its client."""
+
+_MOST_OUTPUTS = 1000
+
+
+class Placed(NamedTuple):
+    """Where the steps of a workflow are in a run.
+
+    Attributes:
+        keys: The key of each step. Those that represent earlier results can be rows that the run had before.
+        own: The keys of the rows that were added.
+    """
+
+    keys: Sequence[int]
+    own: range
+
+
+class Submitter:
+    """The part of a blocking client that adds rows to runs. Can be used from any thread."""
+
+    def __init__(self, loop: LoopThread, client: AsyncClient, *, owns_loop: bool) -> None:
+        self._loop, self._aio, self._owns_loop = loop, client, owns_loop
+        self.calls: set[CallFuture | Run] = set()
+        """The submitted calls that have not ended. A run contains those of `map`."""
+        self._calls_run: Callable[[], CallsRun | None] = lambda: None
+        self._choosing = runtime.Lock()
+        self._is_shut_down = False
+        self._cluster: Callable[[], object] = lambda: None
+        """Returns the cluster that stops when nothing refers to it. Calls keep it, as with other executors."""
+        self._outputs: deque[list[str]] = deque(maxlen=_MOST_OUTPUTS)
+        """The output of the last calls that have printed. Those whose result is never requested print it at the end."""
+        self._unfetched = weakref.WeakSet[CallFuture]()
+        """The futures whose results were left on their nodes."""
+
+    def _check_accepts_calls(self) -> None:
+        # A call that `shutdown` waits for can submit further ones.
+        if self._is_shut_down and not is_in_step():
+            raise ClusterStoppedError("cannot schedule new futures after shutdown. Create another cluster or client")
+
+    def _open_run(self) -> RowRun | None:
+        """Return the open run whose `with` block submits a call or workflow now, if it belongs to this client."""
+        found = collecting.get()
+        return found[1] if found is not None and found[0] is self and found[1]._record.can_grow else None
+
+    def _run_for_calls(self) -> RowRun:
+        found = self._open_run()
+        if found is not None:
+            return found
+        if (run := self._calls_run()) is not None and run.has_room:
+            return run
+        with self._choosing:
+            if (full := self._calls_run()) is not None and full.has_room:
+                return full
+            run = CallsRun(RunOwner(self._aio), self._aio._session.release_with)
+            self._keep_cluster_for(run)
+            self._calls_run = weakref.ref(run)  # The session keeps it until it has ended.
+        if full is not None:
+            full.close()
+        return run
+
+    def _keep_cluster_for(self, run: Run) -> None:
+        # It is released on the loop, because a thread of a node cannot wait for the end of that node.
+        run.at_end(partial(self._loop.call_soon, [self._cluster()].clear))
+
+    # --- single calls ---
+
+    def _submit_call(
+        self, function: str | Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> CallFuture:
+        """Call a function without waiting for it. As with other executors, the future raises all errors."""
+        needs = futures_in((*args, *kwargs.values()) if kwargs else args)
+        waits = bool(needs) and not all(need.done() for need in needs)
+        function = self._offered(function, waits=waits)
+        if waits and (functions := self._aio._functions) is not None:
+            args = tuple(map(functions.kept_argument, args))
+            kwargs = {key: functions.kept_argument(value) for key, value in kwargs.items()}
+        name = function if isinstance(function, str) else name_of(function)
+        future = CallFuture()
+        try:
+            future._on_end.append(partial(self._call_ended, future))
+            self.calls.add(future)
+            if isinstance(function, str):
+                step = Step(name, function, args, kwargs)
+            else:
+                step = Step(name, SENT_FUNCTION, (function, *args), kwargs)
+            self._add_call(future, with_futures_as_references(step) if needs else step, waits=waits)
+        except KeyboardInterrupt:
+            future.cancel()
+            raise
+        except CancelledError:
+            future.cancel()
+        except Exception as error:  # noqa: BLE001  # the future raises it
+            self._fail(future, name, error)
+        return future
+
+    def _add_call(self, future: CallFuture, step: Step, *, waits: bool) -> None:
+        self._loop.check_not_here("submit()")
+        aio, context = self._aio, CallerContext()
+        is_plain = not step.kwargs and are_plain(step.args) and Ref not in map(type, step.args)
+        refs = () if is_plain else references(step)
+        if not is_plain:
+            check_arguments((_without_runs(step) if refs else step,))
+        if any(ref.run is None for ref in refs):
+            validate(Workflow((step,)))  # It names the reference.
+        step, kept = self._by_name(step) if waits else (step, None)
+        if objects := self._prepare((step,), uses_earlier=bool(refs), doing="submit()"):
+            step, kept = with_sent_functions(validate_one(step), objects).workflow.steps[0], None
+        while True:
+            run = self._run_for_calls()
+            inputs = {(ref.run, ref.step): run._input(self._row_of(ref)) for ref in refs}
+            if None in inputs.values():
+                continue  # The run has just ended.
+            own = with_references(step, partial(_local, inputs)) if refs else step
+            row = Row(run, run._name_of_call(step.name), own, tuple(dict.fromkeys(filter(None, inputs.values()))))
+            arguments = own.args, own.kwargs
+            if not is_plain and not aio._share_values and (waits or not aio._session.sends_bytes):
+                arguments = copied_arguments(own.args, own.kwargs, SubmittedMemo())
+            row.arguments, row.context = Payload(arguments), context
+            if not is_plain:
+                self._capture((own,), (row.arguments,))
+            if kept is not None:
+                row.late = partial(self._as_submitted, kept, arguments)
+            future._follow(row)
+            if run._add_row(row):
+                return
+
+    def _call_ended(self, future: CallFuture) -> None:
+        if future._output:
+            self._outputs.append(future._output)
+        if future._is_unfetched:
+            future._cluster = self._cluster()
+            self._unfetched.add(future)
+        self.calls.discard(future)
+
+    def _fail(self, future: CallFuture, name: str, error: Exception) -> None:
+        """End a call that could not be submitted. An open run shows it as a failed step."""
+        future._row = None
+        if (run := self._open_run()) is not None:
+            with suppress(MpregError):
+                future._row = run._add_failed(Step(name or "call", name or "call"), error)
+        future._end(error)
+
+    def _offered(self, function: str | Callable[..., Any], *, waits: bool = False) -> str | Callable[..., Any]:
+        """Return the name of a function if the nodes have it. See LocalFunctions."""
+        functions = self._aio._functions
+        return function if functions is None or isinstance(function, str) else functions.offered(function, waits=waits)
+
+    def _by_name(self, step: Step) -> tuple[Step, Callable[..., Any] | None]:
+        """Return a step without the function that it sends, and that function, if the nodes have the same one.
+
+        Its variables may be large. It is only sent if the nodes receive another version until the call starts.
+        """
+        functions = self._aio._functions
+        if step.function != SENT_FUNCTION or functions is None or self._aio._session.sends_bytes:
+            return step, None
+        name = functions.name_of_kept(step.args[0])
+        return (step, None) if name is None else (replace(step, function=name, args=step.args[1:]), step.args[0])
+
+    def _as_submitted(
+        self, kept: Callable[..., Any], arguments: tuple[tuple[Any, ...], dict[str, Any]]
+    ) -> tuple[FunctionName, Payload] | None:
+        """See `NewSteps.late`."""
+        assert self._aio._functions is not None
+        if self._aio._functions.name_of_kept(kept) is not None:
+            return None
+        return SENT_FUNCTION, Payload(((kept, *arguments[0]), arguments[1]))
+
+    def _row_of(self, ref: Ref) -> Row:
+        """Return the row that a reference to a future or to a step of an earlier run refers to."""
+        if isinstance(ref.run, Row):
+            return ref.run
+        run, name = ref.run._on_nodes, ref.run._name_on_nodes(ref.step)
+        if not self._aio.has_run(run):
+            raise WorkflowError(OTHER_CLUSTER)
+        # It refers to `ref.run`, which keeps the result of a single call.
+        row = Row(run, name, Step(ref.step, EARLIER_RESULT, (ref.run,)))
+        row.key, row.ended = run._plan.keys[name], True
+        return row
+
+    # --- workflows ---
+
+    def _add_plan(
+        self,
+        run: RowRun,
+        plan: Plan,
+        context: CallerContext,
+        doing: str,
+        *,
+        needed: Collection[int] = (),
+        listen: Callable[[Placed], Callable[[int], object]] | None = None,
+        waits: bool = False,
+        keeps_names: bool = False,
+    ) -> Placed | None:
+        """Add the steps of a workflow to a run. Return None if it accepts no more. Its `_request` must follow.
+
+        Args:
+            plan: Its steps can refer to rows that the run has, as to steps of earlier runs.
+            needed: See NewSteps, but positions.
+            listen: Returns the function that is called with the key of each step when it has ended.
+            waits: Whether the caller does not modify the arguments until the steps have ended.
+            keeps_names: Whether steps that represent results of other runs are added under their own names.
+        """
+        self._loop.check_not_here(doing, waits=waits)
+        check_arguments(plan.workflow.steps)
+        objects = self._prepare(plan.workflow.steps, uses_earlier=bool(plan.earlier), doing=doing)
+        inputs = {
+            name: self._row_of(Ref(there, run=source))
+            for name, (source, there) in plan.earlier.items()
+            if plan.workflow.steps[plan.keys[name]].function == EARLIER_RESULT and (source is run or not keeps_names)
+        }
+        groups = named_groups(plan.workflow, run._owner.function)
+        names = _reserved(run, [*(name for name in plan.keys if name not in inputs), *(each.name for each in groups)])
+        rows: dict[StepName, Row] = {}
+        for name, source in inputs.items():
+            if (row := run._input(source)) is None:
+                return None
+            rows[name], names[name] = row, row.name
+        earlier = {name: source for name, source in plan.earlier.items() if name not in rows}
+        plan, results = with_saved_results(replace(plan, earlier=earlier))
+        reused, sources = self._aio.earlier_steps(plan)
+        workflow = _renamed(replace(plan.workflow, groups=groups), names)
+        positions = [position for position, name in enumerate(plan.keys) if name not in rows]
+        steps = [workflow.steps[position] for position in positions] if rows else workflow.steps
+        sent = (
+            with_sent_functions(replace(plan, workflow=Workflow(steps)), objects).workflow.steps if objects else steps
+        )
+        memo = None if waits or self._aio._share_values else SubmittedMemo()
+        arguments, shared = shared_arguments(sent, memo, run._unique)
+        payloads = tuple(map(Payload, arguments))
+        self._capture(sent, (*payloads, *[each.value for each in shared]))
+
+        def new_steps(keys: Sequence[int], first: int) -> NewSteps:
+            return NewSteps(
+                tuple([replace(step, args=(), kwargs={}) for step in sent]),
+                tuple([tuple({keys[need]: None for need in plan.needs[position]}) for position in positions]),
+                payloads,
+                tuple(map(shape_of, sent)),
+                tuple([replace(each, steps=tuple([first + step for step in each.steps])) for each in shared]),
+                tuple([keys[at] for at in plan.wanted if keys[at] >= first]),
+                tuple([keys[position] for position in needed]),
+                earlier={source: {names[here]: there for here, there in of.items()} for source, of in reused.items()},
+                results={names[here]: result for here, result in results.items()},
+                fresh=tuple([names[name] for name in plan.fresh if name in names]),
+                together=True,
+            )
+
+        @uninterrupted
+        def add() -> Placed | None:
+            with run._growing:
+                run._number()
+                first = len(run._record.table)
+                own = range(first, first + len(steps))
+                keys: Sequence[int] = own
+                if rows:
+                    new_keys = iter(own)
+                    keys = [rows[name].key if name in rows else next(new_keys) for name in plan.keys]
+                placed = Placed(keys, own)
+                held = (*sources, *rows.values())
+                if not run._add_steps(steps, new_steps(keys, first), workflow.groups, context, held):
+                    return None
+                if plan.workflow.keep == "returned":
+                    run._keep_no_results(sorted({*own} - {keys[position] for position in plan.wanted}))
+                if listen is not None:
+                    run._listeners.update(dict.fromkeys(own, listen(placed)))
+                return placed
+
+        return add()
+
+    # --- for both ---
+
+    def _prepare(
+        self, steps: Sequence[Step], *, uses_earlier: bool, doing: str
+    ) -> Mapping[FunctionName, Callable[..., Any]]:
+        """Connect, and send the functions of the steps if necessary. Return those that must be sent with the steps."""
+        aio = self._aio
+        functions = aio._functions
+        if self._loop.alive and aio._session.is_connected:
+            aio.check_room()
+            if functions is None or functions.is_current(steps, uses_earlier=uses_earlier):
+                return {}
+        return self._call(aio.connect_for(Workflow(steps), None, uses_earlier=uses_earlier), doing)
+
+    def _capture(self, steps: Sequence[Step], payloads: Sequence[Payload]) -> None:
+        """Pickle arguments now if they will be pickled at all. The caller can then modify them."""
+        aio = self._aio
+        if aio._session.sends_bytes:
+            try:
+                for payload in payloads:
+                    payload.pack()
+            except CannotTravelError:
+                check_arguments(steps, check_wholly)
+                raise
+        elif aio._functions is not None and not have_plain_arguments(steps):
+            aio._functions.capture(payloads)
+
+    def _check_open(self, coroutine: Coroutine[Any, Any, Any]) -> None:
+        if self._owns_loop and not self._loop.alive:
+            coroutine.close()
+            raise ConnectionLostError("the client was closed. Create another one: Client(url, token=...)")
+
+    def _call(self, coroutine: Coroutine[Any, Any, T], doing: str) -> T:
+        self._check_open(coroutine)
+        return self._loop.call(coroutine, doing=doing)
+
+
+def with_futures_as_references(step: Step) -> Step:
+    """Replace the futures in the arguments of a step by references whose run is the row of the future.
+
+    Raises:
+        Exception: The exception of a call that could not be submitted.
+    """
+
+    def reference(future: CallFuture) -> Any:
+        row = future._row
+        return future.result() if row is None else Ref(row.step.name, run=row)
+
+    return with_references(step, reference, CallFuture)
+
+
+def validate_one(step: Step) -> Plan:
+    """Return the plan of one step, without a look at its references."""
+    return Plan(Workflow((step,)), {step.name: 0}, ((),), ((),), (0,), (step.name,))
+
+
+def _without_runs(step: Step) -> Step:
+    return with_references(step, lambda ref: Ref(ref.step))
+
+
+def _local(inputs: Mapping[tuple[Any, StepName], Any], ref: Ref) -> Ref:
+    return Ref(inputs[ref.run, ref.step].name, ref.path, ref.otherwise)
+
+
+def _reserved(run: RowRun, names: Sequence[StepName]) -> dict[StepName, StepName]:
+    """Reserve names in a run. Return the name that each one has there."""
+    with run._growing:
+        if run._names.keys().isdisjoint(names):
+            run._names.update(dict.fromkeys(names, -1))
+            return dict(zip(names, names, strict=True))
+        return {name: run._unique(name) for name in names}
+
+
+def _renamed(workflow: Workflow, names: Mapping[StepName, StepName]) -> Workflow:
+    if list(names) == list(names.values()):
+        return workflow
+    rename = partial(with_references, resolve=lambda ref: replace(ref, step=names[ref.step]), plain={})
+    steps = [rename(replace(step, name=names[step.name])) for step in workflow.steps]
+    groups = [Group(names[g.name], [names[step] for step in g.steps], g.parameters) for g in workflow.groups]
+    return Workflow(steps, None, groups)
