@@ -321,6 +321,9 @@ def node_status(message: Watched, *, heard: bool) -> NodeStatus:
         memory_limit_bytes=message.memory_limit_bytes,
         results_bytes=message.results_bytes,
         spilled_bytes=message.spilled_bytes,
+        cpu_share=message.cpu_share,
+        steps_per_s=message.steps_per_s,
+        shares_process=message.shares_process,
     )
 
 

@@ -85,6 +85,11 @@ class _Process:
 _process: _Process | None = None
 
 
+def has_own_process() -> bool:
+    """Return whether this process only runs steps. See `measure_process`."""
+    return _process is not None
+
+
 def measure_process() -> None:
     """Declare that this process only runs steps, so that its processor time and memory are those of its steps."""
     global _process

@@ -15,6 +15,7 @@ from mpreg_lab.types import NodeName
 from mpreg_lab.workflow.record import StepStatus
 
 from .cluster_status import Belief, ClusterStatus, Life, LinkFault, NodeState, NodeStatus
+from .cluster_usage import UsageTable, usage_table
 from .graph import EDGE, LABEL_PX, LINE_PX, SUBLABEL_PX, TEXT_LEFT
 from .html import HIDE_WIDGET_ERRORS, html_table, without_math
 from .layout import Point
@@ -422,6 +423,7 @@ class ClusterLoad(msgspec.Struct, frozen=True):
 
     work: str
     nodes: list[NodeLoad]
+    usage: UsageTable
 
 
 def cluster_scene(status: ClusterStatus) -> ClusterScene:
@@ -505,7 +507,7 @@ def cluster_load(status: ClusterStatus) -> ClusterLoad:
         text = shorten(summary.line(node.name), TEXT_ROOM, SUBLABEL_PX)
         nodes.append(NodeLoad(text, summary.words(node.name), min(1.0, node.running / node.slots), steps))
     running, waiting = sum(node.running for node in status.nodes), sum(node.waiting for node in status.nodes)
-    return ClusterLoad(_load(running, waiting, "step"), nodes)
+    return ClusterLoad(_load(running, waiting, "step"), nodes, usage_table(status))
 
 
 # --- the saved view -----------------------------------------------------------------------------------------------

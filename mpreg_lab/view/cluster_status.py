@@ -75,6 +75,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
         memory_limit_bytes: 0: there is no limit.
         results_bytes: Its large results in memory.
         spilled_bytes: Its results on disk.
+        cpu_share: How many processors its process has used in the last three seconds, if it had steps. None if that is
+            unknown: it is only measured while the cluster is watched.
+        steps_per_s: How many of its steps have ended per second in that time.
+        shares_process: Whether it runs in the process of a program, perhaps with other nodes.
     """
 
     name: NodeName
@@ -93,6 +97,9 @@ class NodeStatus(msgspec.Struct, frozen=True):
     memory_limit_bytes: int = 0
     results_bytes: int = 0
     spilled_bytes: int = 0
+    cpu_share: float | None = None
+    steps_per_s: float | None = None
+    shares_process: bool = False
 
     @property
     def speaks(self) -> bool:
@@ -171,6 +178,8 @@ class ClusterStatus(msgspec.Struct, frozen=True):
                 memory_limit_bytes=0,
                 results_bytes=0,
                 spilled_bytes=0,
+                cpu_share=None,
+                steps_per_s=None,
             )
             for node in self.nodes
         )

@@ -122,6 +122,20 @@ def test_the_numbers_of_running_and_waiting_steps_are_reported():
     assert [function.name for function in onlooker.seen[-1].nodes[0].functions][-1] == "wait"
 
 
+@pytest.mark.parametrize("processes", [False, True])
+def test_the_processor_time_and_the_throughput_of_a_busy_node_are_reported(processes: bool):
+    with LocalCluster({"busy": ["cpu"], "idle": []}, slots=1, processes=processes) as cluster:
+        onlooker = Onlooker(cluster)
+        cluster.register(lambda: sum(range(2_000_000)), name="add")
+        run = cluster.submit(Workflow([Step(f"s{i}", "add", resources=["cpu"]) for i in range(2000)]))
+
+        busy, idle = onlooker.sees(lambda s: bool(s.nodes[0].cpu_share and s.nodes[0].steps_per_s)).nodes
+
+        run.cancel()
+    assert (idle.cpu_share, idle.steps_per_s) == (0, 0)
+    assert busy.shares_process is not processes
+
+
 def test_faults_and_lost_nodes_are_reported_by_both_sides():
     with LocalCluster({"a": [], "b": []}) as cluster:
         onlooker = Onlooker(cluster)

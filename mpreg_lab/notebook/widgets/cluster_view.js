@@ -5,6 +5,7 @@
 import { ClusterPanel } from "./cluster_panel.js";
 import { ClusterPicture } from "./cluster_picture.js";
 import { moveSelection } from "./cluster_selection.js";
+import { ClusterUsage } from "./cluster_usage.js";
 import { createButton, element, setText } from "./dom.js";
 import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
 
@@ -57,7 +58,8 @@ export class ClusterView {
     this.pane = element("div", { class: "mpreg-pane mpreg-cluster-pane", tabindex: "-1" });
     this.picture = new ClusterPicture(this, this.pane);
     this.panel = new ClusterPanel(this);
-    this.main = element("div", { class: "mpreg-main" }, this.pane, this.panel.element);
+    this.usage = new ClusterUsage();
+    this.main = element("div", { class: "mpreg-main" }, this.pane, this.panel.element, this.usage.element);
     this.root = element(
       "div",
       // JupyterLab would handle Enter and the arrow keys itself.
@@ -131,6 +133,7 @@ export class ClusterView {
     if (!isRunning && this.opened) this.close();
     this.updateNotice();
     this.picture.update();
+    this.usage.update(load.usage);
     this.panel.update();
   }
 
