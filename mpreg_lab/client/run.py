@@ -466,6 +466,7 @@ class Run(SavedRun):
             except KeyboardInterrupt:
                 again.add_done_callback(_cancel)
                 raise
+            self._hand_over(run, reuses=from_failed or from_step is not None)
             if wait:
                 run.join()
         return run.wait() if wait and check else run
@@ -483,6 +484,7 @@ class Run(SavedRun):
         keep = self._kept(from_failed, from_step)
         with program:
             run = await started_run(self._rerun(keep, from_step, timeout))
+            self._hand_over(run, reuses=from_failed or from_step is not None)
             if not wait:
                 return run
             return await (run if check else run.ended())
@@ -492,6 +494,12 @@ class Run(SavedRun):
         earlier = {step: (self, step) for step in keep}
         plan = replace(self.plan, workflow=workflow, earlier=earlier, fresh=self._fresh(from_step))
         return self._owner.rerun(plan, self.timeout if timeout is None else timeout)
+
+    def _hand_over(self, rerun: Run, *, reuses: bool) -> None:
+        """Give a rerun the text of the workflow and, if it reuses results, the time that was spent on them."""
+        rerun.cell, record = self.cell, self.record
+        if reuses:
+            rerun.record.earlier_s = record.earlier_s + (record.duration_s or record.now_s)
 
     def _fresh(self, from_step: str | None) -> tuple[StepName, ...]:
         """Return the steps of a rerun that do not use the cache."""
@@ -546,6 +554,10 @@ class Run(SavedRun):
         callback()
 
     # --- export and display ---
+
+    @property
+    def _source_text(self) -> str:
+        return self.cell[0]
 
     def to_python(self, path: str | PathLike[str] | None = None) -> str:
         """Return a Python script that runs the same workflow on any cluster with the same functions.

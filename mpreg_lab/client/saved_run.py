@@ -16,6 +16,7 @@ from mpreg_lab.view.compare import Comparison
 from mpreg_lab.view.files import dot, from_json, mermaid, to_json, trace
 from mpreg_lab.view.graph import page_scene, svg
 from mpreg_lab.view.html import run_html, run_page
+from mpreg_lab.view.state import time_left
 from mpreg_lab.view.style import line
 from mpreg_lab.view.tables import events_frame, fan_out_frame, faults_frame, results_of_steps, sweep_frame
 from mpreg_lab.view.text import run_text
@@ -105,6 +106,19 @@ class SavedRun:
     def status(self) -> RunStatus:
         """The status of the run, now or when it was saved."""
         return self.record.status
+
+    @property
+    def time_left(self) -> float | None:
+        """The estimated seconds from the last change of the run to its end.
+
+        None until a function of the remaining steps has ended once. 0 after the end.
+        """
+        return time_left(self._still)
+
+    @property
+    def _source_text(self) -> str:
+        """The text of the workflow. Empty if it is unknown."""
+        return ""
 
     # --- views ---
 
@@ -230,9 +244,9 @@ class SavedRun:
         return _written(svg(page_scene(record), record, title=line(record.name) or "Workflow"), path)
 
     def to_html(self, path: AnyPath = None) -> str:
-        """Return the run with its results, tables and figures as one HTML document for any browser."""
+        """Return a report with the date, source, results, tables and figures, as one HTML document for any browser."""
         with DRAWING:
-            return _written(run_page(self._still, self.loadable_results()), path)
+            return _written(run_page(self._still, self.loadable_results(), self._source_text), path)
 
     def to_mermaid(self, path: AnyPath = None) -> str:
         """Return the dependency graph with the status of the steps, as a Mermaid flowchart for Markdown pages."""

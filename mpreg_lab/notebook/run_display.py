@@ -158,7 +158,6 @@ class RunDisplay:
         self._replace(self._run.rerun(from_failed=True, wait=False), "Re-run of the failed steps")
 
     def _replace(self, run: Run, said: str) -> None:
-        run.cell = self._run.cell
         if self._out:
             self._names[self._out] = run
         named = f" {self._out} is now this run." if self._out else ""

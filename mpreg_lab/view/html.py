@@ -69,18 +69,36 @@ def run_page(record: RunRecord, results: Mapping[str, object], source: str = "")
     """Return an HTML document that shows a run and its results, with tables and figures. It needs no other files.
 
     Args:
-        source: The text of the workflow. May be empty.
+        source: The text of the workflow. If it is empty, the report has an outline of the steps.
     """
     title = escape(line(record.name) or "Workflow")
     head = [f"<h1>{title}</h1>"]
     if record.began_at is not None:
         began = datetime.fromtimestamp(int(record.began_at), UTC).astimezone()
         head.append(f'<p>Run on <time datetime="{began.isoformat()}">{began:%Y-%m-%d at %H:%M %Z}</time></p>')
-    if text := plain(source).strip("\n"):
+    if text := plain(source).strip("\n") or _outline(record):
         is_open = " open" * (text.count("\n") < _OPEN_LINES)
-        head.append(f"<details{is_open}><summary>Source</summary><pre>{escape(text)}</pre></details>")
+        summary = "Source" if source else "Outline"
+        head.append(f"<details{is_open}><summary>{summary}</summary><pre>{escape(text)}</pre></details>")
     body = f"<header>{''.join(head)}</header>{run_html(record, results, rich=True)}"
     return _PAGE.format(policy=escape(POLICY), title=title, style=_STYLE, body=body)
+
+
+def _outline(record: RunRecord) -> str:
+    """Return a line for each step and fan-out. Arguments other than results are omitted, because they may be secret."""
+    table = record.table
+    group_of = {step: group for group in record.groups for step in group.steps}
+    names = [line(group_of[name].name if name in group_of else name) for name in table.names]
+    lines: dict[str, str] = {}
+    for row, name in enumerate(names):
+        if name not in lines:
+            needs = dict.fromkeys(names[need] for need in table.needs[row])
+            text = f"{name} = {line(table.functions[row], 200)}"
+            notes = [counted(len(group.steps), "step")] if (group := group_of.get(table.names[row])) else []
+            notes += [f"uses {listed(needs, 8)}"] if needs else []
+            lines[name] = f"{text}  # {', '.join(notes)}" if notes else text
+    more = [f"# and {len(lines) - _STEPS:,} more"] if len(lines) > _STEPS else []
+    return "\n".join([*islice(lines.values(), _STEPS), *more])
 
 
 def run_html(

@@ -5,6 +5,7 @@ import re
 import pandas as pd
 import pytest
 
+from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.view.files import from_json, to_json
 from mpreg_lab.view.full_tables import MOST_ROWS, full_table
 from mpreg_lab.view.html import run_page
@@ -48,3 +49,22 @@ def test_a_repaired_run_shows_its_total_time_also_after_it_was_saved():
     loaded, _ = from_json(to_json(record.copy(), {}))
 
     assert "5.00 s (2 min 5 s with the earlier runs)" in run_page(loaded, {})
+
+
+def test_a_workflow_without_a_text_has_an_outline():
+    outline = "chunks = split\nscores = score  # 30 steps, uses chunks\nbest = best_of  # uses scores"
+
+    assert f"<pre>{outline}</pre>" in run_page(runs.fan(30), {})
+
+
+def test_reruns_keep_the_source_and_add_up_their_times():
+    with LocalCluster(1) as cluster:
+        first = cluster.run(Workflow([Step("a", "echo", (1,)), Step("b", "echo", (2,))]))
+        first.cell = "a = echo(1)\nb = echo(2)", {}
+        second = first.rerun(from_step="a")
+        third = second.rerun(from_failed=True)
+
+        assert third.record.earlier_s == first.record.duration_s + second.record.duration_s
+        assert third.rerun().record.earlier_s == 0
+        assert "<pre>a = echo(1)\nb = echo(2)</pre>" in third.to_html()
+        assert third.time_left == 0
