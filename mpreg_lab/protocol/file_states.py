@@ -71,9 +71,10 @@ class Observed(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def read(self) -> tuple[str, ...]:
-        """The files, folders and patterns that are inputs."""
+        """The files that are inputs, and the listed folders and patterns that are not empty."""
         inputs = [each for each in self.files if not each.is_output and each.aspect != "directory"]
-        return tuple(dict.fromkeys(readable(each.path) for each in inputs if each.value))
+        shown = [each for each in inputs if each.names or each.value not in ("", "pattern", "folder")]
+        return tuple(dict.fromkeys(readable(each.path) for each in shown))
 
     @property
     def written(self) -> tuple[str, ...]:

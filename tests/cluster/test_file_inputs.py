@@ -1,0 +1,80 @@
+"""Cached steps and their files, on real clusters. tests/engine/test_tracking.py has the kinds of access."""
+
+import asyncio
+import subprocess
+import sys
+from pathlib import Path
+
+import polars as pl
+import pytest
+
+from mpreg_lab import LocalCluster, Ref, Step, Workflow
+
+
+@pytest.fixture(scope="module", params=[False, True], ids=["threads", "processes"])
+def cluster(request):
+    with LocalCluster(1, processes=request.param) as cluster:
+        yield cluster
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in "ab":
+        Path(f"{name}.csv").write_text("x\n1\n")
+
+
+def run(cluster, *steps):
+    """Return the result of the last step, and why each step ran."""
+    done = cluster.run(Workflow(steps))
+    return done[steps[-1].name], {
+        name: step.cache.why for name, step in done.record.steps.items() if step.status == "done"
+    }
+
+
+def test_async_steps_on_one_loop_have_their_own_files(cluster):
+    async def read(name):
+        await asyncio.sleep(0)
+        return await asyncio.to_thread(Path(f"{name}.csv").read_text)
+
+    cluster.register(read)
+    steps = [Step(name, "read", [name], cache=True) for name in "ab"]
+    run(cluster, *steps)
+    Path("b.csv").write_text("edited")
+
+    assert run(cluster, *steps) == ("edited", {"b": "b.csv changed"})
+
+
+def test_a_lazy_frame_stands_for_its_file_in_the_next_step(cluster):
+    cluster.register(lambda name: pl.scan_csv(f"{name}.csv"), name="scan")
+    cluster.register(lambda frame: frame.collect()["x"].sum(), name="total")
+    steps = Step("lazy", "scan", ["a"], cache=True), Step("sum", "total", [Ref("lazy")], cache=True)
+    run(cluster, *steps)
+    Path("a.csv").write_text("x\n5\n")
+
+    assert run(cluster, *steps)[0] == 5
+    assert run(cluster, *steps) == (5, {})
+
+
+def test_a_declared_file_counts_for_a_subprocess(cluster):
+    code = "print(open('a' + '.csv').read().split()[-1])"
+    cluster.register(lambda: int(subprocess.check_output([sys.executable, "-S", "-c", code])), name="external")
+    step = Step("last", "external", cache=True, cache_files="a.*")
+    first = cluster.run(Workflow([step])).record.steps["last"].cache
+    Path("a.csv").write_text("x\n5\n")
+
+    assert (first.read, first.untracked) == (("a.*", "a.csv"), ("a subprocess",))
+    assert run(cluster, step) == (5, {"last": "a.csv changed"})
+
+
+def test_a_process_without_cached_steps_is_not_observed():
+    code = (
+        "import sys; events = []; sys.addaudithook(lambda event, _: events.append(event))\n"
+        "from mpreg_lab import LocalCluster, Step, Workflow\n"
+        "with LocalCluster(1) as cluster:\n"
+        "    for cache in (False, True):\n"
+        "        cluster.run(Workflow([Step('a', 'abs', [1], cache=cache)]))\n"
+        "        print(events.count('sys.addaudithook'))"
+    )
+
+    assert subprocess.check_output([sys.executable, "-c", code], text=True).split() == ["0", "1"]
