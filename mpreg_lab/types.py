@@ -9,6 +9,9 @@ Resource = NewType("Resource", str)
 StepName = NewType("StepName", str)
 RunId = NewType("RunId", str)
 
+POOL = NodeName("any worker")
+"""The node of a step that was given to Dask, until one of its workers starts the step."""
+
 Frame = str | bytes
 """A websocket message: text (JSON) or binary (msgpack and raw buffers)."""
 

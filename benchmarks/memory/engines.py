@@ -132,18 +132,30 @@ def _local_cluster() -> Any:
 # --- Dask ---
 
 
+def _dask() -> Any:
+    import distributed
+
+    return distributed.LocalCluster(
+        n_workers=WORKERS,
+        threads_per_worker=1,
+        host="127.0.0.1",
+        dashboard_address="127.0.0.1:0",
+        worker_dashboard_address="127.0.0.1:0",
+        scheduler_kwargs={"dashboard": False},
+    )
+
+
+def _dask_cluster() -> Any:
+    from mpreg_lab import DaskCluster
+
+    return DaskCluster(_dask(), store="")
+
+
 class DaskFutures(Engine):
     def __init__(self) -> None:
         import distributed
 
-        self.cluster = distributed.LocalCluster(
-            n_workers=WORKERS,
-            threads_per_worker=1,
-            host="127.0.0.1",
-            dashboard_address="127.0.0.1:0",
-            worker_dashboard_address="127.0.0.1:0",
-            scheduler_kwargs={"dashboard": False},
-        )
+        self.cluster = _dask()
         self.client = distributed.Client(self.cluster)
 
     def call(self, function: Function, *args: Any) -> Any:
@@ -194,10 +206,11 @@ def on_cluster(launch: Callable[[], Any]) -> Contender:
     }
 
 
-LOOP, PEER = "loop", "Dask"
+LOOP, ON_DASK, PEER = "loop", "DaskCluster", "Dask"
 CONTENDERS: dict[str, Contender] = {
     LOOP: {"workflow": Engine, "futures": Engine, "dask.compute": Engine},
     "mpreg_lab": on_cluster(_local_cluster),
+    ON_DASK: on_cluster(_dask_cluster),
     PEER: {"workflow": DaskDelayed, "futures": DaskFutures, "dask.compute": DaskDelayed},
 }
 """The loop computes the expected results. All others get columns, with their ratios to the peer."""

@@ -30,6 +30,7 @@ class Figures(NamedTuple):
     Attributes:
         value: Its result.
         idle_mb: The memory before it began. It is part of `peak_mb`.
+        sent_mb: What has passed through the loopback interface, which stands for the link between machines.
     """
 
     value: float
@@ -37,6 +38,7 @@ class Figures(NamedTuple):
     peak_mb: float
     cpu_s: float
     wall_s: float
+    sent_mb: float = 0.0
 
     @property
     def added_mb(self) -> float:
@@ -83,6 +85,7 @@ def _observe(family: _Family, worker: Connection) -> Figures:
     family.update()
     idle_mb = peak_mb = family.memory_mb()
     began_cpu_s, listed_s = family.cpu_s(), time.monotonic()
+    began_mb = _sent_mb()
     worker.send(None)
     ended = False
     while not ended:
@@ -96,9 +99,13 @@ def _observe(family: _Family, worker: Connection) -> Figures:
         if time.monotonic() > until_s:
             raise LoadError(f"takes longer than {MOST_S} s")
     value, wall_s = worker.recv()
-    cpu_s = family.cpu_s() - began_cpu_s
+    cpu_s, sent_mb = family.cpu_s() - began_cpu_s, _sent_mb() - began_mb
     worker.send(None)
-    return Figures(value, idle_mb, peak_mb, cpu_s, wall_s)
+    return Figures(value, idle_mb, peak_mb, cpu_s, wall_s, sent_mb)
+
+
+def _sent_mb() -> float:
+    return float(psutil.net_io_counters(pernic=True)["lo"].bytes_sent / 1e6)
 
 
 class _Family:

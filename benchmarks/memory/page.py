@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from benchmarks.memory.engines import CONTENDERS, LOOP, PEER
+from benchmarks.memory.engines import CONTENDERS, LOOP, ON_DASK, PEER
 from benchmarks.memory.loads import LOADS, SCALING
 from benchmarks.memory.measuring import Figures
 
@@ -24,6 +24,9 @@ def tables(results: Results) -> str:
         "### Duration in seconds",
         _comparison(results, compared, "wall_s", ".1f", LOOP, lambda load: _cell(results, load, LOOP, "wall_s", ".1f")),
     ]
+    if ON_DASK in names:  # The nodes of a LocalCluster share memory instead.
+        on_dask = [name for name in names if name in (ON_DASK, PEER)]
+        parts += ["### MB sent between processes", _comparison(results, on_dask, "sent_mb", ",.1f", "", lambda _: "")]
     if scaling := _scaling(results, compared):
         parts += ["### Ten times the futures", scaling]
     failed = [

@@ -78,6 +78,22 @@ class Processes(Memory):
     options = {"processes": True}  # noqa: RUF012
 
 
+class OnDask(Memory):
+    """The same workers as the peer Dask has."""
+
+    title = "mpreg_lab, on Dask"
+    most_nodes = 3
+    most_steps = 200
+
+    @contextmanager
+    def cluster(self, nodes: int) -> Iterator[None]:
+        from mpreg_lab import DaskCluster
+
+        with DaskCluster(nodes, processes=True, slots=1) as self.nodes:
+            self.nodes.register(increment)
+            yield
+
+
 # --- floors ---
 
 
@@ -280,7 +296,7 @@ class PipeFunc(Contender):
         return lambda: list(pipeline.run(wanted, kwargs={"start": 1}))
 
 
-OURS = (Memory, WebSockets, Processes)
+OURS = (Memory, WebSockets, Processes, OnDask)
 FLOORS = (Floor, Echo)
 PEERS = (ThreadPool, ProcessPool, Joblib, Dask, Ray, IPyParallel, PipeFunc)
 CONTENDERS: dict[str, type[Contender]] = {contender.__name__: contender for contender in (*OURS, *FLOORS, *PEERS)}

@@ -26,7 +26,7 @@ class Results(TypedDict):
 GROUPS = {
     "In one process": (["Memory"], ["Floor"], ["ThreadPool", "PipeFunc"]),
     "Between processes, or over sockets": (
-        ["WebSockets", "Processes"],
+        ["WebSockets", "Processes", "OnDask"],
         ["Echo"],
         ["ProcessPool", "Joblib", "Dask", "Ray", "IPyParallel"],
     ),

@@ -445,7 +445,7 @@ class BaseCluster(Executor, ABC):
 
     def _keep_token(self) -> None:
         nodes = dict.fromkeys((*self._launcher.entries, *self._launcher.alive))
-        self._token_file.write(handle.member.url for handle in nodes if handle.member.url)
+        self._token_file.write(handle.member.url for handle in nodes if handle.member.url.startswith("ws"))
 
     def _check_running(self) -> None:
         if not self.running:

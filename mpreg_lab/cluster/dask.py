@@ -2,66 +2,54 @@
 
 from __future__ import annotations
 
-import asyncio
-import weakref
-from collections.abc import Callable, Iterable
-from concurrent.futures import Future
-from contextlib import AsyncExitStack
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import partial
 from itertools import count
-from typing import Any, TypeVar, overload
+from os import PathLike
+from typing import TYPE_CHECKING, Any
 
-from msgspec.structs import replace
+import msgspec
 
-from mpreg_lab import runtime
-from mpreg_lab.client.aio import check_timeout, result_of_call, single_call
-from mpreg_lab.client.arguments import check_arguments
 from mpreg_lab.client.blocking import async_variant, hide_internal_frames
-from mpreg_lab.client.run import Run
-from mpreg_lab.client.sync import Client
-from mpreg_lab.errors import (
-    ClusterStoppedError,
-    FunctionError,
-    RunCancelledError,
-    RunTimeoutError,
-    WorkflowError,
-    require,
-)
-from mpreg_lab.loop_thread import LoopThread
-from mpreg_lab.node.executor import INTERNAL
-from mpreg_lab.node.functions import BUILTINS, describe, function_name
-from mpreg_lab.node.router import Router
-from mpreg_lab.protocol.copying import Memo, copied_arguments
-from mpreg_lab.protocol.messages import FunctionInfo, Member
-from mpreg_lab.protocol.payload import CannotTravelError, Payload
-from mpreg_lab.types import FunctionName, RunId, StepName
-from mpreg_lab.workflow.model import Workflow
-from mpreg_lab.workflow.names import normal_name
-from mpreg_lab.workflow.plan import DEFINE, SENT_FUNCTION, Plan, validate
+from mpreg_lab.errors import ClusterError, ClusterSpecError, UnknownNodeError, require
+from mpreg_lab.protocol.messages import Member
+from mpreg_lab.types import FunctionName, NodeName, Resource
+from mpreg_lab.view.cluster_status import ClusterStatus
+from mpreg_lab.workflow.plan import did_you_mean
 
-from .base_cluster import BaseCluster
-from .spec import node_specs, resource_names
-from .versions import FunctionVersions
+from .base_cluster import BaseCluster, open_store
+from .faults import Action, FaultLog, Faults, Kill, Pause, Restart, Resume
+from .launcher import CLIENT, ListenConfig, cluster_token
+from .spec import NodeSpec, check_name, memory_limit_bytes, node_spec, node_specs
 
-F = TypeVar("F", bound=Callable[..., Any])
+if TYPE_CHECKING:
+    from mpreg_lab.store import Store
+
+    from .dask_pool.launcher import DaskLauncher
+    from .dask_pool.local_workers import LocalWorkers
 
 _numbers = count(1)
+_WITHOUT_WORKERS = 16
+"""The number of calls that libraries submit at once before there are workers. With one, joblib would call it itself."""
 
 
 class DaskCluster(BaseCluster):
-    """A cluster that runs workflows on Dask distributed. Unlike LocalCluster, it has no futures, store or faults.
+    """A cluster whose steps run on Dask distributed. It is used like LocalCluster. See docs/dask.md.
 
     A step runs on a worker that has its resources, matched by the names in `dask worker --resources "gpu=1"`. Steps do
-    not consume resources. Results stay on the workers until they are requested. Workers need this package and the
-    libraries that the functions import. The functions themselves are sent as code.
+    not consume resources. Workers need the same version of Python, and the libraries that the functions import. They
+    receive this package if they lack it.
 
     Args:
-        where: The address of a scheduler (`"tcp://host:8786"`), or an object with a `scheduler_address`, such as
-            `distributed.LocalCluster`. To launch local workers, their number, or the resources of each by name, as for
-            LocalCluster.
+        where: The address of a scheduler (`"tcp://host:8786"`), a `distributed.Client`, or an object with a
+            `scheduler_address`, such as a `SLURMCluster`. To launch local workers, their number, or the resources of
+            each by name, as for LocalCluster.
         processes: Whether each launched worker runs in its own process.
         slots: The number of threads of each launched worker. None: 4, or the number of processors if that is larger.
-        security: A `distributed.security.Security`, for addresses that start with `tls://`.
+        security: A `distributed.Security`, for addresses that start with `tls://`. None: that of the object.
         name: A running cluster of the same name is stopped and replaced. None: a unique name is generated.
+        store: The folder in which runs are saved, as for LocalCluster. Workers need no access to it.
+        memory_limit: The memory of each launched worker, in bytes or as text such as "600MB". None: Dask chooses it.
 
     Raises:
         ConnectError: If nothing answers at the address.
@@ -69,6 +57,8 @@ class DaskCluster(BaseCluster):
 
     Use it in a `with` statement, or call `stop()`. Both only end the workers that this cluster has launched.
     """
+
+    _launcher: DaskLauncher
 
     @hide_internal_frames
     def __init__(
@@ -79,266 +69,183 @@ class DaskCluster(BaseCluster):
         slots: int | None = None,
         security: Any = None,
         name: str | None = None,
+        store: str | PathLike[str] | Store | None = None,
+        memory_limit: int | float | str | None = None,
     ) -> None:
         require("dask", "distributed", what="a DaskCluster")
-        from mpreg_lab.engine.dask import DaskEngine, launch
+        from .dask_pool.connection import scheduler_of
+        from .dask_pool.launcher import DaskLauncher, PoolWatch
+        from .dask_pool.local_workers import LocalWorkers
 
-        super().__init__(name if name is not None else f"dask-{next(_numbers)}")
-        address = where if isinstance(where, str) else getattr(where, "scheduler_address", None)
+        address, own_security = scheduler_of(where)
+        limit_bytes = None if memory_limit is None else memory_limit_bytes(memory_limit)
+        if address is not None and limit_bytes is not None:
+            raise ClusterSpecError("these workers were started elsewhere. Set their limit there: --memory-limit 4GB")
         specs = () if address is not None else node_specs(where, slots)
-        workers = [Member(spec.name, resources=tuple(sorted(spec.resources)), slots=spec.slots) for spec in specs]
-        self._functions: dict[FunctionName, FunctionInfo] = {}
-        self._router = Router(queues=True, undefined=DEFINE)
-        closing = AsyncExitStack()
+        specs = tuple(msgspec.structs.replace(spec, memory_limit_bytes=limit_bytes) for spec in specs)
+        if name is not None:
+            check_name(name, "the name of a cluster")
+        stored_runs = open_store(store)
+        super().__init__(name if name is not None else f"dask-{next(_numbers)}", stored_runs)
+        entry = NodeSpec(
+            NodeName(CLIENT),
+            slots=0,
+            cache=None if self.store is None else (str(self.store.cache.folder), self.store.max_bytes),
+            memory_limit_bytes=limit_bytes * len(specs) if limit_bytes and not processes else memory_limit_bytes(None),
+            store=None if self.store is None else str(self.store.folder),
+        )
+        listen = ListenConfig(cluster_token())
+        self._launcher = launcher = DaskLauncher(
+            self.cluster_id,
+            LocalWorkers(specs, processes=processes) if address is None else address,
+            entry,
+            listen=listen,
+            security=own_security if security is None else security,
+        )
+        self._fault_log = FaultLog(launcher)
+        self._where = where  # Dask closes a cluster object that is no longer referred to.
+        self._open(self._launch(), PoolWatch(self.name, launcher), listen, by_code=not launcher.by_reference)
 
-        async def begin() -> None:
-            scheduler = address
-            if scheduler is None:
-                own = await launch(workers, processes=processes)
-                closing.push_async_callback(own.close)
-                scheduler = own.scheduler_address
-            self._engine = DaskEngine(str(scheduler), self._router, security=security, on_change=self._update_router)
-            closing.push_async_callback(self._engine.close)
-            await self._engine.connect()
-
-        self._finalizer = weakref.finalize(self, _shut_down, self._loop, closing)
-        try:
-            self._loop.call(begin())
-        except BaseException:
-            self._finalizer()
-            raise
-        self._versions = FunctionVersions(by_code=not self._engine.here)
-        self._engine.register(SENT_FUNCTION, INTERNAL[SENT_FUNCTION])
-        for builtin in BUILTINS:
-            self.register(builtin)
-        self._clusters[self.name] = self
-        self._client = Client.__new__(Client)
-
-    status = _max_workers = _check_placement = _ipython_display_ = None  # type: ignore[assignment]
-
-    # --- the verbs of a client ---
-
-    @hide_internal_frames
-    def run(self, workflow: Workflow, *, timeout: float | None = None, check: bool = True) -> Run:
-        run = self.submit(workflow, timeout=timeout)
-        run.join()
-        return run.wait() if check else run
-
-    @hide_internal_frames
-    def submit(self, workflow: Workflow, *, timeout: float | None = None) -> Run:
-        """Start a workflow and return its run immediately. Use `run.wait()` or `await run` to wait for it.
-
-        Raises:
-            WorkflowError: If the workflow is invalid. Nothing was sent.
-        """
-        self._check_running()
-        return self._loop.call(self._submit(workflow, timeout), doing="submit()")
-
-    async def submit_async(self, workflow: Workflow, *, timeout: float | None = None) -> Run:
-        self._check_running()
-        return await asyncio.wrap_future(self._loop.spawn(self._submit(workflow, timeout)))
-
-    @hide_internal_frames
-    def call(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
-        run = self.run(single_call(function, args, kwargs), check=False)
-        run.print_output()
-        return run.wait().results[function]
-
-    async def call_async(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
-        return await result_of_call(await self.submit_async(single_call(function, args, kwargs)))
-
-    # --- functions ---
-
-    @overload
-    def function(self, function: F, /) -> F: ...
-    @overload
-    def function(self, /, *, resources: Iterable[str] | str = (), name: str | None = None) -> Callable[[F], F]: ...
-    def function(
-        self, function: F | None = None, /, *, resources: Iterable[str] | str = (), name: str | None = None
-    ) -> F | Callable[[F], F]:
-        """Decorator that registers a function on the workers that hold all these resources. See `register`."""
-
-        def decorate(function: F) -> F:
-            self.register(function, resources=resources, name=name)
-            return function
-
-        return decorate if function is None else decorate(function)
-
-    @hide_internal_frames
-    def register(
-        self, function: Callable[..., Any], *, resources: Iterable[str] | str = (), name: str | None = None
-    ) -> None:
-        """Register a function on the workers that hold all these resources, or on all workers.
-
-        It replaces a function of the same name. Workers that join later offer it too.
-
-        Raises:
-            FunctionError: If the object is not callable, has no name, or cannot be sent.
-        """
-        self._check_running()
-        info = describe(function, function_name(function, name), resource_names(resources, "a function"))
-        self._versions.forget(info.name)
-        self._loop.call(self._register(info, function), doing="register()")
-
-    @hide_internal_frames
-    def unregister(self, name: str) -> None:
-        """Remove a function from all workers. Does nothing if no worker has it."""
-        self._check_running()
-        self._loop.call(self._unregister(FunctionName(normal_name(name))), doing="unregister()")
-
-    # --- life ---
-
-    def __exit__(self, error: object, *_: object) -> None:
-        self.stop()
+    async def _launch(self) -> None:
+        self._launcher.registry = self._registry
+        await self._launcher.open()
 
     @property
     def nodes(self) -> dict[str, Member]:
-        """The workers by name."""
-        found = {}
-        for name, worker in self._engine.workers.items():
-            held = frozenset(worker.resources)
-            offered = tuple(info for info in tuple(self._functions.values()) if held.issuperset(info.resources))
-            found[str(name)] = replace(worker, functions=offered)
-        return found
+        """The present workers by name."""
+        return {str(member.name): member for member in self._launcher.members}
 
-    # --- awaitable on any loop ---
+    def status(self) -> ClusterStatus:
+        """Return the state of the workers. Their numbers of steps are those of this cluster, not of other programs."""
+        return self._watch.status()
 
-    register_async = async_variant(register)
-    unregister_async = async_variant(unregister)
+    # --- workers that this cluster has launched ---
 
-    # --- on the loop ---
+    @hide_internal_frames
+    def add(self, name: str, resources: Iterable[str] | str = ()) -> None:
+        """Add a worker, with the functions that its resources allow.
 
-    async def _submit(self, workflow: Workflow, timeout: float | None) -> Run:
-        plan = validate(workflow)
-        check_arguments(workflow.steps)
-        return await self._start(plan, timeout)
-
-    async def _start(
-        self,
-        plan: Plan,
-        timeout: float | None,
-        source: Run | None = None,
-        work: Any = None,
-        keep: tuple[StepName, ...] = (),
-    ) -> Run:
-        from mpreg_lab.engine.dask import DaskRun
-
-        check_timeout(timeout)
-        if plan.earlier:
-            raise WorkflowError(
-                "DaskCluster cannot use results of other runs by reference. Pass the value: run['step']"
+        Raises:
+            ClusterError: If the workers were started elsewhere. This also holds for the following methods.
+            ClusterSpecError: If there is a worker of that name.
+        """
+        own = self._own()
+        if name in own.specs:
+            raise ClusterSpecError(
+                f"there is already a worker {name!r}. If it has ended, restart it: cluster.restart({name!r})"
             )
-        names = {step.function for step in plan.workflow.steps}
-        for name, function in self._versions.missing(names).items():
-            await self._register(describe(function, name), function)
-            self._versions.follow(name)
-        for known, function in self._versions.changed(names).items():
-            await self._register(describe(function, known, self._functions[known].resources), function)
-        for step in plan.workflow.steps:
-            if step.wait_for_s is None and step.name not in keep:
-                self._router.check(step, len(step.args), tuple(step.kwargs))
-        run_id = RunId(runtime.token_hex(8))
-        # Capture the arguments now, because the caller may modify them before a worker receives them.
-        memo: Memo = {}
-        now = [
-            replace(s, args=args, kwargs=kwargs)
-            for s in plan.workflow.steps
-            for args, kwargs in [copied_arguments(s.args, s.kwargs, memo)]
-        ]
-        owner = _Owner(self, self._loop)
-        run = Run(run_id, plan, owner, timeout=timeout)
-        owner.work = DaskRun(
-            self._engine,
-            replace(plan, workflow=replace(plan.workflow, steps=tuple(now))),
-            run_id,
-            run.record,
-            ended=run.finish,
-            source=work,
-            keep=keep,
-        )
-        owner.work.start()
-        if timeout is not None:
-            owner.work.driver.limit(timeout, lambda: RunTimeoutError(f"the run took longer than {timeout:g} s"))
-        return run
+        like = next(iter(own.specs.values()))
+        named = node_spec(name, resources, like.slots)
+        spec = msgspec.structs.replace(like, name=named.name, resources=named.resources)
+        self._change(name, partial(own.start, spec), is_present=True, doing="add()")
 
-    async def _register(self, info: FunctionInfo, function: Callable[..., Any]) -> None:
-        try:
-            self._engine.register(info.name, function)
-        except CannotTravelError as exc:
-            raise FunctionError(
-                f"function {info.name!r} cannot be sent to the workers: it uses {exc.culprit}. "
-                "Create it inside the function"
-            ) from None
-        self._functions[info.name] = info
-        self._versions.note(info.name, function)
-        self._update_router()
+    @hide_internal_frames
+    def stop_node(self, name: str) -> None:
+        """Retire a worker: its results move to others, and its running steps are lost. `restart` starts it again."""
+        self._change(name, partial(self._own(name).stop, name), is_present=False, doing="stop_node()")
 
-    async def _unregister(self, name: FunctionName) -> None:
-        self._engine.unregister(name)
-        self._functions.pop(name, None)
-        self._versions.forget(name)
-        self._update_router()
+    @hide_internal_frames
+    def kill(self, name: str) -> None:
+        """Stop a worker as a crash would. `restart` starts it again."""
+        self._change(name, partial(self._own(name).kill, name), Kill(name), is_present=False, doing="kill()")
 
-    def _update_router(self) -> None:
-        nodes = self.nodes
-        for name in self._router.nodes:
-            if name not in nodes:
-                self._router.remove(name)
-        for member in nodes.values():
-            self._router.update(member)
+    @hide_internal_frames
+    def restart(self, name: str) -> None:
+        """Start a worker again, with its resources and functions. A running worker is stopped first."""
+        own = self._own(name, has_to_live=False)
+        if not own.has_ended(name):
+            self.stop_node(name)
+        self._change(name, partial(own.start, own.specs[name]), Restart(name), is_present=True, doing="restart()")
 
-    def _check_running(self) -> None:
-        if not self.running:
-            raise ClusterStoppedError(f"cluster {self.name!r} was stopped. Create another one: DaskCluster(...)")
+    @hide_internal_frames
+    def pause(self, name: str) -> None:
+        """Suspend a worker that has a process of its own (SIGSTOP). Dask gives it up after five minutes."""
+        self._own(name).pause(name)
+        self._change(name, None, Pause(name), is_present=True, doing="pause()")
 
+    @hide_internal_frames
+    def resume(self, name: str) -> None:
+        """Resume a paused worker. Nothing happens if it was not paused."""
+        self._own(name).resume(name)
+        self._change(name, None, Resume(name), is_present=True, doing="resume()")
 
-def running_dask_clusters() -> tuple[DaskCluster, ...]:
-    """Return the running Dask clusters of this process, newest last."""
-    return tuple(cluster for cluster in list(DaskCluster._clusters.values()) if cluster.running)
-
-
-class _Owner:
-    """Connects a Run with its execution on Dask. Implements Owner.
-
-    Attributes:
-        work: The DaskRun.
-    """
-
-    work: Any
-
-    def __init__(self, cluster: DaskCluster, loop: LoopThread) -> None:
-        self._cluster = weakref.ref(cluster)
-        self._loop = loop
+    @hide_internal_frames
+    def log(self, name: str) -> str:
+        """The last lines that Dask has logged on a worker. Raises UnknownNodeError if it is not present."""
+        self._check_running()
+        if (worker := self._launcher.worker(name)) is None:
+            raise _unknown(name, self.nodes)
+        return self._loop.call(self._launcher.log(worker), doing="log()")
 
     @property
-    def here(self) -> bool:
-        return self._loop.here
+    def faults(self) -> Faults:
+        """Kills, pauses and restarts workers: `cluster.faults.kill("a")`. Faults on links need a LocalCluster."""
+        return _WorkerFaults(self, self._loop, self._fault_log)
 
-    def call_soon(self, function: Callable[[], object]) -> None:
-        self._loop.call_soon(function)
+    add_async = async_variant(add)
+    stop_node_async = async_variant(stop_node)
+    kill_async = async_variant(kill)
+    restart_async = async_variant(restart)
+    pause_async = async_variant(pause)
+    resume_async = async_variant(resume)
+    log_async = async_variant(log)
 
-    def cancel(self, run: RunId) -> None:
-        self._loop.call_soon(self.work.driver.cancel, RunCancelledError("the run was cancelled"))
+    def _own(self, name: str | None = None, *, has_to_live: bool = True) -> LocalWorkers:
+        """Return the launched workers, after checking that one of them has this name."""
+        self._check_running()
+        own = self._launcher.own
+        if own is None:
+            raise ClusterError(
+                "the workers of this DaskCluster were started elsewhere. Change them there, such as with the `scale` "
+                "method of their Dask cluster"
+            )
+        if name is not None and name not in own.specs:
+            raise _unknown(name, own.specs)
+        if name is not None and has_to_live and own.has_ended(name):
+            raise UnknownNodeError(f"worker {name!r} has ended. Restart it: cluster.restart({name!r})")
+        return own
 
-    def fetch(self, run: RunId, step: StepName) -> Future[Payload]:
-        if not self._loop.alive:
-            raise ClusterStoppedError(f"the result of {step!r} is no longer available, because the cluster was stopped")
-        return self._loop.spawn(self.work.fetch(step))
+    def _change(
+        self,
+        name: str,
+        act: Callable[[], Awaitable[None]] | None,
+        fault: Action | None = None,
+        *,
+        is_present: bool,
+        doing: str,
+    ) -> None:
+        async def change() -> None:
+            if fault is not None:
+                await self._fault_log.record(fault)
+            if act is not None:
+                await act()
+            await self._launcher.settled(name, is_present=is_present)
 
-    def function(self, name: FunctionName) -> Callable[..., Any] | None:
-        cluster = self._cluster()
-        return None if cluster is None else cluster._versions.latest(name)
+        self._loop.call(change(), doing=doing)
 
-    def rerun(self, plan: Plan, timeout: float | None) -> Future[Run]:
-        cluster = self._cluster()
-        if cluster is None or not cluster.running:
-            raise ClusterStoppedError("the cluster of this run was stopped. Run the workflow on another cluster")
-        source = next((run for run, _ in plan.earlier.values()), None)
-        again = cluster._start(replace(plan, earlier={}), timeout, source, self.work, tuple(plan.earlier))
-        return self._loop.spawn(again)
+    # --- for BaseCluster ---
+
+    @property
+    def _max_workers(self) -> int:
+        return sum(member.slots for member in self._launcher.members) or _WITHOUT_WORKERS
+
+    def _check_placement(self, function: FunctionName, held: frozenset[Resource], only: frozenset[str] | None) -> None:
+        """Accept all resources, because workers that hold them may join later."""
+        present = self.nodes
+        for name in sorted((only or frozenset()) - present.keys()) if present else ():
+            raise _unknown(name, present)
 
 
-def _shut_down(loop: LoopThread, closing: AsyncExitStack) -> None:
-    if loop.alive:
-        loop.call(closing.aclose())
-        loop.stop()
+class _WorkerFaults(Faults):
+    """Faults on workers, but not on links."""
+
+    def do(self, action: Action) -> None:
+        if not isinstance(action, Kill | Restart | Pause | Resume):
+            raise ClusterError("faults on links need a LocalCluster, because Dask makes its own connections")
+        super().do(action)
+
+    do_async = async_variant(do)
+
+
+def _unknown(name: str, known: Collection[str]) -> UnknownNodeError:
+    return UnknownNodeError(f"there is no worker {name!r}. " + did_you_mean(str(name), known, "Workers: "))

@@ -43,6 +43,7 @@ class FunctionRegistry:
     """
 
     def __init__(self, launcher: Launcher, loop: LoopThread, *, by_code: bool) -> None:
+        self.by_code = by_code
         self._launcher = launcher
         self._loop = loop
         self._registering = runtime.Lock()
@@ -57,6 +58,11 @@ class FunctionRegistry:
         self._is_busy: Callable[[FunctionName], bool] = lambda name: any(client.uses(name) for client in tuple(clients))
         self._shared = SharedState(launcher, self._is_busy, self._versions.outdate) if by_code else None
         self._late = LateVariables()
+
+    @property
+    def placed(self) -> Mapping[FunctionName, Registration]:
+        """The registered functions."""
+        return self._placed
 
     def offered(self, function: Function, *, waits: bool) -> FunctionName | Function:
         name = self._name_of(function)

@@ -39,8 +39,7 @@ from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import ParameterValue
 from mpreg_lab.workflow.parameters import arguments_of, candidate_of
 
-from .local import LocalCluster, find_cluster
-from .processes import ProcessLauncher
+from .local import Launched, find_cluster
 
 Task = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 
@@ -65,7 +64,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
     default_n_jobs = -1
     supports_retrieve_callback = True
 
-    def __init__(self, cluster: LocalCluster | str | None = None, nesting_level: int | None = None) -> None:
+    def __init__(self, cluster: Launched | str | None = None, nesting_level: int | None = None) -> None:
         super().__init__(nesting_level=nesting_level)
         self._chosen = cluster
         self._calls = _Calls()
@@ -88,7 +87,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         *,
         n_jobs: int,
         parallel: Any,
-        cluster: LocalCluster | str | None = None,
+        cluster: Launched | str | None = None,
         max_nbytes: int | None = None,
         initializer: object = None,
         **_: object,
@@ -100,8 +99,8 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             # This backend can belong to a `parallel_config`, which other Parallel objects use as well.
             raise FallbackToBackend(MpregBackend(cluster, self.nesting_level))
         # Tracebacks and runs can refer to this backend for longer than the cluster is needed.
-        self._cluster: LocalCluster = proxy(self._find())
-        self._remote = isinstance(self._cluster._launcher, ProcessLauncher)
+        self._cluster: Launched = proxy(self._find())
+        self._remote = self._cluster._registry.by_code
         self._max_nbytes = float("inf") if max_nbytes is None else max_nbytes
         self.parallel = parallel
         jobs = self.effective_n_jobs(n_jobs)
@@ -240,7 +239,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             yield
 
     @staticmethod
-    def _is_nested(cluster: LocalCluster | str | None) -> bool:
+    def _is_nested(cluster: Launched | str | None) -> bool:
         """Whether the caller is a task, or a step or pool worker in a process that has not launched the cluster."""
         if _in_task.get():
             return True
@@ -250,13 +249,13 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             if not current_process().daemon:
                 return False
         try:
-            found = cluster if isinstance(cluster, LocalCluster) else find_cluster(cluster)
+            found = cluster if isinstance(cluster, Launched) else find_cluster(cluster)
         except MpregError:
             return True
         return current_process().daemon and not found._loop.alive  # A fork copies the cluster without its threads.
 
-    def _find(self) -> LocalCluster:
-        return self._chosen if isinstance(self._chosen, LocalCluster) else find_cluster(self._chosen)
+    def _find(self) -> Launched:
+        return self._chosen if isinstance(self._chosen, Launched) else find_cluster(self._chosen)
 
 
 class _Calls:

@@ -121,6 +121,12 @@ class SharedState:
             with suppress(AttributeError, KeyError, ImportError):  # It was deleted.
                 places[place] = content_at(place, read) if place.module in sys.modules else _UNKNOWN
                 if places[place] != known:  # The nodes now differ from each other.
+                    if (
+                        known != _UNKNOWN
+                        and not self._launcher.alive
+                        and any(map(self._is_busy, self._users.get(place, ())))
+                    ):
+                        warn_of_change(str(place))  # The steps have waited for the first node.
                     self._places[place] = _UNKNOWN
                     self._current.clear()
         known_places = {place: content for place, content in places.items() if content != _UNKNOWN}

@@ -1,1 +1,1 @@
-"""The execution of workflows: inline, on Dask, and the parts that are shared with the cluster."""
+"""The execution of workflows: inline, and the parts that are shared with the cluster."""

@@ -104,6 +104,9 @@ class Cache:
 
     Attributes:
         history: For the runs that this node coordinates.
+        serves_folder: Whether it reads and writes the folder for workers that have no access to it.
+        limit_bytes: The size of the largest result that can be cached.
+        answer_s: See ANSWER_S.
     """
 
     def __init__(
@@ -116,6 +119,9 @@ class Cache:
         self._loop = asyncio.get_running_loop()
         self._results = KeptResults()
         self.history = StepHistory(folder)
+        self.serves_folder = False
+        self.limit_bytes = _LARGEST_BYTES if folder is None else max(_LARGEST_BYTES, folder.max_bytes)
+        self.answer_s = ANSWER_S
         if folder is not None:
             keep_digests_in(folder.folder)
 
@@ -154,7 +160,7 @@ class Cache:
 
     async def _ask(self, node: NodeName, message: Recall | Claim) -> object:
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(self.answer_s):
                 return await self._peers.ask(node, message)
         except (MpregError, TimeoutError):
             return None
@@ -167,16 +173,18 @@ class Cache:
             asking.close()
             return None
         with contextlib.suppress(TimeoutError, concurrent.futures.CancelledError):
-            return reply.result(2 * ANSWER_S)
+            return reply.result(2 * self.answer_s)
         return None
 
     def keep(self, key: str, packed: Packed) -> str | None:
         """Cache an encoded result. Return why that is not possible, or None."""
         head, buffers = packed
         size_bytes, folder = len(head) + sum(map(len, buffers)), self._folder
-        limit_bytes = _LARGEST_BYTES if folder is None else max(_LARGEST_BYTES, folder.max_bytes)
+        limit_bytes = self.limit_bytes
         if size_bytes > limit_bytes:
-            advice = ". A cluster with a store has no such limit" if folder is None else ""
+            advice = (
+                ". A cluster with a store has no such limit" if limit_bytes == _LARGEST_BYTES and folder is None else ""
+            )
             return (
                 f"its result has {size_bytes / (1 << 20):,.1f} MiB, and the limit is {limit_bytes >> 20:,} MiB{advice}"
             )
@@ -217,13 +225,23 @@ class Cache:
 
     def _on_recall(self, peer: Peer, message: Recall) -> None:
         packed = self._results.get(message.key, runtime.monotonic(), message.ttl_s)
-        peer.post(Recalled(message.u, None if packed is None else Payload.packed(*packed)))
+        if self.serves_folder:
+            self._background.reply(peer, message.u, self._recalled_from_folder(message, packed))
+        else:
+            peer.post(Recalled(message.u, None if packed is None else Payload.packed(*packed)))
+
+    async def _recalled_from_folder(self, message: Recall, packed: Packed | None) -> Recalled:
+        if packed is None and self._folder is not None:
+            packed = await asyncio.to_thread(self._folder.read, message.key, message.ttl_s)
+        return Recalled(message.u, None if packed is None else Payload.packed(*packed))
 
     def _on_claim(self, peer: Peer, message: Claim) -> None:
         peer.post(self.history.claim(message))
 
     def _on_keep(self, _: Peer, message: Keep) -> None:
         self._results.put(message.key, message.value.pack(), runtime.monotonic())
+        if self.serves_folder and self._folder is not None:
+            self._folder.put(message.key, message.value.pack())  # Now, so that it is written when its step has ended.
 
     def _on_clear_cache(self, peer: Peer, message: ClearCache) -> None:
         self._background.reply(peer, message.u, self._cleared(message))

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
-from collections.abc import Callable, Mapping
-from contextvars import Context
+from collections.abc import Callable, Mapping, Sequence
+from contextvars import Context, ContextVar
 from typing import Any
 
 from mpreg_lab import runtime
@@ -72,6 +72,8 @@ class Caller:
 
     Attributes:
         interrupts: Whether cancelled sync functions are interrupted with a KeyboardInterrupt.
+        checks_results: Whether a result that cannot be pickled fails its step although it stays in this process.
+        variables: Context variables that all steps have, with their values.
         process_state: None: the process belongs to the user, and keeps the changes that steps make to it.
     """
 
@@ -86,6 +88,8 @@ class Caller:
         memory: Memory,
     ) -> None:
         self.interrupts = False
+        self.checks_results = True
+        self.variables: Sequence[tuple[ContextVar[Any], Any]] = ()
         self.process_state: ProcessState | None = None
         self._process = os.getpid()  # A function can fork it.
         self._changed_variables = ChangedVariables()
@@ -171,6 +175,8 @@ class Caller:
             modules.use_settings(job.settings)
             self.process_state.begin((job.run, call.step, call.attempt), context.pandas)
         variables = context.enter()
+        for variable, value in self.variables:
+            variables.run(variable.set, value)
         variables.run(enter_step, job.run, call.step, call.attempt, self._node, printed)
         variables.run(capture_with, printed)
         return variables
@@ -226,7 +232,7 @@ class Caller:
         payload: Payload | None
         payload = result = Payload(value)
         try:
-            if type(value) not in _PLAIN:
+            if type(value) not in _PLAIN and self.checks_results:
                 check_serialisable(value, "its result")
             if cached is not None:
                 payload.fingerprint()  # Now, so that it travels with the result.

@@ -41,7 +41,7 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.transport.single_call import SingleCall
-from mpreg_lab.types import NodeName, RunId
+from mpreg_lab.types import NodeName, RunId, StepName
 from mpreg_lab.workflow.model import Ref, follow
 from mpreg_lab.workflow.plan import Plan, make_plan
 from mpreg_lab.workflow.record import FaultNote, RunRecord, lasting
@@ -235,6 +235,12 @@ class ClientRuns:
             for served in list(self._served.values()):
                 served.run.lost(name, unsent, reason, is_member=is_member)
             self._single.lost(name, unsent, reason)
+
+    def lose_results(self, places: Collection[tuple[RunId, StepName]]) -> None:
+        """Handle the loss of results that the POOL had, given by their runs and steps. It reports its calls itself."""
+        with self._lock:
+            for served in list(self._served.values()):
+                served.run.lose_results(places)
 
     def closed(self, peer: Peer) -> None:
         """Handle the end of a connection. If it was lost, kept runs wait for their client. Others are cancelled."""

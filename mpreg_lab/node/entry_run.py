@@ -26,7 +26,7 @@ from mpreg_lab.protocol.messages import (
     Supply,
 )
 from mpreg_lab.protocol.payload import Payload
-from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.types import POOL, NodeName, RunId, StepName
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse
 from mpreg_lab.workflow.record import FaultNote, RunRecord, StepStatus
@@ -278,6 +278,11 @@ class EntryRun:
             chains = (chain for calls in unsent if calls.run == self.id for chain in calls.chains)
             keys = frozenset(call.key for chain in chains for call in chain.calls)
             self._driver.feed([Lost(self._driver.now_s, node, keys, frozenset(lost), reason)])
+
+    def lose_results(self, places: Collection[tuple[RunId, StepName]]) -> None:
+        """See `ClientRuns.lose_results`."""
+        if lost := self._results.lose_some(POOL, places):
+            self._driver.feed([Lost(self._driver.now_s, NodeName(""), results=frozenset(lost))])
 
     def take_outcomes(self, reported: Iterable[tuple[NodeName, Sequence[Outcome]]]) -> None:
         """Process the outcomes of calls, each with the node that has executed the call."""

@@ -32,13 +32,11 @@ from mpreg_lab.step_context import cancel_started, enter_step
 from mpreg_lab.types import FunctionName, NodeName, RunId
 
 from .cache import Cache
-from .caller import INTERNAL, Caller, attempt_of
+from .caller import Caller, attempt_of
 from .dispatcher import TICK_S, Dispatcher
 from .functions import Function
 from .jobs import Job, JobsByRun, Report
 from .state_lock import StateLock
-
-__all__ = ["INTERNAL", "MAX_CHAINS", "Executor", "FindFunction"]
 
 MAX_CHAINS = 100_000
 """The maximum number of chains on a node. It suffices for the largest workflows, and takes some hundred megabytes."""

@@ -77,7 +77,7 @@ _SCHEMES = ("ws://", "wss://")
 
 
 class MpregPeers:
-    """The MPREG nodes that one node knows. Must be used on the loop of the node.
+    """The MPREG nodes that one node knows. Must be used on the loop of the node. Implements Workers.
 
     Args:
         begin_run: See `ClientRuns.begin`.
@@ -262,21 +262,24 @@ class MpregPeers:
 
     # --- calls to MPREG nodes ---
 
-    def send_calls(self, name: NodeName, calls: Calls, values: dict[StepName, Payload], report: Report) -> None:
-        """Execute calls on an MPREG node.
+    def send_calls(self, node: NodeName, message: Calls, report: Report) -> None:
+        """Execute calls on an MPREG node. Their inputs and results are on this node."""
+        to, values = self._available[node], self._calls.values.update(message)
+        to.reports[message.run] = report
+        jobs = [Job(message.run, chain.calls, values, pack=False) for chain in message.chains]
+        self._calls.submit(message, jobs, to.executor)
 
-        Args:
-            values: The results of the run that are on this node. The results of the calls are added.
-        """
-        to = self._available[name]
-        to.reports[calls.run] = report
-        jobs = [Job(calls.run, chain.calls, values, pack=False) for chain in calls.chains]
-        self._calls.submit(calls, jobs, to.executor)
-
-    def cancel(self, message: CancelCalls) -> None:
+    def cancel_calls(self, node: NodeName, message: CancelCalls) -> None:
         """Discard the results of these calls. An MPREG node cannot cancel them."""
-        for calling in self._available.values():
-            calling.executor.cancel(message.run, frozenset(message.keys))
+        self._available[node].executor.cancel(message.run, frozenset(message.keys))
+
+    async def fetch(self, node: NodeName, run: RunId, step: StepName) -> Payload:
+        """Return a result. This node has it, because MPREG nodes keep none."""
+        return self._calls.held(run, step)
+
+    def discard(self, run: RunId) -> None:
+        """Discard the inputs and results of a run."""
+        self._calls.forget(run)
 
     # --- for MpregServers ---
 

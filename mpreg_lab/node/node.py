@@ -51,6 +51,7 @@ from .router import Router
 from .sender import Neighbours, Sender
 from .state_lock import StateLock
 from .watchers import Watchers
+from .workers import Workers
 
 if TYPE_CHECKING:
     from mpreg_lab.store import CacheFolder
@@ -82,6 +83,7 @@ class Node:
         run_observers: Called for runs of clients that do not share their record with this node.
         neighbours: The nodes of this process, and their network, if steps can be passed to them without messages.
         memory: Counts the results of all nodes in this process. None: the node has its own, without a limit.
+        make_router: Receives the lock, and returns the router.
 
     Attributes:
         peers: The other nodes of the cluster.
@@ -111,6 +113,7 @@ class Node:
         run_observers: Iterable[RunObserver] = (),
         neighbours: Neighbours | None = None,
         memory: Memory | None = None,
+        make_router: Callable[..., Router] = Router,
     ) -> None:
         node_loops.add(asyncio.get_running_loop())
         self.name = name
@@ -120,7 +123,7 @@ class Node:
         """The processor time for loading its functions, and the libraries that they use."""
         self.dispatcher = dispatcher or Dispatcher(WorkerThreads(), StateLock())
         self._lock = self.dispatcher.lock
-        self.router = Router(lock=self._lock)
+        self.router = make_router(lock=self._lock)
         self.background = Background()
         self.memory = memory or Memory()
         generation = runtime.time_ns() // 1000
@@ -210,8 +213,13 @@ class Node:
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """All members of the cluster, as this node sees it. MPREG nodes come last."""
-        return self.peers.own_members + self.mpreg.members
+        """All members of the cluster, as this node sees it. Those of `Workers` come last."""
+        return sum((workers.members for workers in self.sender.workers), self.peers.own_members)
+
+    def attach(self, pool: Workers) -> None:
+        """Let a pool execute the steps that the router gives to it. This node keeps the cache for its workers."""
+        self.sender.workers.append(pool)
+        self._cache.serves_folder = True
 
     def accept(self, connection: Connection) -> None:
         """Serve a connection from a client or another node."""

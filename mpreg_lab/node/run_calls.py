@@ -27,7 +27,7 @@ from mpreg_lab.protocol.messages import (
     is_mpreg_server,
 )
 from mpreg_lab.protocol.payload import Payload
-from mpreg_lab.types import FunctionName, NodeName, StepName
+from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
 from mpreg_lab.workflow.model import Step, references
 from mpreg_lab.workflow.scheduler import (
     Abort,
@@ -159,8 +159,15 @@ class RunCalls:
                 self._sent_steps[piece.key] = sent
                 calls.append(self._call(piece, self._add_values(message, piece.key, node, made)))
                 made.add(piece.key)
-            chains.append(Chain(tuple(calls)))
+            chains.append(self._chain_for_pool(item.step, calls) if node == POOL else Chain(tuple(calls)))
         self._values.send(node, message, tuple(chains))
+
+    def _chain_for_pool(self, first: Step, calls: list[Call]) -> Chain:
+        """Return a chain with all that a pool needs to choose its worker."""
+        keys, shared_by = {call.key for call in calls}, self._results.shared_by
+        names = [self._name(need) for call in calls for need in self._rows.needs[call.key] if need not in keys]
+        names += [shared.name for call in calls for shared in shared_by.get(call.key, ())]
+        return Chain(tuple(calls), tuple(dict.fromkeys(names)), tuple(first.resources), first.node)
 
     def _call(self, piece: Execute, fetches: tuple[StepName, ...] = ()) -> Call:
         key, step = piece.key, piece.step
@@ -284,7 +291,7 @@ class RunCalls:
         key, attempt = outcome.key, outcome.attempt
         match outcome:
             case CallStarted():
-                return Began(now_s, key, attempt, now_s)
+                return Began(now_s, key, attempt, now_s, outcome.worker)
             case CallReported():
                 return Reported(now_s, key, attempt, outcome.printed, outcome.progress)
             case CallWaiting():
@@ -316,6 +323,7 @@ class RunCalls:
         If the node received items of a list, the size is the average of those that the steps use.
         """
         scheduler, dependents = self._scheduler, self._rows.dependents
+        node = (scheduler.node_of(key) or node) if node == POOL else node
         size_bytes = self._arguments[key].packed_bytes
         size_bytes += sum(shared.value.packed_bytes for shared in self._results.shared_by.get(key, ()))
         for need in self._rows.needs[key]:

@@ -40,8 +40,8 @@ from .cluster_peers import ClusterPeers
 from .connections import FIRST_PAUSE_S, LONGEST_PAUSE_S
 from .dispatcher import Dispatcher
 from .jobs import Job
-from .mpreg_peers import MpregPeers
 from .router import Router
+from .workers import Workers
 
 _STUCK_S = 0.15
 """How long to wait for a cancelled call to end by itself."""
@@ -72,7 +72,7 @@ Neighbours = tuple[Mapping[NodeName, Neighbour], Network]
 
 
 class Sender:
-    """Reaches the nodes that execute steps: this one, those of its process, other members, and MPREG nodes.
+    """Reaches the nodes that execute steps: this one, those of its process, other members, and `Workers`.
 
     Args:
         neighbours: None: steps cannot be passed on without messages.
@@ -81,6 +81,7 @@ class Sender:
     Attributes:
         name: The name of this node.
         runs: Receives the outcomes. It must be set before the first call is sent.
+        workers: The workers that are not nodes of this package.
         is_brief: See `Dispatcher.is_brief`.
         open_since_s: See `ClusterPeers.open_since_s`.
         restart_to_cancel: Called with the name of a node on which cancelled calls are still running.
@@ -92,7 +93,7 @@ class Sender:
         self,
         calls: NodeCalls,
         peers: ClusterPeers,
-        mpreg: MpregPeers,
+        mpreg: Workers,
         *,
         router: Router,
         dispatcher: Dispatcher,
@@ -104,9 +105,9 @@ class Sender:
         self.is_brief = dispatcher.is_brief
         self.open_since_s = peers.open_since_s
         self.restart_to_cancel: Callable[[NodeName], Awaitable[None]] | None = None
+        self.workers = [mpreg]
         self._calls = calls
         self._peers = peers
-        self._mpreg = mpreg
         self._router = router
         self._lock = dispatcher.lock
         self._background = background
@@ -116,7 +117,11 @@ class Sender:
     def send_calls(self, node: NodeName, message: Calls | CancelCalls) -> None:
         """Send calls to a node, which can be this one, or cancel them. The caller holds the lock."""
         if node != self.name:
-            if isinstance(message, CancelCalls) and self.restart_to_cancel is not None and node not in self._mpreg:
+            if (
+                isinstance(message, CancelCalls)
+                and self.restart_to_cancel is not None
+                and self._workers_of(node) is None
+            ):
                 # Immediately, so that the next step does not have to wait for the cancelled call.
                 self._router.hold(node)
             self._lock.send(partial(self._post, node, message), partial(self._peers.deliver, node, message))
@@ -172,20 +177,21 @@ class Sender:
             self._calls.executor.cancel(message.run, message.keys)
         return True
 
-    def _post(self, node: NodeName, message: Calls | CancelCalls) -> None:
-        if node in self._mpreg:
-            self._post_to_mpreg(node, message)
-            return
-        self._peers.post(node, message)
-        if isinstance(message, CancelCalls) and self.restart_to_cancel is not None:
-            self._background.spawn(self._end_cancelled_calls(node, message, self.restart_to_cancel))
+    def _workers_of(self, node: NodeName) -> Workers | None:
+        for workers in self.workers:
+            if node in workers:
+                return workers
+        return None
 
-    def _post_to_mpreg(self, node: NodeName, message: Calls | CancelCalls) -> None:
-        if isinstance(message, CancelCalls):
-            self._mpreg.cancel(message)
-            return
-        values = self._calls.values.update(message)
-        self._mpreg.send_calls(node, message, values, self._reporter(message.run, node))
+    def _post(self, node: NodeName, message: Calls | CancelCalls) -> None:
+        if (workers := self._workers_of(node)) is None:
+            self._peers.post(node, message)
+            if isinstance(message, CancelCalls) and self.restart_to_cancel is not None:
+                self._background.spawn(self._end_cancelled_calls(node, message, self.restart_to_cancel))
+        elif isinstance(message, CancelCalls):
+            workers.cancel_calls(node, message)
+        else:
+            workers.send_calls(node, message, self._reporter(message.run, node))
 
     async def _end_cancelled_calls(
         self, node: NodeName, cancelled: CancelCalls, restart_to_cancel: Callable[[NodeName], Awaitable[None]]
@@ -212,6 +218,8 @@ class Sender:
         """Fetch a result, or a dict of some of its items, from the node that stores it."""
         if node == self.name:
             return self._calls.held(run, step)
+        if (workers := self._workers_of(node)) is not None:
+            return await workers.fetch(node, run, step)
         try:
             reply = await self._ask_for(node, Fetch(_unique(), run, step, items))
         except MpregError:
@@ -243,7 +251,13 @@ class Sender:
         for node in nodes:
             if node != self.name:
                 forget = Forget(run)
-                self._lock.send(partial(self._peers.tell, node, forget), partial(self._peers.deliver, node, forget))
+                self._lock.send(partial(self._forget_on, node, forget), partial(self._peers.deliver, node, forget))
+
+    def _forget_on(self, node: NodeName, forget: Forget) -> None:
+        if (workers := self._workers_of(node)) is None:
+            self._peers.tell(node, forget)
+        else:
+            workers.discard(forget.run)
 
     def _may_leave_process(self, run: RunId) -> bool:
         """Whether results of a run may leave this process, either to its client or to another node."""

@@ -13,6 +13,7 @@ from mpreg_lab.protocol.messages import (
     CallHandedBack,
     CallReturned,
     Calls,
+    CallStarted,
     CallWaiting,
     CancelCalls,
     Chain,
@@ -74,6 +75,8 @@ class SingleCalls:
         for outcome in outcomes:
             if isinstance(outcome, CallWaiting):
                 self._lend_slot(call, waits=outcome.waiting)
+            elif isinstance(outcome, CallStarted):
+                call.node = outcome.worker or call.node
             elif isinstance(outcome, CallHandedBack):
                 self._end(call, None)
                 self._router.overtaxed(node)

@@ -11,7 +11,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
 from mpreg_lab.client.frontend import Watchable
-from mpreg_lab.cluster.local import LocalCluster
+from mpreg_lab.cluster.local import Launched
 from mpreg_lab.errors import ClusterStoppedError, MpregError
 from mpreg_lab.view.cluster import ActionProgress, ActionRequest, cluster_html, cluster_text
 from mpreg_lab.view.cluster_status import ClusterStatus, NodeState
@@ -179,7 +179,7 @@ class ClusterFeed:
 
     def _do(self, order: ActionRequest) -> None:
         cluster = self._cluster()
-        if not isinstance(cluster, LocalCluster):
+        if not isinstance(cluster, Launched):
             raise ClusterStoppedError("this cluster has stopped or was started elsewhere, so it is read-only here")
         act = _ACTIONS.get(order.verb)
         if act is None:
@@ -190,7 +190,7 @@ class ClusterFeed:
 _SLOW_S = 0.2
 _DROPPED = 0.1
 
-_ACTIONS: dict[str, Callable[[LocalCluster, ActionRequest], None]] = {
+_ACTIONS: dict[str, Callable[[Launched, ActionRequest], None]] = {
     "add": lambda cluster, order: cluster.add(order.node, order.resources),
     "kill": lambda cluster, order: cluster.faults.kill(order.node),
     "stop": lambda cluster, order: cluster.stop_node(order.node),

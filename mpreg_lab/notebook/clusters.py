@@ -11,8 +11,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.client.history import Runs, SavedRun
 from mpreg_lab.client.sync import Client
-from mpreg_lab.cluster.dask import DaskCluster, running_dask_clusters
-from mpreg_lab.cluster.local import LocalCluster, find_cluster, running_clusters
+from mpreg_lab.cluster.local import Launched, LocalCluster, find_cluster, running_clusters
 from mpreg_lab.errors import MagicError
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.workflow.names import normal_name
@@ -20,7 +19,7 @@ from mpreg_lab.workflow.plan import did_you_mean
 
 from . import settings
 
-AnyCluster = LocalCluster | Client | DaskCluster
+AnyCluster = Launched | Client
 """All clusters that accept workflows from a cell."""
 
 
@@ -45,35 +44,29 @@ class Notebook(NamedTuple):
         """Return the cluster with this variable or name. None: the default."""
         wanted = wanted or settings.current.cluster
         named = self.names.get(normal_name(wanted)) if wanted else None
-        if isinstance(named, (LocalCluster, Client, DaskCluster)):
+        if isinstance(named, AnyCluster):
             return named
         if named is not None:
             raise MagicError(f"{wanted} is not a cluster, but a value of type {type(named).__name__}")
-        on_dask = [cluster for cluster in running_dask_clusters() if wanted in (None, cluster.name)]
-        if on_dask and not any(wanted in (None, cluster.name) for cluster in running_clusters()):
-            return on_dask[-1]
         return find_cluster(wanted)
 
-    def local_cluster(self, wanted: str | None) -> LocalCluster:
-        """Like `cluster`, but only accept clusters whose nodes can be started and stopped from here."""
+    def local_cluster(self, wanted: str | None) -> Launched:
+        """Like `cluster`, but only accept clusters that this notebook has launched."""
         cluster = self.cluster(wanted)
-        if not isinstance(cluster, LocalCluster):
+        if not isinstance(cluster, Launched):
             raise MagicError(
                 f"{wanted or cluster!r} is a {type(cluster).__name__}: its nodes run elsewhere. Use a LocalCluster"
             )
         return cluster
 
     def runs(self, cluster: str | None) -> Runs:
-        owner = self.cluster(cluster)
-        if isinstance(owner, DaskCluster):
-            raise MagicError("a DaskCluster does not list its runs. Keep a run in a variable: %%mpreg_workflow -o run")
-        return owner.runs
+        return self.cluster(cluster).runs
 
     def run(self, word: str, cluster: str | None) -> SavedRun:
         """Return a run by variable, or by its number in the history of a cluster."""
         if word.removeprefix("-").isdecimal():
             number, runs, owner = int(word), self.runs(cluster), self.cluster(cluster)
-            if number >= len(runs) and isinstance(owner, LocalCluster):
+            if number >= len(runs) and isinstance(owner, Launched):
                 runs += owner.other_runs  # in the order of %mpreg runs --all
             try:
                 return runs[number]
@@ -102,7 +95,7 @@ def start(notebook: Notebook, line: str, variable: str, name: str, **options: An
     """
     older = [cluster for cluster in running_clusters() if cluster.name == name]
     held = notebook.names.get(variable)
-    if held is not None and not isinstance(held, LocalCluster):
+    if held is not None and not isinstance(held, Launched):
         raise MagicError(
             f"the variable {variable!r} holds a value of type {type(held).__name__}. "
             f"Choose another for the cluster: {line} --as my_cluster"
@@ -114,7 +107,7 @@ def start(notebook: Notebook, line: str, variable: str, name: str, **options: An
     return cluster
 
 
-def stop(clusters: Iterable[LocalCluster]) -> None:
+def stop(clusters: Iterable[Launched]) -> None:
     """Stop clusters."""
     for cluster in clusters:
         cluster.stop()

@@ -21,9 +21,8 @@ from mpreg_lab import examples, files
 from mpreg_lab.client.history import Runs, SavedRun
 from mpreg_lab.client.run import Run
 from mpreg_lab.client.sync import Client
-from mpreg_lab.cluster.dask import DaskCluster
 from mpreg_lab.cluster.faults import Action, Faults, Playing
-from mpreg_lab.cluster.local import LocalCluster, running_clusters
+from mpreg_lab.cluster.local import Launched, LocalCluster, running_clusters
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, require
 from mpreg_lab.view.compare import Comparison
@@ -179,20 +178,13 @@ def _unregister(notebook: Notebook, *functions: str, cluster: str | None = None)
 
 @_command("view", LocalCluster.view)
 def _view(notebook: Notebook, cluster: str | None = None) -> object:
-    return _not_on_dask(notebook, cluster).view()
+    return notebook.cluster(cluster).view()
 
 
 @_command("clear-cache", LocalCluster.clear_cache)
 def _clear_cache(notebook: Notebook, cluster: str | None = None) -> None:
-    _not_on_dask(notebook, cluster).clear_cache()
+    notebook.cluster(cluster).clear_cache()
     notebook.say("cleared the stored results of all nodes")
-
-
-def _not_on_dask(notebook: Notebook, wanted: str | None) -> LocalCluster | Client:
-    cluster = notebook.cluster(wanted)
-    if isinstance(cluster, DaskCluster):
-        raise MagicError("a DaskCluster has neither a view nor a cache of its own. Use the dashboard of Dask")
-    return cluster
 
 
 # --- nodes --------------------------------------------------------------------------------------------------------
@@ -212,7 +204,7 @@ def _for_nodes(method: Callable[[LocalCluster, str], None], done: str) -> Callab
     def act(notebook: Notebook, *nodes: str, cluster: str | None = None) -> None:
         target = notebook.local_cluster(cluster)
         for node in nodes:
-            method(target, node)
+            getattr(target, method.__name__)(node)
         notebook.say(f"{done} {', '.join(nodes)}")
 
     return act
@@ -280,7 +272,7 @@ def _faults(notebook: Notebook, *faults: str, cluster: str | None = None) -> pd.
     return None
 
 
-def fault_script(cluster: LocalCluster, words: Sequence[str]) -> list[tuple[float | None, Action]]:
+def fault_script(cluster: Launched, words: Sequence[str]) -> list[tuple[float | None, Action]]:
     """The actions that the words ask for, each with its time in seconds from now, or None."""
     script: list[tuple[float | None, Action]] = []
     for is_end, part in groupby(words, lambda word: word == ";"):

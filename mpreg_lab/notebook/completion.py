@@ -21,7 +21,7 @@ from IPython.core.completer import SimpleCompletion, context_matcher
 
 from mpreg_lab.client.history import SavedRun
 from mpreg_lab.client.sync import Client
-from mpreg_lab.cluster.local import LocalCluster, running_clusters
+from mpreg_lab.cluster.local import Launched, running_clusters
 from mpreg_lab.errors import MpregError
 from mpreg_lab.examples import EXAMPLES
 from mpreg_lab.protocol.messages import FunctionInfo, Member, ParameterKind
@@ -111,7 +111,7 @@ class KnownNames:
 
     @property
     def clusters(self) -> Sequence[str]:
-        held = (name for name in self.names if isinstance(self._notebook.names[name], (LocalCluster, Client)))
+        held = (name for name in self.names if isinstance(self._notebook.names[name], Launched | Client))
         return list(dict.fromkeys([*held, *(cluster.name for cluster in running_clusters())]))
 
     @property

@@ -14,7 +14,7 @@ import IPython
 from mpreg_lab import runtime
 from mpreg_lab.client.futures import CallFuture
 from mpreg_lab.client.run import Run
-from mpreg_lab.cluster.local import LocalCluster, running_clusters
+from mpreg_lab.cluster.local import Launched, running_clusters
 
 from .cluster_display import ClusterDisplay
 from .run_display import release_views, release_with_cell
@@ -93,10 +93,10 @@ class Rebinding:
 
     def __init__(self, shell: InteractiveShell) -> None:
         self._shell = shell
-        self._named: list[weakref.ref[LocalCluster]] = []
+        self._named: list[weakref.ref[Launched]] = []
         self._running: frozenset[int] = frozenset()
         self._calls = weakref.WeakSet[CallFuture]()
-        self._made: dict[str, list[weakref.ref[LocalCluster]]] = {}  # By cell.
+        self._made: dict[str, list[weakref.ref[Launched]]] = {}  # By cell.
 
     def install(self, undo: ExitStack) -> None:
         """Add hooks that run before and after each cell."""
@@ -128,7 +128,7 @@ class Rebinding:
         if cell and made:
             self._made[cell] = [weakref.ref(cluster) for cluster in made]
 
-    def _let_go(self, held: weakref.ref[LocalCluster], wanted: set[int]) -> None:
+    def _let_go(self, held: weakref.ref[Launched], wanted: set[int]) -> None:
         cluster = held()
         if cluster is None or not cluster.running or id(cluster) in wanted:
             return
@@ -141,9 +141,9 @@ class Rebinding:
         if held() is None:
             sys.stdout.write(f"The cluster {name!r} was stopped: no variable holds it any more.\n")
 
-    def _in_variables(self) -> Iterable[LocalCluster]:
+    def _in_variables(self) -> Iterable[Launched]:
         names = self._shell.user_ns
-        return [value for name, value in names.items() if not name.startswith("_") and isinstance(value, LocalCluster)]
+        return [value for name, value in names.items() if not name.startswith("_") and isinstance(value, Launched)]
 
     def _forget_output(self, shown: object) -> None:
         """Remove an object from the output history, and the result of `cluster.view()` if it is a cluster."""

@@ -7,7 +7,7 @@ import contextlib
 import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
-from types import CodeType, ModuleType, NoneType
+from types import CodeType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import msgspec
@@ -16,7 +16,6 @@ from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 
 from mpreg_lab import terminal
 from mpreg_lab.client.run import Run
-from mpreg_lab.cluster.dask import DaskCluster
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, MpregError, NotationError
@@ -172,7 +171,7 @@ class WorkflowCell:
 
     def _result(self, run: Run, key: str) -> object:
         cluster = self._cluster
-        if isinstance(cluster, (DaskCluster, NoneType)) or not cluster.has_run(run):
+        if cluster is None or not cluster.has_run(run):
             return run[key]
         now = fingerprint(run[key]) if key in run.taken else None
         modified = now is not None and (now.unknown or now.digest != run.taken[key])

@@ -262,6 +262,11 @@ class Payload:
         return self
 
     @property
+    def is_loaded(self) -> bool:
+        """Whether the value exists as an object, so that `value()` unpickles nothing."""
+        return self._value is not _NOT_LOADED
+
+    @property
     def size_bytes(self) -> int:
         """The size of the packed form. Packs the value if necessary."""
         packed = self._packed

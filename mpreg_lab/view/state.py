@@ -44,7 +44,7 @@ def headline(record: RunRecord) -> str:
     shown = (StepStatus.RUNNING, StepStatus.RETRYING, StepStatus.FAILED, StepStatus.SKIPPED, StepStatus.CANCELLED)
     rest = "".join(f", {counts[status]:,} {status}" for status in shown if counts[status])
     done = sum(n for status, n in counts.items() if status.succeeded)
-    return f"{name}{done:,} of {len(record.steps):,} done{rest}"
+    return f"{name}{done:,} of {len(record.steps):,} done{rest}" + ", waiting for workers" * record.waits_for_workers
 
 
 def took(record: RunRecord) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
-from mpreg_lab.types import NodeName, StepName
+from mpreg_lab.types import POOL, NodeName, StepName
 
 from .record import RunStatus, StepStatus
 from .scheduler import RunScheduler
@@ -96,7 +96,7 @@ def _progress(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[
             reasons.append("a timer")
         if len(reasons) != 1:
             yield key, f"waits for {' and '.join(reasons) or 'nothing'}"
-        if sent and steps[key].timeout_s is not None and key not in limited:
+        if sent and steps[key].timeout_s is not None and key not in limited and scheduler.node_of(key) != POOL:
             yield key, "has no timer for its timeout"
 
 

@@ -328,6 +328,19 @@ class Results:
         self.lost |= lost
         return lost
 
+    def lose_some(self, node: NodeName, places: Collection[tuple[RunId, StepName]]) -> set[int]:
+        """Note that a pool has lost results with one of its workers. Return those that have no copy."""
+        lost = set()
+        for key in [key for key in self.only_on(node) if (self.values[key].run, self.values[key].step) in places]:
+            self._has[node].discard(key)
+            if key in self.copies:
+                self.replace(key, self.copies[key])
+            else:
+                lost.add(key)
+                self._misled.update(self._rows.dependents[key])
+        self.lost |= lost
+        return lost
+
     # --- instructions ---
 
     def take_orders(self) -> Orders | None:

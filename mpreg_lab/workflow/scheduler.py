@@ -21,7 +21,7 @@ from typing import Any, Protocol
 import msgspec
 
 from mpreg_lab.errors import MpregError, NodeLostError, StepTimeoutError
-from mpreg_lab.types import NodeName, StepName
+from mpreg_lab.types import POOL, NodeName, StepName
 
 from .model import Step
 from .plan import EARLIER_RESULT, Earlier, Plan, Reuse, reusable
@@ -96,6 +96,8 @@ class Began(_Event, frozen=True):
     key: int
     attempt: int
     started_s: float
+    worker: NodeName | None = None
+    """The worker that the POOL has chosen for this step and the rest of its chain."""
 
 
 class Waiting(_Event, frozen=True):
@@ -417,12 +419,24 @@ class RunScheduler:
         key = event.key
         if not self.is_current(key, event.attempt):
             return
+        if event.worker is not None and self._node[key] == POOL:
+            self._taken_from_pool(key, event.worker, event.started_s)
         if self._missing[key]:
             self._begun_s[key] = event.started_s
             return
         self._table.started_s[key] = event.started_s
         self._table.status[key] = StepStatus.RUNNING
         self.record.changed(key, event.now_s)
+
+    def _taken_from_pool(self, key: int, worker: NodeName, now_s: float) -> None:
+        """Note where a chain runs. Its timeout begins now, because a pool queues any number of steps."""
+        if (timeout_s := self._steps[key].timeout_s) is not None:
+            heapq.heappush(self._timers, (now_s + timeout_s, key, self._attempt[key], True))
+        self._release_slot(key)
+        self._placer.began(worker, self._steps[key])
+        self._table.node[key] = worker
+        while key >= 0 and self._is_sent[key]:
+            self._node[key], key = worker, self._next[key]
 
     def _waiting(self, event: Waiting) -> None:
         key, node = event.key, self._node[event.key]
@@ -914,7 +928,7 @@ class RunScheduler:
         self._node[key] = node
         self._is_sent[key] = True
         step = self._steps[key]
-        if step.timeout_s is not None:
+        if step.timeout_s is not None and node != POOL:
             heapq.heappush(self._timers, (now_s + step.timeout_s, key, self._attempt[key], True))
         return Execute(step, key, node, self._attempt[key], then)
 

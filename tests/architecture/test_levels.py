@@ -72,7 +72,7 @@ def test_the_package_is_found_at_all():
             "workflow.model, types; not client.sync",
         ),
         ("client/aio.py", "import websockets", "websockets may be imported by transport.websocket; not by client.aio"),
-        ("engine/driver.py", "import dask.array", "dask may be imported by engine.dask; not by engine.driver"),
+        ("engine/driver.py", "import dask.array", "dask may be imported by cluster.dask_pool; not by engine.driver"),
         (
             "client/aio.py",
             "import cloudpickle",
@@ -126,7 +126,7 @@ def test_a_wrong_import_is_found_with_file_and_line(path: str, line: str, proble
         ("client/sync.py", "from mpreg_lab.workflow.model import Ref\nfrom .aio import AsyncClient"),
         ("transport/websocket.py", "import websockets.asyncio.client\nfrom mpreg_lab import runtime"),
         ("protocol/code_pickling.py", "import pickle\nimport cloudpickle"),
-        ("engine/dask.py", "from distributed import Client"),
+        ("cluster/dask_pool/pool.py", "from distributed import Client"),
         (
             "notebook/magics.py",
             "from IPython.core.magic import Magics\nfrom mpreg_lab.cluster.local import LocalCluster",

@@ -33,7 +33,7 @@ NOT_BLOCKING: dict[type, set[str]] = {
         "open_run",
         "has_run",
     },
-    DaskCluster: {"function", "view", "map", "shutdown", "open_run", "has_run"},
+    DaskCluster: {"function", "view", "submit", "map", "shutdown", "open_run", "has_run"},
     Client: {"on", "view", "submit", "map", "shutdown", "open_run", "has_run"},
     Run: {
         "apply",

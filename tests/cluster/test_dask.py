@@ -120,7 +120,7 @@ def test_a_result_that_cannot_be_sent_fails_its_step(cluster):
 
 def test_a_function_that_cannot_be_sent_is_rejected(cluster):
     lock = threading.Lock()
-    with pytest.raises(FunctionError, match="'locked' cannot be sent to the workers"):
+    with pytest.raises(FunctionError, match=r"'locked' cannot be sent.*a lock"):
         cluster.register(lambda: lock, name="locked")
 
 
@@ -280,7 +280,7 @@ def test_stop_cancels_runs_and_does_not_wait_for_their_functions():
     assert run.join(0)
     assert not end.is_set()
     end.set()
-    with pytest.raises(RunCancelledError, match="the cluster was stopped"):
+    with pytest.raises(RunCancelledError, match="was stopped"):
         run.wait()
 
 

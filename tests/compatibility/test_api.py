@@ -24,7 +24,13 @@ STILL_WORKS = {
         "mpreg_lab.Client.submit: timeout cannot be passed by name",
         "mpreg_lab.LocalCluster.submit: workflow cannot be passed by name",
         "mpreg_lab.LocalCluster.submit: timeout cannot be passed by name",
-    ]
+        "mpreg_lab.DaskCluster.submit: workflow cannot be passed by name",
+        "mpreg_lab.DaskCluster.submit: timeout cannot be passed by name",
+    ],
+    "ede5bb9": [
+        "mpreg_lab.DaskCluster.submit: workflow cannot be passed by name",
+        "mpreg_lab.DaskCluster.submit: timeout cannot be passed by name",
+    ],
 }
 """Differences from a release that break no program, with the reason."""
 

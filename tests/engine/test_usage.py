@@ -170,4 +170,5 @@ def test_dask_workers_with_their_own_process_know_processor_time_and_memory():
     found = usage(run, "x")
     assert found.cpu_s
     assert (found.memory_bytes or 0) >= 19 * MB
-    assert (found.in_bytes, found.out_bytes) == (None, None)
+    assert found.in_bytes > 0
+    assert found.out_bytes > 0

@@ -5,7 +5,6 @@ from IPython.core.interactiveshell import InteractiveShell
 
 from mpreg_lab.cluster.dask import DaskCluster
 from mpreg_lab.cluster.local import LocalCluster
-from mpreg_lab.errors import MagicError
 from mpreg_lab.notebook.clusters import Notebook
 
 pytestmark = pytest.mark.dask
@@ -18,8 +17,6 @@ def test_a_cell_runs_on_dask_when_there_is_no_other_cluster():
         assert Notebook({"mine": cluster}).cluster("mine") is cluster
         with LocalCluster(1) as other:
             assert Notebook({}).cluster(None) is other
-        with pytest.raises(MagicError, match="DaskCluster: its nodes run elsewhere"):
-            Notebook({"mine": cluster}).local_cluster("mine")
 
 
 def test_the_same_cell_runs_locally_and_on_dask():

@@ -1,0 +1,228 @@
+"""A connection to a Dask scheduler, with the agent installed there and on its workers."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import hashlib
+import importlib.util
+import sys
+from collections.abc import Callable
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import dask.config
+import distributed
+from distributed.comm.core import connect
+
+from mpreg_lab import runtime
+from mpreg_lab.errors import ConnectError
+
+from .wire import Frame, Stored, Wire, wires
+
+_CONNECT_S = 10
+_CLOSE_S = 5
+
+_SOURCE = Path(__file__).with_name("agent.py").read_text(encoding="utf-8")
+_NAME = f"mpreg_agent_{hashlib.sha256(_SOURCE.encode()).hexdigest()[:12]}"
+_LOAD = """
+import sys, types
+if name not in sys.modules:
+    module = types.ModuleType(name)
+    exec(compile(source, "<mpreg_lab agent>", "exec"), vars(module))
+    sys.modules[name] = module
+"""
+exec(_LOAD, {"name": _NAME, "source": _SOURCE})  # noqa: S102  # this package's own module
+agent: Any = sys.modules[_NAME]
+"""The module `agent` under the name that it has on the scheduler and the workers, where pickle must find it."""
+
+
+class _InAgent:
+    """Is unpickled as an expression in the module `agent`, also where that has not been loaded."""
+
+    name = _NAME
+    idempotent = True
+
+    def __init__(self, expression: str) -> None:
+        self._expression = expression
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        text = f"exec(load) or __import__('sys').modules[name].{self._expression}"
+        return eval, (text, {"load": _LOAD, "name": _NAME, "source": _SOURCE})
+
+
+class _OnScheduler(_InAgent, distributed.SchedulerPlugin):
+    pass
+
+
+class _OnWorkers(_InAgent, distributed.WorkerPlugin):
+    pass
+
+
+class Connection:
+    """A session with a scheduler. Must be used on the loop on which it was created.
+
+    Args:
+        security: A `distributed.Security`, or None.
+        is_near: Whether the workers are on this machine. Values then do not pass through the scheduler.
+        on_event: Called with this connection, and the verb and the arguments of each event of `agent.Relay`.
+
+    Attributes:
+        client: The Dask client.
+        session: The id of the session.
+    """
+
+    client: Any
+
+    def __init__(self, address: str, security: Any, on_event: Callable[..., object], *, is_near: bool) -> None:
+        self.address = address
+        self.session = runtime.token_hex(16)
+        self.wire = Wire(by_reference=is_in_process(address))
+        self._security = security
+        self._is_near = is_near
+        self._on_event = on_event
+        self._closing = AsyncExitStack()
+
+    async def open(self) -> None:
+        """Connect. The events for the present workers have arrived when this returns.
+
+        Raises:
+            ConnectError: If no scheduler answers.
+        """
+        opened = asyncio.Event()
+
+        def take(event: tuple[Any, ...]) -> None:
+            opened.set() if event[0] == "opened" else self._on_event(self, *event)
+
+        wires[self.session] = self.wire
+        self._closing.callback(wires.pop, self.session)
+        try:
+            await self._knock()
+            client = self.client = await distributed.Client(  # type: ignore[no-untyped-call]  # it has no hints
+                self.address,
+                security=self._security,
+                asynchronous=True,
+                timeout=_CONNECT_S,
+                set_as_default=False,
+                direct_to_workers=self._is_near,
+            )
+            self._closing.push_async_callback(self._close_client)
+            # Dask cancels all futures when it loses its connection, or when its cluster is restarted.
+            self._sentinel = self.future(("session", self.session))
+            client.subscribe_topic(self.session, take)
+            await client.register_plugin(_OnScheduler("Relay()"), name=_NAME)
+            await client.register_plugin(_OnWorkers("Sessions()"), name=_NAME)
+            await getattr(client.scheduler, agent.OPEN)(session=self.session, client=client.id)
+            await asyncio.wait_for(opened.wait(), _CONNECT_S)
+        except (OSError, TimeoutError, ValueError) as exc:
+            raise ConnectError(
+                f"no Dask scheduler answers at {self.address!r}: {exc}. Start one with `dask scheduler`, or launch "
+                "workers on this machine: DaskCluster(3)"
+            ) from exc
+
+    async def _knock(self) -> None:
+        """Check that a scheduler answers, because a Dask client that cannot connect does not clean up completely."""
+        security = self._security or distributed.Security()  # type: ignore[no-untyped-call]  # it has no hints
+        arguments = security.get_connection_args("client")
+        comm = await connect(self.address, timeout=_CONNECT_S, **arguments)  # type: ignore[no-untyped-call]
+        await comm.close()
+
+    async def close(self) -> None:
+        """End the session. Dask releases its results. May be called twice."""
+        await self._closing.aclose()
+
+    async def _close_client(self) -> None:
+        if self.client.status == "running":
+            self.client.unsubscribe_topic(self.session)
+        with suppress(OSError, TimeoutError):
+            await asyncio.wait_for(self.client.close(), _CLOSE_S)
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the session has ended, with all its tasks and results."""
+        return bool(self._sentinel.status == "cancelled")
+
+    async def lost(self) -> None:
+        """Wait until `is_lost`."""
+        await done(self._sentinel)
+
+    def future(self, key: tuple[Any, ...]) -> Any:
+        """Return the future of a value that a worker has stored. The value is released with the future."""
+        return distributed.Future(key, self.client)
+
+    def submit(self, frames: list[Frame], inputs: list[list[Any]], **options: Any) -> list[Any]:
+        """Submit a task for each chain, after all earlier ones. Return their futures. See `distributed.Client.map`."""
+        with _any_size():
+            futures: list[Any] = self.client.map(agent.run, frames, inputs, fifo_timeout="0 ms", **options)
+        return futures
+
+    def hold(self, key: tuple[Any, ...], value: Stored) -> Any:
+        """Return the future of a task that returns a value. Unlike `scatter`, this needs no worker."""
+        with _any_size():
+            return self.client.submit(tuple, [*map(bytes, value)], key=key)
+
+    def tell(self, operation: str, **arguments: Any) -> None:
+        """Send a message to the relay, after the tasks that have been submitted."""
+        if self.client.status == "running":
+            self.client._send_to_scheduler({"op": operation, **arguments})
+
+    async def open_session(self, worker: str) -> tuple[str, str]:
+        """Begin the session on a worker. Return the name of its machine, and why it cannot run steps."""
+        function, archives = _InAgent("open_session"), {}
+        needs = await asyncio.to_thread(_needs)
+        while True:
+            machine, missing, problem = await self._run(worker, function, self.session, needs, archives)
+            if not missing:
+                return machine, problem
+            archives |= {name: await asyncio.to_thread(_archive_of, name) for name in missing}
+
+    async def call(self, worker: str, verb: str, *args: Any) -> Any:
+        """Await a method of the `WorkerSession` on a worker. Raises OSError if the worker cannot be reached."""
+        return await self._run(worker, agent.call, self.session, verb, *args)
+
+    async def _run(self, worker: str, function: Any, *args: Any) -> Any:
+        return (await self.client.run(function, *args, workers=[worker]))[worker]
+
+
+def _any_size() -> Any:
+    """Suppress the warning about large graphs. Its advice is for those who build them."""
+    return dask.config.set({"distributed.admin.large-graph-warning-threshold": "1 PB"})
+
+
+async def done(future: Any) -> None:
+    """Wait until a future of Dask has ended, without fetching its result. `distributed.wait` takes much longer."""
+    while not future.done():
+        await future._state.wait()
+
+
+def scheduler_of(where: object) -> tuple[str | None, Any]:
+    """Return the address and the security of an address, a client or a cluster. None: it is none of these.
+
+    Raises:
+        ConnectError: If it is a client that was closed.
+    """
+    if isinstance(where, str):
+        return where, None
+    if isinstance(where, distributed.Client):
+        if where.scheduler is None or where.status == "closed":
+            raise ConnectError(
+                "this Dask client is not connected. Pass the address of its scheduler, or another client"
+            )
+        return where.scheduler.address, where.security
+    address = getattr(where, "scheduler_address", None)
+    return None if address is None else str(address), getattr(where, "security", None)
+
+
+def is_in_process(address: str) -> bool:
+    """Return whether the workers of a scheduler can only be in this process."""
+    return address.startswith("inproc:")
+
+
+@functools.cache
+def _needs() -> dict[str, str]:
+    libraries = {name: "" for name in agent.LIBRARIES if importlib.util.find_spec(name) is not None}
+    return {**agent.environment(), **libraries, agent.PACKAGE: agent.digest_of(Path(__file__).parents[2])}
+
+
+_archive_of = functools.cache(agent.archive_of)

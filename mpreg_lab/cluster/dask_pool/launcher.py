@@ -1,0 +1,355 @@
+"""Launches an entry node in this process, and keeps the workers of a Dask scheduler ready for its steps."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import warnings
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
+from types import FunctionType
+from typing import Any
+from weakref import WeakSet
+
+from msgspec.structs import replace
+
+from mpreg_lab.client.watch import StatusWatch
+from mpreg_lab.cluster.functions import FunctionRegistry
+from mpreg_lab.cluster.inprocess import InProcessLauncher
+from mpreg_lab.cluster.launcher import Handle, Launcher, ListenConfig, Location, all_done
+from mpreg_lab.cluster.sent_functions import Registration
+from mpreg_lab.cluster.spec import NodeSpec
+from mpreg_lab.errors import ClusterError, MpregError
+from mpreg_lab.node.functions import describe
+from mpreg_lab.protocol.bytecode import mentions
+from mpreg_lab.protocol.fingerprint import only_references
+from mpreg_lab.protocol.libraries import unimportable, would_be_library
+from mpreg_lab.protocol.messages import FunctionInfo, Member
+from mpreg_lab.protocol.parts import Parts
+from mpreg_lab.transport.base import Connection as NodeConnection
+from mpreg_lab.transport.peer import Peer
+from mpreg_lab.types import ClusterId, FunctionName, NodeName
+from mpreg_lab.view.cluster_status import ClusterStatus, FunctionStatus, Life, NodeStatus
+
+from .connection import Connection, agent, is_in_process
+from .local_workers import LocalWorkers
+from .members import BUILTIN_INFOS, WorkerHandle
+from .pool import DaskPool
+from .router import PoolRouter
+from .wire import Frame
+
+_CHECK_S = 0.01
+
+
+class DaskLauncher(Launcher):
+    """Connects an entry node, which is called "client", with the workers of a scheduler.
+
+    Args:
+        where: The address of the scheduler, or the workers to launch.
+        entry: The specification of the entry node.
+
+    Attributes:
+        registry: Must be set before `open`.
+        all_workers: The present workers by address. `handles` has those that are ready.
+        own: The launched workers. None: the cluster was started elsewhere.
+        on_load: Called when workers, their functions or their numbers of steps have changed.
+    """
+
+    entries: tuple[Handle, ...] = ()
+    registry: FunctionRegistry
+
+    def __init__(
+        self,
+        cluster_id: ClusterId,
+        where: str | LocalWorkers,
+        entry: NodeSpec,
+        *,
+        listen: ListenConfig,
+        security: Any,
+    ) -> None:
+        self._where, self._entry_spec, self._security = where, entry, security
+        self.by_reference = is_in_process(where) if isinstance(where, str) else not where.processes
+        self._here = InProcessLauncher(cluster_id, listen=listen, transport="memory", others_in_processes=True)
+        self._here.make_router = PoolRouter
+        self.network, self.workers = self._here.network, self._here.workers
+        self.mpreg_servers, self.run_observers = self._here.mpreg_servers, self._here.run_observers
+        self.handles: dict[str, Handle] = {}
+        self.all_workers: dict[str, WorkerHandle] = {}
+        self.own = None if isinstance(where, str) else where
+        self.on_load: Callable[[], object] = lambda: None
+        self.connection: Connection | None = None
+        self._connecting = asyncio.Lock()
+        self._start = Location.here()
+        self._left: dict[frozenset[str], Member] = {}
+        """The last worker that has left with each set of resources."""
+        self._preparing: set[asyncio.Future[None]] = set()
+        self._infos: dict[FunctionName, tuple[Registration, FunctionInfo]] = {}
+        self._libraries: set[str] = set()
+        self._compared = WeakSet[Any]()
+        self._warned: set[tuple[str, str]] = set()
+
+    async def open(self) -> None:
+        entry = await self._here.start(self._entry_spec)
+        self.entries, self._node = (entry,), entry.node
+        self._pool = DaskPool(entry.node, self)
+        entry.node.attach(self._pool)
+        self._peer = Peer(await self._here.look(entry.member), lambda *_: None, dialled=True)
+        self._address = self._where if isinstance(self._where, str) else await self._where.open()
+        self._update_router()
+        await self.connected()
+        await self.prepared()
+
+    async def prepared(self) -> None:
+        """Wait until the present workers are ready, or known to be unable to run steps."""
+        await asyncio.gather(*self._preparing)
+
+    async def settled(self, name: str, *, is_present: bool) -> None:
+        """Wait until the scheduler has reported that a worker has joined or left, and a new one is ready."""
+        while self.connection is not None and is_present is (self.worker(name) is None):  # noqa: ASYNC110  # it is rare
+            await asyncio.sleep(_CHECK_S)
+        await self.prepared()
+        self.on_load()
+
+    def worker(self, name: str) -> WorkerHandle | None:
+        """Return the present worker of this name, or None."""
+        return next((worker for worker in tuple(self.all_workers.values()) if worker.spec.name == name), None)
+
+    async def log(self, worker: WorkerHandle) -> str:
+        """Return the last lines that Dask has logged on a worker."""
+        logs = await (await self.connected()).client.get_worker_logs(workers=[worker.address])
+        return "".join(f"{line}\n" for _, line in reversed(logs[worker.address]))
+
+    async def close(self) -> None:
+        connection, self.connection = self.connection, None
+        if connection is not None:
+            await connection.close()
+        if self.own is not None:
+            await self.own.close()
+        await self._here.close()
+
+    async def start(self, spec: NodeSpec) -> Handle:
+        raise ClusterError("Dask starts the workers of a DaskCluster")
+
+    async def connect(self, handle: Handle) -> NodeConnection:
+        return await self.look(handle.member)
+
+    async def look(self, member: Member) -> NodeConnection:
+        return await self._here.look(member)
+
+    # --- the scheduler ---
+
+    async def connected(self) -> Connection:
+        """Return the connection to the scheduler. If it was lost, open another one.
+
+        Raises:
+            ConnectError: If the scheduler does not answer.
+        """
+        async with self._connecting:
+            if self.connection is not None and self.connection.is_lost:
+                await self._disconnect(self.connection)
+            if self.connection is None:
+                connection = Connection(self._address, self._security, self._on_event, is_near=self.own is not None)
+                async with AsyncExitStack() as cleanup:
+                    cleanup.push_async_callback(self._disconnect, connection)
+                    self.connection = connection
+                    await connection.open()
+                    cleanup.pop_all()
+                self._node.background.spawn(self._notice_loss(connection))
+            return self.connection
+
+    async def _notice_loss(self, connection: Connection) -> None:
+        await connection.lost()
+        async with self._connecting:
+            await self._disconnect(connection)
+
+    async def _disconnect(self, connection: Connection) -> None:
+        if self.connection is connection:
+            self.connection = None
+            self._pool.connection_lost(
+                f"the Dask scheduler at {self._address} has ended, restarted or become unreachable"
+            )
+            for address in list(self.all_workers):
+                self._on_left(connection, address)
+            await connection.close()
+
+    def _on_event(self, connection: Connection, verb: str, *args: Any) -> None:
+        if connection is self.connection:
+            getattr(self, f"_on_{verb}")(connection, *args)
+
+    def _on_started(self, _: Connection, number: int, address: str) -> None:
+        self._pool.started(number, address)
+
+    def _on_recalled(self, _: Connection, number: int) -> None:
+        self._pool.recalled(number)
+
+    def _on_outcomes(self, connection: Connection, _: str, number: int, frame: Frame, keys: Iterable[Any]) -> None:
+        self._pool.take_outcomes(connection, number, frame, keys)
+
+    def _on_message(self, connection: Connection, address: str, frame: Frame) -> None:
+        """Pass a message of the cache on a worker to the entry node."""
+        message = connection.wire.load(frame)
+        if not hasattr(message, "u"):
+            self._peer.post(message)
+            return
+
+        async def answer() -> None:
+            with suppress(MpregError, KeyError):  # The worker has left, or calls the function after some time.
+                reply = await self._peer.request(message)
+                await self.all_workers[address].call("reply", message.u, connection.wire.dump(reply))
+
+        self._node.background.spawn(answer())
+
+    # --- workers ---
+
+    def _on_joined(self, connection: Connection, described: tuple[str, str, int, Sequence[Any]]) -> None:
+        address, name, threads, resources = described
+        spec = NodeSpec(NodeName(name), frozenset(resources), threads)
+        worker = self.all_workers[address] = WorkerHandle(spec, address, connection, self._start, self._warn)
+        self._update_router()
+        preparing = self._node.background.spawn(self._prepare(worker))
+        self._preparing.add(preparing)
+        preparing.add_done_callback(self._preparing.discard)
+
+    def _on_left(self, _: Connection, address: str) -> None:
+        worker = self.all_workers.pop(address, None)
+        if worker is not None:
+            worker.leave()
+            if self.handles.get(worker.spec.name) is worker:
+                del self.handles[worker.spec.name]
+            self._left[worker.spec.resources] = worker.member
+            self._update_router()
+            self._pool.worker_left(worker)
+
+    async def _prepare(self, worker: WorkerHandle) -> None:
+        """Give a worker all functions. Its tasks wait until then."""
+        try:
+            await worker.open()
+            if not worker.problem:
+                await self._send_functions(worker)
+        except MpregError as error:
+            worker.problem = str(error)
+            if self.handles.get(worker.spec.name) is worker:
+                del self.handles[worker.spec.name]
+        self.on_load()
+        if worker.problem and worker.alive:
+            self._warn(worker, f"cannot run steps: {worker.problem}")
+
+    async def _send_functions(self, worker: WorkerHandle) -> None:
+        if not self.by_reference:
+            await worker.relocate(Location.here())
+        given = await self.registry.register_matching(worker)
+        if worker.alive:
+            self.handles[worker.spec.name] = worker
+        # Changes in the meantime were only sent to the other workers.
+        if not self.by_reference:
+            await worker.relocate(Location.here())
+        await self.registry.register_matching(worker, given)
+        await worker.compare_libraries(self._libraries)
+        await worker.call("ready", len(unimportable), 0 if (cache := self._entry_spec.cache) is None else cache[1])
+
+    def _warn(self, worker: WorkerHandle, text: str) -> None:
+        if (worker.machine, text) not in self._warned:  # A machine can have many workers.
+            self._warned.add((worker.machine, text))
+            asyncio.get_running_loop().call_soon(warnings.warn, f"{worker} {text}", RuntimeWarning)
+
+    # --- functions ---
+
+    @property
+    def functions(self) -> Mapping[FunctionName, Registration]:
+        """The registered functions."""
+        return self.registry.placed
+
+    async def introduce(self, left: Sequence[Member] = ()) -> None:
+        new = [each for name, each in self.functions.items() if self._infos.get(name, (None,))[0] is not each]
+        self._update_router()
+        for placed in new:
+            await self.compare_libraries(placed.function)
+
+    async def compare_libraries(self, function: Any) -> None:
+        """Warn if workers lack the libraries that a function uses, or have other versions, also when they join."""
+        code = getattr(function, "__code__", type(function))
+        if self.by_reference or code in self._compared:
+            return
+        self._compared.add(code)
+        found = _libraries_of(function)
+        if new := found - self._libraries - sys.stdlib_module_names - {agent.PACKAGE}:
+            self._libraries |= new
+            ready = [worker for worker in self.all_workers.values() if self.handles.get(worker.spec.name) is worker]
+            await all_done(worker.compare_libraries(new) for worker in ready)
+
+    @property
+    def members(self) -> list[Member]:
+        """The present workers, with the functions that they have or are about to receive. For any thread."""
+        order = {} if self.own is None else {name: place for place, name in enumerate(tuple(self.own.specs))}
+        workers = sorted(self.all_workers.copy().values(), key=lambda worker: order.get(worker.spec.name, len(order)))
+        return [self._with_functions(worker.member) for worker in workers]
+
+    def _with_functions(self, member: Member) -> Member:
+        spec = NodeSpec(member.name, frozenset(member.resources))
+        infos = {name: info for name, (placed, info) in self._infos.items() if placed.belongs_on(spec)}
+        return replace(member, functions=tuple((BUILTIN_INFOS | infos).values()))
+
+    def _update_router(self) -> None:
+        known = self._infos
+        self._infos = {
+            name: known[name]
+            if name in known and known[name][0] is placed
+            else (placed, describe(placed.function, name, placed.resources))
+            for name, placed in self.functions.items()
+        }
+        present = self.members
+        names = {member.name for member in present}
+        left = [self._with_functions(member) for member in self._left.values() if member.name not in names]
+        infos = BUILTIN_INFOS | {name: info for name, (_, info) in self._infos.items()}
+        on_named = {name for name, placed in self.functions.items() if placed.nodes is not None}
+        assert isinstance(self._node.router, PoolRouter)
+        self._node.router.set_workers(present, left, infos, on_named)
+        self.on_load()
+
+
+def _libraries_of(function: Any) -> set[str]:
+    """Return the installed packages that a function uses, or imports when it is called."""
+    parts = Parts(only_references).add("", function)
+    imports = [mentions(each.__code__).imports for each in parts.references if type(each) is FunctionType]
+    names = {name.partition(".")[0] for found in imports for level, name, _ in found if not level}
+    return parts.libraries | set(filter(would_be_library, names))
+
+
+class PoolWatch(StatusWatch):
+    """The status of the workers, as far as the steps of this program are concerned."""
+
+    def __init__(self, name: str, launcher: DaskLauncher) -> None:
+        super().__init__(launcher.look)
+        self._name, self._launcher = name, launcher
+        launcher.on_load = self.changed
+
+    def members(self) -> Iterable[Member]:
+        """Return no nodes, because the pool knows the status of all workers."""
+        return ()
+
+    def status(self) -> ClusterStatus:
+        workers = {worker.address: worker for worker in tuple(self._launcher.all_workers.values())}
+        members = [member for member in self._launcher.members if member.url in workers]
+        names = frozenset(member.name for member in members)
+        own = self._launcher.own
+        lives = {} if own is None else dict(own.lives)
+        nodes = [
+            NodeStatus(
+                member.name,
+                lives.get(member.name, Life.ALIVE),
+                heard=not worker.problem,
+                resources=member.resources,
+                functions=tuple(FunctionStatus(info.name, info.signature) for info in member.functions),
+                slots=member.slots,
+                running=worker.running,
+                ended=worker.ended,
+                connected=names - {member.name},
+            )
+            for member in members
+            for worker in [workers[member.url]]
+        ]
+        specs = [] if own is None else [own.specs[name] for name in lives if name not in names]
+        nodes += [NodeStatus(s.name, lives[s.name], resources=tuple(sorted(s.resources)), slots=s.slots) for s in specs]
+        can_change = own is not None and not self.closed
+        can_pause = can_change and own is not None and own.processes
+        return ClusterStatus(self._name, "DaskCluster", not self.closed, tuple(nodes), (), can_change, can_pause)

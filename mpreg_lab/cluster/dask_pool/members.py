@@ -1,0 +1,191 @@
+"""The workers of Dask as the registry of functions sees them: each one is a node that it sends functions to."""
+
+from __future__ import annotations
+
+import asyncio
+import warnings
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from typing import Any, TypeVar
+
+import msgspec
+
+from mpreg_lab.cluster.launcher import Handle, Location
+from mpreg_lab.cluster.sent_functions import SentFunctions
+from mpreg_lab.cluster.spec import NodeSpec
+from mpreg_lab.errors import ClusterError, ConnectionLostError, FunctionError
+from mpreg_lab.node.functions import BUILTINS, describe, function_name
+from mpreg_lab.node.module_copies import Differences
+from mpreg_lab.protocol.libraries import version_of
+from mpreg_lab.protocol.messages import FunctionInfo, Member, Register
+from mpreg_lab.protocol.module_state import Place
+from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.types import FunctionName
+
+from .connection import Connection
+from .turns import Changes
+
+T = TypeVar("T")
+
+BUILTIN_INFOS = {(name := function_name(function)): describe(function, name) for function in BUILTINS}
+_LEAVES_S = 5.0
+"""How long after a failed order the scheduler may take to report that its worker has left."""
+
+
+class WorkerHandle(Handle):
+    """A worker. It belongs to its Dask cluster, so `stop` leaves it running.
+
+    Args:
+        start: The location of the program when it created the cluster.
+        warn: Called with this worker and a text about it that follows its name.
+
+    Attributes:
+        machine: The name of its machine. Empty: not known yet.
+        problem: Why it cannot run any step. Empty: it can, or will soon.
+        problems: Why it cannot run some functions.
+        running: The number of chains that it has started and not ended.
+        ended: The number of calls that have ended.
+    """
+
+    alive = True
+
+    def __init__(
+        self,
+        spec: NodeSpec,
+        address: str,
+        connection: Connection,
+        start: Location,
+        warn: Callable[[WorkerHandle, str], None],
+    ) -> None:
+        self.spec, self.address = spec, address
+        self.machine = self.problem = ""
+        self.problems: dict[FunctionName, str] = {}
+        self.running = self.ended = 0
+        self._connection, self._start, self._warn = connection, start, warn
+        self._infos: dict[FunctionName, FunctionInfo] = dict(BUILTIN_INFOS)
+        self._compared: set[str] = set()
+        self._changes = Changes()
+        self._left: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._registering = asyncio.Lock()
+
+    def __str__(self) -> str:
+        return f"worker {self.spec.name!r} on {self.machine or self.address}"
+
+    @property
+    def member(self) -> Member:
+        spec = self.spec
+        return Member(spec.name, self.address, tuple(sorted(spec.resources)), tuple(self._infos.values()), spec.slots)
+
+    async def introduce(self, members: Sequence[Member], left: Sequence[Member]) -> None:
+        """Do nothing, because Dask connects its workers."""
+
+    async def stop(self) -> None:
+        """Do nothing. The session ends with the connection to the scheduler."""
+
+    kill = stop
+
+    def pause(self) -> None:
+        raise ClusterError("only the nodes of a LocalCluster can be paused")
+
+    def leave(self) -> None:
+        """Note that the worker has left its cluster."""
+        self.alive = False
+        if not self._left.done():
+            self._left.set_result(None)
+
+    async def open(self) -> None:
+        """Begin the session, and set `machine` and `problem`. Raises ConnectionLostError if the worker leaves."""
+        self.machine, self.problem = await self._unless_left(self._connection.open_session(self.address))
+
+    async def call(self, verb: str, *args: Any) -> Any:
+        """Give an order to the `WorkerSession`.
+
+        Raises:
+            ConnectionLostError: If the worker leaves.
+            ClusterError: If the order fails for another reason.
+        """
+        return await self._unless_left(self._connection.call(self.address, verb, *args))
+
+    async def _unless_left(self, order: Awaitable[T]) -> T:
+        ordered = asyncio.ensure_future(order)
+        try:
+            await asyncio.wait((ordered, self._left), return_when=asyncio.FIRST_COMPLETED)
+            if ordered.done() and (error := ordered.exception()) is None:
+                return ordered.result()
+            await asyncio.wait((self._left,), timeout=_LEAVES_S)
+            if self.alive:
+                raise ClusterError(f"{self} does not answer: {type(error).__name__}: {error}") from error
+            raise ConnectionLostError(f"{self} has left")
+        finally:
+            ordered.cancel()
+
+    async def register(self, sent: SentFunctions) -> None:
+        """Add functions. A worker that cannot load one is avoided for it, because others may have its library."""
+        async with self._registering:  # An earlier version must not arrive later.
+            try:
+                problem = await self._load_functions(sent)
+            except FunctionError as error:
+                # A worker that joins is not awaited, so its steps report the error.
+                self.problems |= {name: str(error) for name in sent.functions if name not in self._infos}
+                raise
+            if problem and len(sent.functions) > 1:
+                raise FunctionError(problem)  # The registry then sends them one by one.
+            for name, function in sent.functions.items():
+                self._infos[name] = describe(function, name, sent.resources[name])
+                self.problems.pop(name, None)
+                if problem:
+                    self.problems[name] = f"it cannot load the function {name!r}: {problem}. Install what it lacks"
+                    await self.call("unregister", name)
+                    self._warn(self, f"cannot load the function {name!r}, and will not run it: {problem}")
+
+    async def _load_functions(self, sent: SentFunctions) -> str:
+        problem, wire = "", self._connection.wire
+        for payload in (Payload(sent.functions),) if wire.by_reference else sent.payloads():
+            if not (problem := await self.call("register", wire.dump(Register("", payload)))):
+                break
+        return problem
+
+    async def load(self, values: Payload) -> None:
+        if problem := await self.call("register", self._connection.wire.dump(Register("", values))):
+            raise FunctionError(f"a value cannot be loaded on {self}: {problem}")
+
+    async def unregister(self, name: FunctionName) -> None:
+        async with self._registering:
+            self._infos.pop(name, None)
+            self.problems.pop(name, None)
+            await self.call("unregister", name)
+
+    async def compare_modules(
+        self, digests: Mapping[Place, str], *, again: bool = False, deleted: Sequence[Place] = ()
+    ) -> Differences:
+        answer = await self.call("compare", tuple(digests.items()), again, tuple(deleted))
+        return msgspec.msgpack.decode(answer, type=Differences)
+
+    async def compare_libraries(self, libraries: Collection[str]) -> None:
+        """Warn of libraries that the worker lacks, or has in another version than this process."""
+        names = sorted({*libraries} - self._compared)
+        self._compared.update(names)
+        if not names:
+            return
+        there = await self.call("versions", names)
+        here = await asyncio.to_thread(lambda: [version_of(name) for name in names])
+        for name, theirs, ours in zip(names, there, here, strict=True):
+            if theirs is None:
+                self._warn(self, f"lacks the module {name}, so steps that import it fail there. Install it")
+            elif ours and theirs and theirs != ours:
+                self._warn(self, f"has {name} {theirs}, and the notebook has {ours}. Results may differ")
+
+    async def relocate(self, location: Location) -> None:
+        start, now = self._start, Location.here()
+        changes = Changes(
+            None if now.directory == start.directory else now.directory,
+            tuple([entry for entry in now.import_path if entry not in start.import_path]),
+            tuple(sorted(now.since(start).environment.items())),
+            None if now.umask == start.umask else now.umask,
+        )
+        if changes != self._changes:
+            self._changes = changes
+            await self.call("relocate", changes)
+
+    async def reload_modules(self) -> None:
+        if problem := await self.call("reload"):
+            warnings.warn(f"{self}: {problem}", stacklevel=1)

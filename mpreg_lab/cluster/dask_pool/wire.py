@@ -1,0 +1,64 @@
+"""The form in which messages and results pass through Dask: built-in types that it can load anywhere."""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import Any
+
+from mpreg_lab.protocol import codec
+from mpreg_lab.protocol.messages import Message
+from mpreg_lab.protocol.payload import Payload
+
+Frame = bytes | int
+Stored = tuple[bytes | memoryview, ...]
+"""The head and the buffers of a packed value. Dask measures, sends and spills them without a copy."""
+
+wires: dict[str, Wire] = {}
+"""The wires of the sessions that this process has opened, by id."""
+
+
+class Wire:
+    """Converts messages to frames and back.
+
+    Args:
+        by_reference: Whether all workers are in this process. A frame is then the number of a message.
+    """
+
+    def __init__(self, *, by_reference: bool = False) -> None:
+        self.by_reference = by_reference
+        self._messages: dict[int, Message] = {}
+        self._numbers = count()
+
+    def dump(self, message: Message) -> Frame:
+        """Return the frame of a message. Raises UnserialisableResultError if a value cannot be pickled."""
+        if not self.by_reference:
+            return b"".join(codec.parts(message))
+        number = next(self._numbers)
+        self._messages[number] = message
+        return number
+
+    def load(self, frame: Frame, *, again: bool = False) -> Any:
+        """Return the message of a frame, or None if it was released.
+
+        Args:
+            again: Whether it can be loaded again until `release`.
+        """
+        if not isinstance(frame, int):
+            return codec.decode(frame)
+        return self._messages.get(frame) if again else self._messages.pop(frame, None)
+
+    def release(self, frame: Frame) -> None:
+        """Forget a frame."""
+        if isinstance(frame, int):
+            self._messages.pop(frame, None)
+
+
+def stored(payload: Payload) -> Stored:
+    """Return a value as Dask keeps it. Raises CannotTravelError if it cannot be pickled."""
+    head, buffers = payload.pack()
+    return (head, *buffers)
+
+
+def payload_of(value: Stored) -> Payload:
+    """Undo `stored`."""
+    return Payload.packed(value[0], tuple(value[1:]))

@@ -1,0 +1,270 @@
+"""DaskCluster on clusters that were started elsewhere: their workers come and go, and others use them too."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import distributed
+import numpy as np
+import pytest
+import trustme
+
+from mpreg_lab import DaskCluster, Ref, Step, Workflow, current_step
+from mpreg_lab.errors import (
+    ClusterError,
+    ConnectError,
+    NodeLostError,
+    RoutingError,
+    RunCancelledError,
+    StepTimeoutError,
+)
+from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
+
+pytestmark = pytest.mark.dask
+
+LARGE = 200_000
+
+
+@contextmanager
+def dask_cluster(workers: int, **options: Any) -> Iterator[Any]:
+    """Start workers with one thread each. They are in this process, but all values reach them as bytes."""
+    options = {"protocol": "tcp://", "host": "127.0.0.1", "silence_logs": 50, "dashboard_address": None} | options
+    options["scheduler_kwargs"] = {"dashboard": False, "dashboard_address": "127.0.0.1:0"}
+    with distributed.LocalCluster(n_workers=workers, threads_per_worker=1, processes=False, **options) as dask:
+        yield dask
+
+
+@pytest.fixture(scope="module")
+def dask() -> Iterator[Any]:
+    with dask_cluster(2) as dask:
+        yield dask
+
+
+def crash(dask: Any, name: str) -> None:
+    """End a worker without moving its results."""
+    worker = next(worker for worker in dask.workers.values() if str(worker.name) == name)
+    asyncio.run_coroutine_threadsafe(worker.close(executor_wait=False), dask.loop.asyncio_loop).result()
+
+
+def stored(dask: Any) -> list[Any]:
+    return [key for key, task in dict(dask.scheduler.tasks).items() if task.who_has]
+
+
+def large(ledger: Ledger):
+    start = ledger.start
+    return lambda: np.full(LARGE, start())
+
+
+def test_a_client_is_accepted_and_stays_open(dask):
+    with distributed.Client(dask, set_as_default=False) as client:
+        with DaskCluster(client) as cluster:
+            assert cluster.submit(lambda: str(distributed.get_worker().name)).result() in cluster.nodes
+        assert client.submit(abs, -1).result() == 1
+    with pytest.raises(ConnectError, match="not connected"):
+        DaskCluster(client)
+
+
+def test_the_security_of_a_cluster_object_is_used(tmp_path):
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(tmp_path / "all.pem")
+    files = {f"tls_{role}_cert": str(tmp_path / "all.pem") for role in ("client", "scheduler", "worker")}
+    security = distributed.Security(require_encryption=True, tls_ca_file=str(tmp_path / "ca.pem"), **files)
+    with dask_cluster(1, protocol="tls://", security=security) as dask, DaskCluster(dask) as cluster:
+        assert cluster.call("echo", 1) == 1
+
+
+def test_two_programs_have_their_own_functions_and_results(dask):
+    with DaskCluster(dask) as first, DaskCluster(dask) as second:
+        first.register(lambda: np.full(LARGE, 1), name="load")
+        second.register(lambda: np.full(LARGE, 2), name="load")
+        runs = [cluster.submit(Workflow([Step("data", "load")])) for cluster in (first, second)]
+        assert [run.wait()["data"][0] for run in runs] == [1, 2]
+        first.stop()
+        assert second.call("load")[0] == 2
+    until(lambda: not dask.scheduler.tasks)
+
+
+def test_results_stay_on_the_workers_until_their_run_is_dropped(dask):
+    with DaskCluster(dask) as cluster:
+        cluster.register(np.ones, name="ones")
+        cluster.register(np.sum, name="total")
+        run = cluster.run(Workflow([Step("a", "ones", (LARGE,)), Step("b", "total", (Ref("a"),))]))
+        assert run["b"] == LARGE
+        assert [key[0].split("-")[0] for key in stored(dask) if len(key) == 4] == ["result"]
+        assert run["a"].shape == (LARGE,)
+
+        future = cluster.submit(np.ones, LARGE)
+        assert cluster.submit(np.sum, future).result() == LARGE
+        del future
+        until(lambda: len(stored(dask)) == 1)
+
+
+def test_a_shared_argument_moves_once_to_each_worker(dask):
+    table = np.arange(LARGE)
+    before = sum(worker.transfer_outgoing_bytes_total for worker in dask.workers.values())
+    with DaskCluster(dask) as cluster:
+        assert list(cluster.map(np.take, [table] * 40, range(40))) == [*range(40)]
+        until(lambda: not dask.scheduler.tasks)
+    sent = [event for event in dask.scheduler.get_events("all") if event[1].get("action") == "scatter"]
+    assert len([event for event in sent if event[1]["client"] == sent[-1][1]["client"]]) == 1
+    assert sum(worker.transfer_outgoing_bytes_total for worker in dask.workers.values()) - before < 1.1 * table.nbytes
+
+
+def test_a_timeout_counts_from_the_start_of_a_step(dask, tmp_path):
+    ledgers = [Ledger(tmp_path / name) for name in "ab"]
+    with DaskCluster(dask) as cluster:
+        name = next(iter(cluster.nodes))
+        cluster.register(first_hangs(ledgers[0]), name="block")
+        cluster.register(first_hangs(ledgers[1]), name="hang")
+        blocking = cluster.submit(Workflow([Step("block", "block", node=name, timeout_s=PATIENCE_S)]))
+        until(lambda: ledgers[0].starts == 1)
+        queued = cluster.submit(Workflow([Step("hang", "hang", node=name, timeout_s=0.01)]))
+        assert not queued.join(0.2)
+        ledgers[0].gate.touch()
+        with pytest.raises(StepTimeoutError, match=f"on node '{name}'.*it was running"):
+            queued.wait()
+        ledgers[1].gate.touch()
+        assert blocking.wait()["block"] == 1
+
+
+def test_a_cancelled_step_that_dask_has_queued_never_starts(dask, tmp_path):
+    blocker, ledger = Ledger(tmp_path / "blocker"), Ledger(tmp_path / "ledger")
+    with DaskCluster(dask) as cluster:
+        name = next(iter(cluster.nodes))
+        cluster.register(first_hangs(blocker), name="block")
+        cluster.register(ledger.start, name="note")
+        cluster.submit(Workflow([Step("block", "block", node=name)]))
+        until(lambda: blocker.starts == 1)
+        run = cluster.submit(Workflow([Step("note", "note", node=name)]))
+        until(lambda: len(dask.scheduler.tasks) == 2)
+        run.cancel()
+        until(lambda: len(dask.scheduler.tasks) == 1)
+        blocker.gate.touch()
+        assert cluster.run(Workflow([Step("note", "note", node=name)]))["note"] == 1
+
+
+def test_workers_from_elsewhere_cannot_be_changed_and_links_have_no_faults(dask):
+    with DaskCluster(dask) as cluster:
+        with pytest.raises(ClusterError, match="started elsewhere"):
+            cluster.kill(next(iter(cluster.nodes)))
+        with pytest.raises(ClusterError, match="links need a LocalCluster"):
+            cluster.faults.cut(*cluster.nodes)
+        assert not cluster.status().can_change
+
+
+def test_steps_wait_for_the_first_worker_and_can_be_cancelled_meanwhile(tmp_path):
+    ledger, table = Ledger(tmp_path / "ledger"), np.arange(LARGE)
+    with dask_cluster(0, resources={"gpu": 1}) as dask, DaskCluster(dask) as cluster:
+        cluster.register(ledger.start, name="note")
+        with pytest.raises(RoutingError, match="Did you mean 'note'"):
+            cluster.run(Workflow([Step("a", "nose")]))
+        cancelled = cluster.submit(Workflow([Step("a", "note")]))
+        waiting = cluster.submit(Workflow([Step("a", "note", resources=("gpu",))]))
+        total = cluster.submit(np.sum, table)
+        until(lambda: "waiting for workers" in repr(waiting))
+        cancelled.cancel()
+        with pytest.raises(RunCancelledError):
+            cancelled.wait()
+
+        dask.adapt(minimum=0, maximum=1, interval="20ms")
+
+        assert (waiting.wait()["a"], total.result()) == (1, table.sum())
+    assert ledger.starts == 1
+
+
+def test_a_late_worker_takes_the_steps_that_wait_behind_a_slow_one(tmp_path):
+    ledger = Ledger(tmp_path / "ledger")
+    with dask_cluster(1) as dask, DaskCluster(dask) as cluster:
+        cluster.register(first_hangs(ledger), name="work")
+        run = cluster.submit(Workflow([Step(f"s{i}", "work") for i in range(8)]))
+        until(lambda: ledger.starts == 1)
+        dask.scale(2)
+        until(lambda: ledger.starts >= 7)
+        ledger.gate.touch()
+        assert sorted(run.wait().results.values()) == [*range(1, 9)]
+        assert {step.node for step in run.record.steps.values()} == {"0", "1"}
+
+
+def test_only_the_running_step_fails_with_its_worker_and_dask_does_not_repeat_it(tmp_path):
+    ledger = Ledger(tmp_path / "ledger")
+    with dask_cluster(1) as dask, DaskCluster(dask) as cluster:
+        cluster.register(first_hangs(ledger), name="work")
+        run = cluster.submit(Workflow([Step(f"s{i}", "work") for i in range(6)]))
+        until(lambda: ledger.starts == 1)
+        crash(dask, "0")
+        until(lambda: not cluster.nodes)
+        dask.scale(2)
+        run.join()
+        ledger.gate.touch()
+
+        [error] = run.errors.values()
+        assert isinstance(error, NodeLostError)
+        assert "node '0'" in str(error)
+        assert ledger.starts == 6
+
+
+def test_results_survive_the_retirement_of_their_worker_but_not_its_crash(tmp_path):
+    ledger = Ledger(tmp_path / "ledger")
+    with (
+        dask_cluster(3) as dask,
+        DaskCluster(dask) as cluster,
+        distributed.Client(dask, set_as_default=False) as client,
+    ):
+        cluster.register(large(ledger), name="load")
+        cluster.register(np.max, name="top")
+        run = cluster.run(Workflow([Step("data", "load"), Step("top", "top", (Ref("data"),))]))
+        client.retire_workers(names=[int(run.record.steps["data"].node)])
+        assert run.rerun(from_step="top")["top"] == 1
+
+        [key] = [key for key in stored(dask) if len(key) == 4]
+        for worker in list(dask.scheduler.tasks[key].who_has)[:2]:
+            crash(dask, str(worker.name))
+        dask.scale(4)
+        until(lambda: key not in dask.scheduler.tasks)
+        with pytest.raises(NodeLostError, match=r"'data' was lost.*rerun"):
+            run["data"]
+        assert ledger.starts == 1
+        assert run.rerun(from_step="top")["top"] == 2
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_a_lost_input_of_a_queued_step_is_only_computed_again_with_retries(tmp_path, retries):
+    ledger, blocker = Ledger(tmp_path / "ledger"), Ledger(tmp_path / "blocker")
+    with dask_cluster(1) as dask, DaskCluster(dask) as cluster:
+        cluster.register(large(ledger), name="load")
+        hang = first_hangs(blocker)
+        cluster.register(lambda data: (hang(), data[0])[1], name="use")
+        steps = [Step("data", "load", retries=retries), *[Step(name, "use", (Ref("data"),)) for name in "ab"]]
+        run = cluster.submit(Workflow(steps))
+        until(lambda: blocker.starts == 1)
+        crash(dask, "0")
+        dask.scale(2)
+        run.join()
+        blocker.gate.touch()
+
+        assert ledger.starts == 1 + retries
+        assert [run[name] for name in "ab" if name not in run.errors] == [2] * retries
+        assert all(isinstance(error, NodeLostError) for error in run.errors.values())
+
+
+def test_a_step_for_a_named_worker_waits_until_it_is_back(tmp_path):
+    ledger = Ledger(tmp_path / "ledger")
+    with DaskCluster({"a": [], "b": []}, slots=1) as cluster:
+        cluster.register(first_hangs(ledger), name="work")
+        cluster.register(lambda: current_step().node, name="where")
+        first = cluster.submit(Workflow([Step("x", "work", node="a")]))
+        until(lambda: ledger.starts == 1)
+        second = cluster.submit(Workflow([Step("y", "where", node="a")]))
+        assert cluster.run(Workflow([Step("z", "where", node="b")]))["z"] == "b"
+        cluster.kill("a")
+        assert cluster.status().state("a") == "dead"
+        cluster.restart("a")
+        ledger.gate.touch()
+
+        assert second.wait()["y"] == "a"
+        with pytest.raises(NodeLostError):
+            first.wait()

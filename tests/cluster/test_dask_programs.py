@@ -1,0 +1,219 @@
+"""DaskCluster with the programs `dask scheduler` and `dask worker`, in an environment without this package."""
+
+from __future__ import annotations
+
+import importlib
+import json
+import os
+import subprocess
+import sys
+import sysconfig
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import distributed
+import pytest
+
+from mpreg_lab import DaskCluster, Ref, Step, Workflow
+from mpreg_lab.errors import ConnectError, NodeLostError, RoutingError, UnserialisableResultError
+from tests.cluster.ledger import Ledger, until
+
+pytestmark = [pytest.mark.dask, pytest.mark.slow]
+
+LOOPBACK = ("--host", "127.0.0.1", "--no-dashboard", "--dashboard-address", "127.0.0.1:0")
+LACKING = ("mpreg", "msgspec", "xxhash", "websockets", "joblib", "numpy", "pandas", "pyarrow", "scipy", "bokeh")
+
+
+class Programs:
+    """A scheduler and its workers. They have the installed libraries, except those in LACKING."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.libraries = folder, folder / "site-packages"
+        self.libraries.mkdir()
+        for entry in dict.fromkeys((Path(distributed.__file__).parents[1], Path(sysconfig.get_path("purelib")))):
+            for path in entry.iterdir():
+                if not path.name.lower().startswith(LACKING) and not (self.libraries / path.name).exists():
+                    (self.libraries / path.name).symlink_to(path)
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.address = self.start_scheduler(0)
+
+    def start_scheduler(self, port: int) -> str:
+        file = self.folder / "scheduler.json"
+        file.unlink(missing_ok=True)
+        self._start("scheduler", "scheduler", "--port", str(port), "--scheduler-file", str(file))
+        until(lambda: file.exists() and file.read_text().rstrip().endswith("}"))
+        return json.loads(file.read_text())["address"]
+
+    def start_worker(self, name: str, *, first: Path | None = None, threads: int = 1) -> None:
+        """`first` is a folder with further modules."""
+        options = ("--name", name, "--nthreads", str(threads), "--no-nanny", "--local-directory", str(self.folder))
+        self._start(name, "worker", self.address, *options, first=first)
+
+    def _start(self, name: str, *arguments: str, first: Path | None = None) -> None:
+        path = os.pathsep.join(str(each) for each in (first, self.libraries) if each)
+        with (self.folder / f"{name}.log").open("a") as log:
+            self.processes[name] = subprocess.Popen(
+                [sys.executable, "-S", "-m", "dask", *arguments, *LOOPBACK],
+                cwd=self.folder,
+                env={**os.environ, "PYTHONPATH": path},
+                stdout=log,
+                stderr=log,
+            )
+
+    def kill(self, name: str) -> None:
+        process = self.processes.pop(name)
+        process.kill()
+        process.wait()
+
+
+@pytest.fixture(scope="module")
+def scheduler(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Programs]:
+    programs = Programs(tmp_path_factory.mktemp("dask"))
+    yield programs
+    programs.kill("scheduler")
+
+
+@pytest.fixture
+def programs(scheduler: Programs) -> Iterator[Programs]:
+    """The scheduler, without workers."""
+    yield scheduler
+    for name in scheduler.processes.keys() - {"scheduler"}:
+        scheduler.kill(name)
+
+
+def in_notebook(text: str, **names: object) -> dict:
+    variables = {"__name__": "__main__", **names}
+    exec(text, variables)
+    return variables
+
+
+def module(folder: Path, name: str, text: str) -> Path:
+    folder.mkdir(exist_ok=True)
+    (folder / f"{name}.py").write_text(text)
+    return folder
+
+
+def test_a_run_survives_workers_that_are_killed_retired_and_added(programs, tmp_path):
+    ledger = Ledger(tmp_path / "ledger")
+    names = in_notebook(
+        "def load(i):\n"
+        "    start()\n"
+        "    while i >= 8 and not gate.exists():\n"
+        "        time.sleep(0.01)\n"
+        "    return bytes([i]) * 100_000\n"
+        "def total(*parts):\n"
+        "    return sum(part[0] for part in parts)\n",
+        start=ledger.start,
+        gate=ledger.gate,
+        time=time,
+    )
+    for name in "ab":
+        programs.start_worker(name)
+    with DaskCluster(programs.address) as cluster, distributed.Client(programs.address, set_as_default=False) as client:
+        until(lambda: len(cluster.nodes) == 2)
+        cluster.register(names["load"])
+        cluster.register(names["total"])
+        loads = [Step(f"s{i}", "load", (i,), retries=2) for i in range(16)]
+        run = cluster.submit(Workflow([*loads, Step("total", "total", tuple(Ref(step.name) for step in loads))]))
+        until(lambda: ledger.starts >= 10 or [step.status for step in run.record.steps.values()].count("running") == 2)
+        until(lambda: len(set(ledger.pids)) == 2)
+
+        programs.kill("a")
+        programs.start_worker("c")
+        until(lambda: "c" in cluster.nodes)
+        assert client.retire_workers(names=["b"])
+        ledger.gate.touch()
+
+        assert run.wait()["total"] == sum(range(16))
+        assert list(cluster.nodes) == ["c"]
+        assert ledger.starts <= sum(step.attempts for step in run.record.steps.values()) - 1
+
+
+def test_what_a_worker_lacks_is_sent_or_named_with_its_machine(programs, tmp_path, monkeypatch, recwarn):
+    monkeypatch.syspath_prepend(module(tmp_path / "here", "only_here", "class Order:\n    size = 3\n"))
+    monkeypatch.setitem(sys.modules, "only_here", importlib.import_module("only_here"))
+    there = module(tmp_path / "there", "only_there", "class Model: pass\n")
+    (there / "tqdm-0.1.dist-info").mkdir()
+    (there / "tqdm-0.1.dist-info" / "METADATA").write_text("Name: tqdm\nVersion: 0.1\n")
+    names = in_notebook(
+        "import numpy, tqdm\n"
+        "def mean():\n    return numpy.mean([1])\n"
+        "def bar():\n    return tqdm.__name__\n"
+        "def model():\n    import only_there\n    return only_there.Model()\n"
+    )
+    with DaskCluster(programs.address) as cluster:
+        for name in ("mean", "bar", "model"):
+            cluster.register(names[name])
+        early = cluster.submit(lambda order: order.size, sys.modules["only_here"].Order())
+        programs.start_worker("late", first=there)
+        assert early.result() == 3
+        told = "\n".join(str(warning.message) for warning in recwarn)
+        assert "worker 'late' on " in told
+        assert "has tqdm 0.1, and the notebook has" in told
+        assert "lacks the module numpy" in told
+
+        assert cluster.call("bar") == "tqdm"
+        with pytest.raises(RoutingError, match=r"worker 'late' on .*No module named 'numpy'"):
+            cluster.call("mean")
+        with pytest.raises(UnserialisableResultError, match="only_there"):
+            cluster.call("model")
+
+
+def test_a_worker_that_cannot_run_steps_is_named_and_avoided(programs, tmp_path, recwarn):
+    programs.start_worker("broken", first=module(tmp_path, "msgspec", "raise ImportError('no such symbol')"))
+    with DaskCluster(programs.address) as cluster:
+        with pytest.raises(RoutingError, match=r"worker 'broken' on .*mpreg_lab.*no such symbol"):
+            cluster.call("echo", 1)
+        assert "cannot run steps" in str(recwarn.pop(RuntimeWarning).message)
+        programs.start_worker("sound")
+        until(lambda: len(cluster.nodes) == 2)
+        run = cluster.run(Workflow([Step(f"s{i}", "echo", (i,)) for i in range(8)]))
+        assert {step.node for step in run.record.steps.values()} == {"sound"}
+
+
+NOTEBOOK = """
+import os, sys, settings
+from mpreg_lab import DaskCluster
+
+def read():
+    return settings.OWNER, os.environ.get("OWNER")
+
+with DaskCluster(sys.argv[1]) as cluster:
+    if len(sys.argv) > 2:
+        settings.OWNER = os.environ["OWNER"] = sys.argv[2]
+    for line in sys.stdin:
+        print(*{future.result() for future in [cluster.submit(read) for _ in range(20)]}, flush=True)
+"""
+
+
+def test_programs_that_share_a_worker_each_see_their_own_modules_and_environment(programs, tmp_path):
+    folder = module(tmp_path, "settings", "OWNER = 'default'\n")
+    programs.start_worker("shared", first=folder, threads=2)
+    options = {"cwd": folder, "stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
+    command = [sys.executable, "-c", NOTEBOOK, programs.address]
+    with subprocess.Popen(command, **options) as first, subprocess.Popen([*command, "other"], **options) as second:
+        for _ in range(3):
+            for notebook in (first, second):
+                notebook.stdin.write("\n")
+            seen = [notebook.stdout.readline().strip() for notebook in (first, second)]
+            assert seen == ["('default', None)", "('other', 'other')"]
+
+
+def test_runs_end_with_the_scheduler_and_the_next_one_finds_its_successor(programs, monkeypatch):
+    monkeypatch.setattr("mpreg_lab.cluster.dask_pool.connection._CONNECT_S", 2)
+    programs.start_worker("first")
+    with DaskCluster(programs.address) as cluster:
+        running, queued = (cluster.submit(time.sleep, 600) for _ in range(2))
+        until(lambda: any(node.running for node in cluster.status().nodes))
+        programs.kill("scheduler")
+        for future in (running, queued):
+            with pytest.raises(NodeLostError, match=f"scheduler at {programs.address}"):
+                future.result()
+        assert not cluster.nodes
+        with pytest.raises(ConnectError, match="no Dask scheduler answers"):
+            cluster.call("echo", 1)
+
+        programs.start_scheduler(int(programs.address.rpartition(":")[2]))
+        programs.start_worker("second")
+        assert cluster.call("echo", 1) == 1
