@@ -6,17 +6,21 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from mpreg_lab import LocalCluster
+from mpreg_lab import DaskCluster, LocalCluster
 
-__all__ = ["WAYS", "WAYS_TO_START_OFTEN", "launched"]
+__all__ = ["ON_DASK", "WAYS", "WAYS_TO_START_OFTEN", "launched"]
 
 WAYS = ["memory", "ws", "processes"]
 WAYS_TO_START_OFTEN = ["memory", "ws", pytest.param("processes", marks=pytest.mark.slow)]
 """For tests that start a cluster each: three processes need a second of processor time."""
+ON_DASK = pytest.param("dask-processes", marks=[pytest.mark.dask, pytest.mark.slow])
+"""Add it to the ways of a fixture that the tests of a module share. Each worker needs a second of processor time."""
 
 
-def launched(nodes: Mapping[str, Sequence[str]], way: str) -> LocalCluster:
+def launched(nodes: Mapping[str, Sequence[str]], way: str) -> LocalCluster | DaskCluster:
     """Start a cluster whose nodes exchange objects by reference, use websockets, or run in separate processes."""
+    if way.startswith("dask"):
+        return DaskCluster(nodes, processes=way == "dask-processes", slots=None if way == "dask" else 2)
     if way == "processes":
         return LocalCluster(nodes, processes=True)
     return LocalCluster(nodes, transport="ws" if way == "ws" else "memory")
