@@ -26,7 +26,7 @@ import numpy as np
 import pipefunc
 
 from benchmarks.sections import replace_section
-from mpreg_lab import LocalCluster, Ref, Step, Workflow
+from mpreg_lab import Group, LocalCluster, Ref, Step, Workflow
 
 ROOT = Path(__file__).parents[1]
 STEPS, MEGABYTES = 1000, 1000
@@ -67,11 +67,12 @@ def with_mpreg_lab(folder: Path) -> Pipeline:
         cluster.register(function)
 
     def run(paths: list[str]) -> float:
-        steps = [step(f"load{i}", "load", [path]) for i, path in enumerate(paths)]
-        steps += [step(f"clean{i}", "clean", [Ref(f"load{i}")]) for i in range(len(paths))]
-        steps += [step(f"score{i}", "score", [Ref(f"clean{i}")]) for i in range(len(paths))]
-        steps.append(step("total", "total", [[Ref(f"score{i}") for i in range(len(paths))]]))
-        return float(cluster.run(Workflow(steps))["total"])
+        steps = [step(f"load[{i}]", "load", [path]) for i, path in enumerate(paths)]
+        steps += [step(f"clean[{i}]", "clean", [Ref(f"load[{i}]")]) for i in range(len(paths))]
+        steps += [step(f"score[{i}]", "score", [Ref(f"clean[{i}]")]) for i in range(len(paths))]
+        steps.append(step("total", "total", [[Ref(f"score[{i}]") for i in range(len(paths))]]))
+        groups = [Group(name, [f"{name}[{i}]" for i in range(len(paths))]) for name in ("load", "clean", "score")]
+        return float(cluster.run(Workflow(steps, groups=groups))["total"])
 
     return run
 
