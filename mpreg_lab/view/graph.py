@@ -463,6 +463,8 @@ def _number(value: float) -> str:
 _MARGIN = 12.0
 _ARROW = 8.0
 _ROUND = 7.0
+_DENSE_PX = 6.0
+"""Smaller hollow tiles are pale, because they would look solid."""
 _LEGEND_PX = 32.0
 """The height of the legend, with the space above it."""
 EDGE = "#8791a0"
@@ -592,7 +594,8 @@ def _svg_tiles(tiles: Tiles, of_steps: Sequence[State]) -> Iterable[str]:
             size = tiles.size_px - 2 * inset
             path = "".join(f"M{x + inset:.5g} {y:.5g}h{(count - 1) * pitch + size:.4g}" for x, y, count in pieces)
             dashes = f"{size:.4g} {pitch - size:.4g}"
-            yield f'<path class="{kind}" stroke-width="{size:.4g}" stroke-dasharray="{dashes}" d="{path}"/>'
+            pale = ' opacity=".45"' * (shape == "hollow" and not inset and tiles.size_px < _DENSE_PX)
+            yield f'<path class="{kind}" stroke-width="{size:.4g}" stroke-dasharray="{dashes}"{pale} d="{path}"/>'
 
 
 def _svg_legend(texts: Mapping[State, str], bottom: float, has_tiles: bool) -> tuple[list[str], float]:

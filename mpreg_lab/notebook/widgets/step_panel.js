@@ -449,6 +449,7 @@ export class StepPanel {
 function createCache(facts, changes) {
   const kinds = { "+": "mpreg-added", "-": "mpreg-removed", "@": "mpreg-muted" };
   const lines = changes
+    .replace(/^@ .*/gm, (heading) => heading.replaceAll("`", ""))
     .split("\n")
     .map((text) => element("div", { class: kinds[/** @type {keyof typeof kinds} */ (text[0])] }, text || " "));
   return element(
