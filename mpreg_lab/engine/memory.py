@@ -19,6 +19,7 @@ from mpreg_lab import runtime
 from mpreg_lab.protocol import shared_memory
 from mpreg_lab.protocol.moved_values import NoRoomError
 from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.protocol.shared_memory import SHARED_BYTES
 
 from .disk import Disk, has_disk
 from .machine import private_bytes, return_freed_memory
@@ -37,10 +38,8 @@ _WAIT_FOR_STEPS_S = 5.0
 _WAIT_FOR_DISK_S = 60.0
 _TRY_AGAIN_S = 2.0
 """The pause after a write has failed."""
-SHARED_BYTES = 16_000_000
-"""A larger value moves to shared memory when it is used a second time. That takes as long as two copies."""
 _HUGE_BYTES = 128_000_000
-"""A larger one moves there at its first use, because the memory for a copy matters more than the time."""
+"""A larger value moves to shared memory at its first use, because the memory for a copy matters more than the time."""
 _TRIM_BYTES = 32_000_000
 
 _logger = logging.getLogger("mpreg_lab.memory")

@@ -12,6 +12,7 @@ import operator
 import re
 import sys
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -41,8 +42,10 @@ from mpreg_lab.workflow.model import Ref
 
 from .frames import copy_frame
 from .hashing import digest_of
+from .mappings import place_of, writable
 from .reducers import library_generators, reducer_of, restore_figure, set_chain
 from .resources import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
+from .shared_memory import SHARED_BYTES, written
 
 __all__ = [
     "IMMUTABLE",
@@ -402,12 +405,27 @@ def _copy_array(value: Any, memo: Memo) -> Any:
         made = memo[id(value)] = value.copy(order="K").view(copied(dtype)) if dtype.names else value.copy(order="K")
         _copy_objects(made, memo)
         return made
-    if type(memo) is not SubmittedMemo or value.nbytes < _LARGE or not value.flags.forc:
+    if value.nbytes < _LARGE or not value.flags.forc:
+        return value.copy(order="K")
+    if value.base is not None and place_of(_bytes_of(value)) is not None:  # It is the copy of submitted calls.
+        return value if type(memo) is SubmittedMemo else _like(value, writable([_bytes_of(value)])[0])
+    if type(memo) is not SubmittedMemo:
         return value.copy(order="K")
     known = _submitted.get(id(value))
     if known is None or not _same_content(known, value):
         known = _submitted[id(value)] = value.copy(order="K")
+    elif known.base is None and known.nbytes >= SHARED_BYTES:
+        with suppress(OSError):  # From the second call on, steps and other processes map the copy.
+            known = _submitted[id(value)] = _like(known, written([_bytes_of(known)]).read())
     return known
+
+
+def _bytes_of(array: Any) -> memoryview:
+    return memoryview(array.ravel("K").view("u1"))
+
+
+def _like(array: Any, content: bytearray | memoryview) -> Any:
+    return sys.modules["numpy"].ndarray(array.shape, array.dtype, content, strides=array.strides)
 
 
 def _copy_objects(array: Any, memo: Memo) -> None:

@@ -64,8 +64,14 @@ _mappings: dict[int, _Mapping] = {}
 
 def place_of(buffer: bytes | memoryview) -> tuple[Region, int] | None:
     """Return the region and the position of a part of what `Region.read` has returned. None for other buffers."""
-    found = _mappings.get(id(buffer.obj)) if type(buffer) is memoryview and len(buffer) else None
-    if found is None or not found.is_original or memoryview(buffer).readonly:
+    if type(buffer) is not memoryview or not len(buffer) or buffer.readonly:
+        return None
+    owner: Any = buffer
+    views = memoryview, getattr(sys.modules.get("numpy"), "ndarray", None)
+    while type(owner) in views:
+        owner = owner.obj if type(owner) is memoryview else owner.base
+    found = _mappings.get(id(owner))
+    if found is None or not found.is_original:
         return None
     return found.region, ctypes.addressof(ctypes.c_char.from_buffer(buffer)) - found.address
 

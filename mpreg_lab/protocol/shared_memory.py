@@ -24,6 +24,8 @@ from .mappings import Region, places_of
 
 _PREFIX = "mpreg-"
 _PIECE_BYTES = 4 << 20
+SHARED_BYTES = 16_000_000
+"""A larger value moves to shared memory when it is used a second time. That takes as long as two copies."""
 _PARTS_AT_ONCE = 512
 _MOST_FRAMES = 1024
 """Further frames are copied, because each one needs an open file."""

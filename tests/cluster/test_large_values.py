@@ -15,6 +15,7 @@ import pytest
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
 from mpreg_lab.errors import NotEnoughMemoryError
 from mpreg_lab.protocol import shared_memory
+from mpreg_lab.protocol.copying import SubmittedMemo, copied
 from mpreg_lab.transport.base import Connection
 
 COUNT = 2_500_000
@@ -113,6 +114,33 @@ def test_processes_map_one_copy_of_a_result_and_do_not_see_each_others_changes(p
 def test_threads_map_one_copy_of_a_result():
     with launch() as cluster:
         assert check_one_copy(cluster, Ref("value"), Step("value", "array"))["value"].sum() == COUNT
+
+
+def test_waiting_calls_map_one_copy_of_an_argument(processes, tmp_path):
+    os.mkfifo(pipe := tmp_path / "gate")
+    with launch() as threads:
+        for cluster in (threads, processes):
+            value = array().reshape(100, -1).T
+            gate = cluster.submit(pipe.read_bytes)
+            futures = [cluster.submit(overwrite, value, gate) for _ in range(6)]
+            value[:] = 0
+            pipe.write_bytes(b"")
+
+            places, sums = zip(*[future.result() for future in futures], strict=True)
+
+            assert sums == (COUNT,) * 6
+            assert places[1:] == (places[1],) * 5
+            assert places[1]
+
+
+def test_a_mapped_copy_has_the_items_and_the_layout_of_its_original():
+    value = np.arange(COUNT).astype(">M8[s]").reshape(100, -1).T
+    submitted = [copied(value, SubmittedMemo()) for _ in range(2)]
+
+    found = copied(submitted[1])
+
+    assert memory_of(found)
+    assert (found.dtype, found.strides, found.tobytes()) == (value.dtype, value.strides, value.tobytes())
 
 
 def test_a_message_can_be_larger_than_a_frame(monkeypatch):

@@ -65,7 +65,6 @@ NOT_APPLICABLE = {
 """Tests that use private behaviour of the standard executors, or what only they offer, and the reasons."""
 
 
-
 def _use_clusters() -> None:
     """Replace the executors in the test modules. asyncio and the package keep the standard ones."""
     ours = {name: getattr(executors, name) for name in ("ThreadPoolExecutor", "ProcessPoolExecutor")}
