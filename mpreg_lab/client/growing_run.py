@@ -58,6 +58,7 @@ class GrowingRun(OpenRun):
         self._context = context or CallerContext()
         self._whole, inputs = with_earlier_results(workflow)
         self.template = self._whole
+        self.inputs = {here: (run.id, there) for here, (run, there) in inputs.items()}
         self._earlier = {**inputs, **(earlier or {})}
         self._uncached = frozenset(fresh)
         self._growth = Growth(self._whole)

@@ -204,8 +204,11 @@ class Mapping:
             calls = [tuple(chain.from_iterable(calls[i : i + size])) for i in range(0, len(calls), size)]
         while True:
             run = self._next_run()
-            name = self._group
-            steps = [Step(f"{name}[{i}]", called, (*first, *args), kwargs) for i, args in enumerate(calls, self._count)]
+            name, caches = self._group, self._client.caches
+            steps = [
+                Step(f"{name}[{i}]", called, (*first, *args), kwargs, cache=caches)
+                for i, args in enumerate(calls, self._count)
+            ]
             if futures:
                 steps = list(map(with_futures_as_references, steps))
             names = [step.name for step in steps]

@@ -61,6 +61,8 @@ class Submitter:
         self._loop, self._aio, self._owns_loop = loop, client, owns_loop
         self.calls: set[CallFuture | Run] = set()
         """The submitted calls that have not ended. A run contains those of `map`."""
+        self.caches = False
+        """Whether all steps and calls use the cache, except those with `always_run`."""
         self._calls_run: Callable[[], CallsRun | None] = lambda: None
         self._choosing = runtime.Lock()
         self._is_shut_down = False
@@ -119,9 +121,9 @@ class Submitter:
             future._on_end.append(partial(self._call_ended, future))
             self.calls.add(future)
             if isinstance(function, str):
-                step = Step(name, function, args, kwargs)
+                step = Step(name, function, args, kwargs, cache=self.caches)
             else:
-                step = Step(name, SENT_FUNCTION, (function, *args), kwargs)
+                step = Step(name, SENT_FUNCTION, (function, *args), kwargs, cache=self.caches)
             self._add_call(future, with_futures_as_references(step) if needs else step, waits=waits)
         except KeyboardInterrupt:
             future.cancel()

@@ -22,8 +22,10 @@ from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.view.cluster_status import ClusterStatus
+from mpreg_lab.workflow.cache_options import with_cache
 from mpreg_lab.workflow.model import GrowingWorkflow, Step, Workflow
-from mpreg_lab.workflow.plan import validate
+from mpreg_lab.workflow.plan import EARLIER_RESULT, validate
+from mpreg_lab.workflow.record import RunRecord
 
 from .aio import AsyncClient, check_timeout, result_of_call
 from .blocking import async_variant, hide_internal_frames, in_a_thread, wait, wait_async
@@ -34,11 +36,13 @@ from .growing_run import GrowingRun, start_growing
 from .history import Runs
 from .mapping import Mapping
 from .open_run import OpenRun
+from .outdated import mark_outdated, outdated_inputs, predict
+from .prediction import Prediction
 from .rows import RowRun
 from .run import Run, in_coroutine, started_run
 from .session import Session
 from .shutdown import cancel_calls, shut_down, wait_at_exit
-from .submitter import Placed, Submitter
+from .submitter import Placed, Submitter, collecting
 from .watch import RemoteWatch, StatusWatch, when_heard
 
 T = TypeVar("T")
@@ -92,6 +96,8 @@ class Client(Submitter, Executor):
         with program, _CancelledByInterrupt(self._loop) as started:
             run = self._submit(workflow, timeout, started, "run()", waits=True)
             run.join()
+        if EARLIER_RESULT in run.record.table.functions:
+            mark_outdated(run, outdated_inputs(self, workflow))
         return run.wait() if check else run
 
     @overload
@@ -192,6 +198,7 @@ class Client(Submitter, Executor):
     ) -> Run:
         context = context or CallerContext()
         self._loop.check_not_here(doing, waits=options.get("waits", False))
+        workflow = self._cached(workflow)
         if isinstance(workflow, GrowingWorkflow):
             started.append(GrowingRun(self, workflow, timeout, context=context))
             if options.get("listed", True):
@@ -205,6 +212,32 @@ class Client(Submitter, Executor):
         if not (self._loop.alive and self._aio.begin_now(workflow, timeout, started, context, **options)):
             self._call(self._aio.begin(workflow, timeout, started, context, **options), doing)
         return started[-1]
+
+    def _cached(self, workflow: Workflow) -> Workflow:
+        return with_cache(workflow) if self.caches and isinstance(workflow, Workflow) else workflow
+
+    @hide_internal_frames
+    def outdated(self, workflow: Workflow) -> Prediction:
+        """Return which steps of a workflow would run now, why, and for how long. No function is called.
+
+        Raises:
+            WorkflowError: If the workflow is invalid.
+            RoutingError: If no node can run one of the steps that use the cache.
+        """
+        return predict(self, self._cached(workflow))
+
+    def _look_up(self, workflow: Workflow) -> RunRecord:
+        """Run a workflow outside of the history and of open runs, and return its record."""
+        token = collecting.set(None)
+        try:
+            with program, _CancelledByInterrupt(self._loop) as started:
+                run = self._submit(workflow, None, started, "outdated()", waits=True, listed=False)
+                run.join()
+        finally:
+            collecting.reset(token)
+        if run._refused is not None:
+            raise run._refused
+        return run.record
 
     def _add_workflow(
         self,
@@ -235,7 +268,7 @@ class Client(Submitter, Executor):
     def call(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
         """Call a function on any node that has it, and return its result. See AsyncClient.call."""
         self._loop.check_not_here("call()", waits=True)
-        step = Step(function, function, args, kwargs)
+        step = Step(function, function, args, kwargs, cache=self.caches)
         with _CancelledByInterrupt(self._loop) as started:
             if (call := self._call_now(step, waits=True)) is not None:
                 started.append(call)
@@ -253,7 +286,7 @@ class Client(Submitter, Executor):
     def _call_now(self, step: Step, *, waits: bool) -> SingleCall | None:
         """Make a call without a run. Return None if that is not possible. See AsyncClient.call_now."""
         # After a fork, this process has no thread that would pass on the answer.
-        can_call = self._loop.alive and self._open_run() is None
+        can_call = self._loop.alive and not step.cache and self._open_run() is None
         return self._aio.call_now(step, waits=waits) if can_call else None
 
     @hide_internal_frames
@@ -325,6 +358,7 @@ class Client(Submitter, Executor):
 
     async def submit_async(self, workflow: Workflow, *, timeout: float | None = None) -> Run:
         """Async variant of `submit`. Works on any event loop."""
+        workflow = self._cached(workflow)
         if isinstance(workflow, GrowingWorkflow):
             return await started_run(start_growing(self, workflow, timeout))
         return await self._submit_async(workflow, timeout)
@@ -347,7 +381,7 @@ class Client(Submitter, Executor):
 
     async def call_async(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
         """Async variant of `call`. Works on any event loop. Cancelling the awaiting task cancels the call."""
-        step = Step(function, function, args, kwargs)
+        step = Step(function, function, args, kwargs, cache=self.caches)
         if (call := self._call_now(step, waits=False)) is not None:
             await wait_async(call, call.on_end)
             if call.answer is not None:
@@ -364,6 +398,7 @@ class Client(Submitter, Executor):
     members_async = async_variant(members)
     status_async = async_variant(status)
     watch_async = async_variant(watch)
+    outdated_async = async_variant(outdated)
     clear_cache_async = async_variant(clear_cache)
 
     @classmethod
