@@ -354,9 +354,10 @@ class RowRun(Run):
             if row.arguments is None or self._cancelled:
                 awaited.append(key)
                 steps.append(Step(row.name, EARLIER_RESULT))
+                arguments.append(Payload(((step.name,), {})))
             else:
                 steps.append(replace(step, name=row.name, args=(), kwargs={}))
-            arguments.append(row.arguments or NO_ARGUMENTS)
+                arguments.append(row.arguments)
             shapes.append(shape_of(step))
             if row.context is not None:
                 self._contexts[key] = row.context

@@ -127,6 +127,8 @@ def with_current_variables(
         return copied
 
     result: Callable[..., Any] = copy(function)
+    for found in (memo, functions, variables, cells):
+        found.clear()  # `copy` refers to itself, and would keep these until the next garbage collection.
     return result
 
 

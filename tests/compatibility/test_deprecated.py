@@ -9,7 +9,19 @@ from collections.abc import Iterator
 
 import pytest
 
-from mpreg_lab import AsyncClient, Client, LocalCluster, Ref, Run, RunRecord, Step, StepStatus, Workflow, validate
+from mpreg_lab import (
+    AsyncClient,
+    CallFuture,
+    Client,
+    LocalCluster,
+    Ref,
+    Run,
+    RunRecord,
+    Step,
+    StepStatus,
+    Workflow,
+    validate,
+)
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.errors import RunTimeoutError
 from mpreg_lab.transport import websocket
@@ -140,3 +152,21 @@ async def test_a_client_reconnects_through_a_way(cluster, by_name):
         connection.abort()
 
         assert (await run).results == {"b": 1}
+
+
+def test_the_hooks_of_futures_and_open_runs_add_outcomes(cluster):
+    earlier, call, future = cluster.run(WORKFLOW), cluster.submit(abs, -2), CallFuture()
+
+    with deprecated(line="future.start", replacement="cluster.submit"):
+        future.start(lambda: cluster.submit(WORKFLOW), [call])
+    with cluster.open_run() as run:
+        with deprecated(line="run.add_call", replacement="collecting"):
+            part = run.add_call(Step("abs", "abs", (-2,)), [], call)
+        with deprecated(line="run.add_run", replacement="collecting"):
+            run.add_run(earlier)
+        with deprecated(line="run.started", replacement="collecting"):
+            run.started(part, call.run)
+        with deprecated(line="run.steps_of", replacement="workflow.steps"):
+            assert [step.name for step in run.steps_of(part).values()] == ["abs"]
+
+    assert (future.result(), run.results) == (1, {"abs": 2, "a": 1, "b": 1})
