@@ -25,6 +25,7 @@ from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import SENT_FUNCTION, Plan, function_name
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepState, StepStatus, in_doubt
 
+from .arguments import are_plain
 from .rows import Row, RowOwner, RowRun
 from .run import Run
 
@@ -82,7 +83,7 @@ class CallsRun(RowRun):
         row.payload = row.payload or payload
         if row.ended:
             return
-        if row.step.args or row.step.kwargs:
+        if row.step.kwargs or not are_plain(row.step.args):
             row.step = _weakly(row.step)
         if payload is None or not _is_tiny(payload):
             self._release_with(row)

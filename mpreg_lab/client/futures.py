@@ -66,14 +66,15 @@ class CallFuture(Future[Any]):
             CancelledError: If the call was cancelled.
             Exception: The exception of the call.
         """
-        self._wait(timeout)
+        if self._state != "FINISHED":  # The methods of the base class take a lock each.
+            self._wait(timeout)
         row = self._row
         if self._output:
             print_output(self._output)
-        if (error := self.error) is not None:
+        if (error := self._exception) is not None:
             self._note_error()
             raise _with_exit(error) if type(error) is RemoteError and error.type_name == "SystemExit" else error
-        value = super().result(0)
+        value = self._result if self._state == "FINISHED" else super().result(0)
         if row is not None:
             value, self._cluster = _run_of(row)._result_of(row), None
         return value
@@ -222,8 +223,10 @@ class CallFuture(Future[Any]):
 
     @uninterrupted  # Otherwise, it could count as done without notifying those that wait for it.
     def _end(self, error: Exception | None) -> None:
-        with suppress(InvalidStateError):  # It was cancelled.
+        try:
             self.set_result(None) if error is None else self.set_exception(error)
+        except InvalidStateError:
+            return  # It was cancelled.
 
     def _ended(self) -> runtime.Event:
         """Return an event that is set when the call has ended. Most futures never need one."""

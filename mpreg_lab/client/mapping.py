@@ -12,6 +12,7 @@ from typing import Any, Self
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.engine.caller_context import CallerContext
+from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.protocol.differences import warn_again
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.attributes import name_of
@@ -74,8 +75,8 @@ class MapResults(Iterator[Any]):
 
     def close(self) -> None:
         """Cancel the calls whose results have not been yielded."""
+        self._mapping.cancel_and_wait()
         self._results.close()
-        self._mapping.cancel()
 
 
 class Mapping:
@@ -170,6 +171,13 @@ class Mapping:
                 run._drop(keys)
         self.close()
 
+    def cancel_and_wait(self) -> None:
+        """Cancel the calls, and give the entry node a moment to do so. No call starts afterwards."""
+        runs = {run for run, _ in self._rows if isinstance(run, MapRun)}
+        self.cancel()
+        for run in () if on_node_loop() or self.owner.here else runs:
+            run.join(_CANCEL_S)
+
     # --- adding calls ---
 
     def _read(self, count: int) -> None:
@@ -253,6 +261,7 @@ class Mapping:
         run._listen(key, step.end)
         left_s = None if self._until_s is None else max(0.0, self._until_s - runtime.monotonic())
         if not wait(step, step.ended, left_s):
+            self.cancel_and_wait()
             raise TimeoutError(MAP_TIMEOUT)
 
     def _take(self, run: RowRun, key: int) -> Any:
@@ -265,9 +274,7 @@ class Mapping:
             error = run._error_of(key)
             error = run._why_no_result(name) if error is None else error
             run._received(error)
-            self.cancel()
-            if isinstance(run, MapRun):
-                run.join(_CANCEL_S)  # The caller may look at it next.
+            self.cancel_and_wait()
             raise run._as_it_came(error)
         value = run._result(name)
         if self._buffered is not None and isinstance(run, MapRun) and not is_small(run._steps[key].args):

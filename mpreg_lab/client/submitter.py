@@ -15,7 +15,13 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.caller_context import CallerContext
-from mpreg_lab.errors import ClusterStoppedError, ConnectionLostError, MpregError, WorkflowError
+from mpreg_lab.errors import (
+    ClusterStoppedError,
+    ConnectionLostError,
+    MpregError,
+    UnserialisableArgumentError,
+    WorkflowError,
+)
 from mpreg_lab.loop_thread import LoopThread, uninterrupted
 from mpreg_lab.protocol.copying import SubmittedMemo, copied_arguments
 from mpreg_lab.protocol.messages import NewSteps
@@ -328,9 +334,10 @@ class Submitter:
             try:
                 for payload in payloads:
                     payload.pack()
-            except CannotTravelError:
-                check_arguments(steps, check_wholly)
-                raise
+            except CannotTravelError as error:
+                check_arguments(steps, check_wholly)  # Otherwise, the cause is in a function that is sent.
+                text = str(error).replace("value[0][0]", "the function", 1)
+                raise UnserialisableArgumentError(f"{text}. Create such objects inside the function") from None
         elif aio._functions is not None and not have_plain_arguments(steps):
             aio._functions.capture(payloads)
 

@@ -102,8 +102,9 @@ class FunctionRegistry:
 
     def _name_of(self, function: Function) -> FunctionName | None:
         """Return the name under which a function is registered. None if it is not, or was redefined since."""
-        names = (attribute_of(function, "__name__", ""), *tuple(self._placed))
-        return next((FunctionName(name) for name in names if self._versions.latest(name) is function), None)
+        if self._versions.latest(own := attribute_of(function, "__name__", "")) is function:
+            return FunctionName(own)
+        return next((name for name in tuple(self._placed) if self._versions.latest(name) is function), None)
 
     def _new_name(self, function: Function) -> FunctionName | None:
         """Return the name under which to register a submitted function. None: it must be sent with each call."""

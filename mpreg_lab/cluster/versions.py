@@ -84,10 +84,17 @@ class FunctionVersions:
         Methods such as `model.predict` and objects such as `model` are always sent, because they may have changed:
         Python creates a method anew for each use, and an object that can be called has no `__name__`.
         """
-        unsure = [name for name in names if (known := self._known.get(name)) is None or known.is_followed]
+        unsure = [
+            name
+            for name in names
+            if (known := self._known.get(name)) is None
+            or (known.is_followed and type(_of_program(name)) not in FUNCTIONS)
+        ]
+        if not unsure:
+            return {}
         return {
             name: function
-            for name, function in (functions_of_program(unsure).items() if unsure else ())
+            for name, function in functions_of_program(unsure).items()
             if (known := self._known.get(name)) is None
             or (function is not known.function and type(function) not in FUNCTIONS)
             or not hasattr(function, "__name__")
@@ -101,12 +108,12 @@ class FunctionVersions:
         Args:
             walked: Receives the parts of the current versions, if functions are sent as code.
         """
-        found, read = {}, ReadOnce()
+        found, read = {}, ReadOnce() if self._by_code else None
         for name in names:
             if (known := self._known.get(name)) is None:
                 continue
             latest = self._latest(name, known)
-            parts = parts_of(latest, read) if self._by_code else None
+            parts = None if read is None else parts_of(latest, read)
             if latest is not known.function or (parts is not None and parts.state() != known.state):
                 found[name] = latest
             if parts is not None and walked is not None:
@@ -158,6 +165,8 @@ def functions_of_program(names: Iterable[FunctionName]) -> dict[FunctionName, Fu
 
 
 def _of_program(name: str) -> Any:
+    if (value := vars(sys.modules["__main__"]).get(name)) is not None:  # Each call asks this.
+        return value
     first, *parts = name.split(".")
     value = getattr(sys.modules["__main__"], first, getattr(builtins, first, None))
     for part in parts:

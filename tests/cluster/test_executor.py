@@ -1,0 +1,283 @@
+"""A cluster is an executor as `concurrent.futures` documents it, and its calls are released one by one."""
+
+import gc
+import subprocess
+import sys
+import threading
+import time
+import weakref
+from itertools import count, islice, repeat
+from pathlib import Path
+
+import numpy as np
+import pytest
+from msgspec.structs import replace
+
+from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow, WorkflowError, parse_workflow
+from mpreg_lab.client import call_runs, mapping
+from mpreg_lab.errors import RemoteError, RunTimeoutError, StepNotFinishedError, UnserialisableArgumentError
+from tests.cluster.ledger import until
+
+
+class Model:
+    def fit(self):
+        return 1
+
+
+def wait_for(path):
+    while not Path(path).exists():
+        time.sleep(0.005)
+    return "went"
+
+
+def add(a, b):
+    return a + b
+
+
+async def doubled(x):
+    return 2 * x
+
+
+@pytest.fixture(scope="module", params=[False, True], ids=["threads", "processes"])
+def cluster(request):
+    with LocalCluster(2, processes=request.param, name=f"executor-{request.param}") as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def without_collector():
+    gc.collect()
+    gc.disable()
+    yield
+    gc.enable()
+
+
+# --- shutdown ---
+
+
+@pytest.mark.parametrize("processes", [False, True])
+def test_results_can_be_read_after_the_block(processes):
+    with LocalCluster(2, processes=processes) as cluster:
+        large, failed = cluster.submit(np.ones, 200_000), cluster.submit(add, 1, "")
+        total, mapped = cluster.submit(np.sum, large), cluster.map(bytes, [3, 100_000])
+        with cluster.open_run():
+            in_run = cluster.submit(bytes, 100_000)
+
+    assert (large.result().sum(), total.result(), type(failed.exception())) == (200_000, 200_000, TypeError)
+    assert [len(value) for value in (*mapped, in_run.result())] == [3, 100_000, 100_000]
+
+
+def test_after_shutdown_waiting_calls_are_cancelled_running_ones_end_and_new_ones_are_refused(tmp_path):
+    cluster = LocalCluster(1, slots=1)
+    running, waiting = cluster.submit(wait_for, tmp_path / "go"), cluster.submit(add, 1, 2)
+    dependent = cluster.submit(add, running, "")
+    until(running.running)
+
+    cluster.shutdown(wait=False, cancel_futures=True)
+
+    for verb in (lambda: cluster.submit(abs, 1), lambda: cluster.map(abs, [1])):
+        with pytest.raises(RuntimeError, match="after shutdown"):
+            verb()
+    until(lambda: waiting.cancelled() and dependent.cancelled())
+    (tmp_path / "go").touch()
+    assert running.result() == "went"
+    until(lambda: not cluster.running)
+
+
+def test_a_call_that_shutdown_waits_for_can_submit_others():
+    def outer():
+        until(lambda: cluster._client._is_shut_down)
+        return cluster.submit(add, 1, 2).result()
+
+    with LocalCluster(1) as cluster:
+        future = cluster.submit(outer)
+
+    assert future.result() == 3
+
+
+def test_calls_keep_a_cluster_that_nothing_else_refers_to(tmp_path):
+    cluster = LocalCluster(1)
+    future, alive = cluster.submit(wait_for, tmp_path / "go"), weakref.ref(cluster)
+    del cluster
+    gc.collect()
+
+    (tmp_path / "go").touch()
+
+    assert future.result() == "went"
+    until(lambda: alive() is None)
+
+
+def test_a_program_waits_for_its_calls_and_prints_their_output():
+    program = "import time, mpreg_lab; mpreg_lab.LocalCluster(1).submit(lambda: (time.sleep(0.2), print('late')))"
+
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+
+    assert (ended.stdout, ended.stderr) == ("late\n", "")
+
+
+def test_an_exit_in_a_call_is_raised_by_its_future(cluster):
+    with pytest.raises(SystemExit, match=r"SystemExit\(3\)") as raised:
+        cluster.submit(sys.exit, 3).result()
+
+    assert isinstance(raised.value, RemoteError)
+
+
+# --- map ---
+
+
+def test_with_a_buffer_an_endless_input_is_read_as_the_results_are_used(cluster, monkeypatch):
+    monkeypatch.setattr(mapping, "MOST_CALLS", 10)
+    numbers = count()
+
+    results = cluster.map(add, numbers, repeat(1), buffersize=4)
+
+    assert list(islice(results, 35)) == list(range(1, 36))
+    assert next(numbers) == 35 + 4
+    assert len(cluster.runs[-1].record.table) <= 10
+    results.close()
+    assert (list(results), cluster.runs[-1].join(30)) == ([], True)
+
+
+def test_with_a_buffer_items_and_results_are_released(cluster, without_collector):
+    items = []
+
+    def arrays():
+        for number in range(20):
+            items.append(weakref.ref(array := np.full(20_000, number)))
+            yield array
+
+    results = [weakref.ref(result) for result in cluster.map(np.negative, arrays(), buffersize=2)]
+
+    until(lambda: not any(each() is not None for each in (*items, *results)))
+    assert len(results) == 20
+
+
+def test_an_input_that_raises_does_so_after_the_results_before_it(cluster):
+    def numbers():
+        yield from range(5)
+        raise OSError("the file has gone")
+
+    results = cluster.map(abs, numbers(), buffersize=2)
+
+    assert list(islice(results, 5)) == [0, 1, 2, 3, 4]
+    with pytest.raises(OSError, match="the file has gone"):
+        next(results)
+
+
+def test_a_map_that_shutdown_has_cut_short_says_so():
+    with LocalCluster(1) as cluster:
+        results = cluster.map(abs, range(5), buffersize=2)
+
+    assert list(islice(results, 2)) == [0, 1]
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        next(results)
+
+
+@pytest.mark.parametrize("buffersize", [None, 2])
+def test_each_chunk_is_one_step(cluster, buffersize):
+    cluster.register(doubled)
+    one = cluster.submit(add, 0, 1)
+
+    for function, iterables in ((add, (range(10), [one] * 10)), (lambda x: x + 1, (range(10),))):
+        assert list(cluster.map(function, *iterables, chunksize=4, buffersize=buffersize)) == list(range(1, 11))
+    assert list(cluster.map("doubled", range(10), chunksize=4, buffersize=buffersize)) == list(range(0, 20, 2))
+    assert cluster.runs[-1].wait().record.summary == "3 steps: 3 done"
+
+
+@pytest.mark.parametrize("buffersize", [None, 3])
+def test_each_call_gets_its_item_as_it_was_yielded(cluster, buffersize):
+    def windows():
+        window = []
+        for number in range(5):
+            window[:] = [*window[-1:], number]
+            yield window, number
+
+    assert list(cluster.map(repr, windows(), buffersize=buffersize)) == list(map(repr, windows()))
+
+
+def test_sizes_must_be_positive_integers(cluster):
+    for name in ("chunksize", "buffersize"):
+        for size, error in ((0, ValueError), (-1, ValueError), (1.5, TypeError), ("2", TypeError)):
+            with pytest.raises(error, match=name):
+                cluster.map(abs, [1], **{name: size})
+
+
+# --- calls as rows ---
+
+
+def test_a_future_keeps_neither_its_arguments_nor_its_inputs(cluster, without_collector):
+    model, array = Model(), np.ones(20_000)
+    first = cluster.submit(np.negative, array)
+    futures = [cluster.submit(model.fit), cluster.submit(np.sum, first)]
+    gone = [weakref.ref(each) for each in (model, array, first, first._row)]
+    del model, array, first
+
+    assert [future.result() for future in futures] == [1, -20_000]
+    until(lambda: all(each() is None for each in gone))
+    with pytest.raises(WorkflowError, match="its arguments were released"):
+        futures[0].run.rerun()
+
+
+def test_a_call_can_run_again_while_its_arguments_exist(cluster):
+    array = np.ones(3)
+    first = cluster.submit(np.negative, array)
+    second = cluster.submit(add, first, array)
+    second.result()
+
+    assert second.run.rerun()["add"].tolist() == [0, 0, 0]
+
+
+def test_calls_can_wait_for_those_of_an_earlier_table(cluster, monkeypatch, tmp_path):
+    monkeypatch.setattr(call_runs, "MOST_CALLS", 5)
+    last = cluster.submit(wait_for, tmp_path / "go")
+    failed = after_failed = cluster.submit(add, last, 1)
+    for _ in range(12):
+        last, after_failed = cluster.submit(add, last, "."), cluster.submit(abs, after_failed)
+    (tmp_path / "go").touch()
+
+    assert last.result() == "went" + 12 * "."
+    assert after_failed.exception() is failed.exception()
+
+
+def test_a_call_that_cannot_be_sent_does_not_affect_others():
+    lock = threading.Lock()
+    with LocalCluster(1, processes=True) as cluster, Client(cluster.url) as client:
+        for executor in (cluster, client):
+            first = executor.submit(time.sleep, 0.05)
+            futures = [executor.submit(lambda _, held=held: bool(held), first) for held in (1, lock, 1)]
+
+            assert [futures[0].result(), futures[2].result()] == [True, True]
+            assert isinstance(futures[1].exception(), UnserialisableArgumentError)
+
+
+def test_errors_name_the_function_and_not_the_number_of_the_call(cluster):
+    futures = [cluster.submit("unknown_function") for _ in range(3)]
+
+    assert [future.exception().step for future in futures] == ["unknown_function"] * 3
+    assert len({str(future.exception()) for future in futures}) == 1
+
+
+def test_a_workflow_in_an_open_run_has_its_own_names_timeout_and_end(cluster, tmp_path):
+    for function in (add, wait_for):
+        cluster.register(function)
+    workflow = Workflow([Step("a", "add", (1, 2)), Step("b", "add", (Ref("a"), 1))])
+    with cluster.open_run() as whole:
+        cluster.run(workflow)
+        again = cluster.run(workflow)
+        with pytest.raises(RunTimeoutError):
+            cluster.run(Workflow([Step("slow", "wait_for", (tmp_path / "go",))]), timeout=0.05)
+        (tmp_path / "go").touch()
+
+    assert (again.results, again["a"], again.record.summary) == ({"b": 4}, 3, "2 steps: 2 done")
+    assert list(whole.record.steps) == ["a", "b", "a 2", "b 2", "slow"]
+
+
+def test_a_growing_workflow_can_keep_only_what_it_returns(cluster):
+    text = "parts = range(3)\nsquares = [pow(part, 2) for part in parts]\ntotal = sum(squares)"
+    workflow = parse_workflow(text, {}).workflow
+
+    run = cluster.run(replace(workflow, keep="returned"))
+
+    assert run.results == {"total": 5}
+    with pytest.raises(StepNotFinishedError, match='keep="returned"'):
+        run["squares[1]"]
