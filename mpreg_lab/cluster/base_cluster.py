@@ -22,6 +22,7 @@ from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.futures import CallFuture
 from mpreg_lab.client.history import Runs, add_other_run
 from mpreg_lab.client.open_run import OpenRun
+from mpreg_lab.client.prediction import Prediction
 from mpreg_lab.client.run import Run
 from mpreg_lab.client.shutdown import cancel_calls, shut_down
 from mpreg_lab.client.sync import Client
@@ -91,11 +92,13 @@ class BaseCluster(Executor, ABC):
         *,
         by_code: bool,
         share_values: bool = False,
+        cache: bool = False,
     ) -> None:
         """Launch the cluster. It is shut down if this fails, when it is stopped, or when nothing refers to it.
 
         Args:
             by_code: Whether functions are sent as code.
+            cache: Whether all steps use the cache.
         """
         self._token = None if listen.guests else listen.token
         self._entry = EntryDialer(self._launcher)
@@ -111,6 +114,7 @@ class BaseCluster(Executor, ABC):
             cleanup.pop_all()
         self._keep_token()
         self._client = Client.on(self._loop, self._aio)
+        self._client.caches = bool(cache)
         self._client._cluster = weakref.ref(self)
         if self._stored_runs is not None:
             from mpreg_lab.client.loaded_runs import restore_for  # It imports the store.
@@ -254,6 +258,17 @@ class BaseCluster(Executor, ABC):
         """Async variant of `call`. Works on any event loop."""
         self._check_running()
         return await self._client.call_async(function, *args, **kwargs)
+
+    @hide_internal_frames
+    def outdated(self, workflow: Workflow) -> Prediction:
+        """Return which steps of a workflow would run now, why, and for how long. No function is called.
+
+        Raises:
+            WorkflowError: If the workflow is invalid.
+            RoutingError: If no node can run one of the steps that use the cache.
+        """
+        self._check_running()
+        return self._client.outdated(workflow)
 
     @hide_internal_frames
     def clear_cache(self) -> None:
@@ -413,6 +428,7 @@ class BaseCluster(Executor, ABC):
     register_async = async_variant(register)
     unregister_async = async_variant(unregister)
     watch_async = async_variant(watch)
+    outdated_async = async_variant(outdated)
     clear_cache_async = async_variant(clear_cache)
     stop_async = async_variant(stop)
 

@@ -49,6 +49,7 @@ class DaskCluster(BaseCluster):
         security: A `distributed.Security`, for addresses that start with `tls://`. None: that of the object.
         name: A running cluster of the same name is stopped and replaced. None: a unique name is generated.
         store: The folder in which runs are saved, as for LocalCluster. Workers need no access to it.
+        cache: Whether only outdated steps and calls run, as for LocalCluster. Their files are those of the workers.
         memory_limit: The memory of each launched worker, in bytes or as text such as "600MB". None: Dask chooses it.
 
     Raises:
@@ -70,6 +71,7 @@ class DaskCluster(BaseCluster):
         security: Any = None,
         name: str | None = None,
         store: str | PathLike[str] | Store | None = None,
+        cache: bool = False,
         memory_limit: int | float | str | None = None,
     ) -> None:
         require("dask", "distributed", what="a DaskCluster")
@@ -104,7 +106,9 @@ class DaskCluster(BaseCluster):
         )
         self._fault_log = FaultLog(launcher)
         self._where = where  # Dask closes a cluster object that is no longer referred to.
-        self._open(self._launch(), PoolWatch(self.name, launcher), listen, by_code=not launcher.by_reference)
+        self._open(
+            self._launch(), PoolWatch(self.name, launcher), listen, by_code=not launcher.by_reference, cache=cache
+        )
 
     async def _launch(self) -> None:
         self._launcher.registry = self._registry

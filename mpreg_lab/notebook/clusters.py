@@ -28,6 +28,11 @@ def members(cluster: AnyCluster) -> Iterable[Member]:
     return cluster.members() if isinstance(cluster, Client) else cluster.nodes.values()
 
 
+def client_of(cluster: AnyCluster) -> Client:
+    """Return the client through which a cluster runs workflows."""
+    return cluster if isinstance(cluster, Client) else cluster._client
+
+
 class Notebook(NamedTuple):
     """The notebook in which a magic command runs."""
 

@@ -15,6 +15,8 @@ from IPython.core import magic as ipython
 from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 
 from mpreg_lab import terminal
+from mpreg_lab.client.outdated import mark_outdated
+from mpreg_lab.client.prediction import Prediction
 from mpreg_lab.client.run import Run
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
@@ -24,16 +26,20 @@ from mpreg_lab.protocol.fingerprint import fingerprint
 from mpreg_lab.protocol.libraries import is_library
 from mpreg_lab.types import StepName
 from mpreg_lab.view.style import line
+from mpreg_lab.workflow.cache_notes import CacheNote
+from mpreg_lab.workflow.cache_options import every_step, with_cache
 from mpreg_lab.workflow.model import Keep, Workflow
 from mpreg_lab.workflow.notation import Draft, Nested, parse
+from mpreg_lab.workflow.plan import with_earlier_results
 from mpreg_lab.workflow.step_options import STEP_OPTIONS, signature
 from mpreg_lab.workflow.syntax import WITH_ITEMS
 from mpreg_lab.workflow.text import plain as plain_text
 
 from . import notebook_shell, settings
-from .clusters import AnyCluster, Notebook, members
+from .clusters import AnyCluster, Notebook, client_of, members
 from .command_line import PARAMETERS, Command, in_columns, typed_line
 from .commands import command, overview
+from .earlier_runs import UsedResults, hint_for
 from .errors import displayed_as, error_lines
 from .run_display import WorkflowPreview, shown_if_slow, watch
 
@@ -55,6 +61,7 @@ class WorkflowCell:
         self._text = "\n" + text
         self._lines: Mapping[StepName, int] = {}
         self._cluster: AnyCluster | None = None
+        self._used = UsedResults()
         self._evaluated: list[tuple[CodeType, dict[str, object]]] = []
 
     def run(
@@ -66,31 +73,35 @@ class WorkflowCell:
         timeout: float | None = None,
         keep: Keep = "all",
         detach: bool = False,
+        cache: bool = False,
         dry_run: bool = False,
         plain: bool = False,
-    ) -> Run | WorkflowPreview | None:
+    ) -> Run | Prediction | WorkflowPreview | None:
         """Run the workflow in the cell, and show it.
 
         Args:
             name: The name of the workflow in views
             out: Keep the run in this variable, even if it fails
-            dry_run: Check and draw the workflow, but do not run it
+            cache: Run only the steps that are outdated
+            dry_run: Check and draw the workflow, but do not run it. With the cache, show which steps are outdated
             plain: Show the run as text
         """
         notebook = self._notebook._replace(plain=plain or self._notebook.plain)
         with self._without_traceback():
             draft = parse(self._text)
             if dry_run:
-                preview = WorkflowPreview(self._build(draft, name, keep))
+                checked = self._dry_run(draft, name, keep, cluster, cache=cache)
                 if out:
-                    notebook.names[out] = preview
-                return preview
+                    notebook.names[out] = checked
+                return checked
             target = self._cluster = notebook.cluster(cluster)
             try:
                 workflow = self._build(draft, name, keep)
             except NotationError as error:
                 raise self._advised(error, draft, target) from error.__cause__
+            workflow = with_cache(workflow) if cache else workflow
             preview = WorkflowPreview(workflow)
+            outdated = self._outdated_inputs(workflow, target)
             if not notebook.silent:
                 self._say_what_ran_here(draft, target)
             out = out or settings.current.variable
@@ -99,11 +110,34 @@ class WorkflowCell:
             try:
                 with self._without_traceback(), shown_if_slow(notebook, preview, out) as shown:
                     run = target.submit(workflow, timeout=timeout or settings.current.timeout)
+                mark_outdated(run, outdated)
             except KeyboardInterrupt:
                 if run is not None:
                     run.cancel()
                 raise
             return watch(notebook, run, out, detach=detach, cell=(self._text, self._lines), shown=shown)
+
+    def _dry_run(
+        self, draft: Draft, name: str, keep: Keep, cluster: str | None, *, cache: bool
+    ) -> Prediction | WorkflowPreview:
+        """Return which steps are outdated if some use the cache. Other workflows need no cluster."""
+        with contextlib.nullcontext() if cache else contextlib.suppress(MpregError):
+            self._cluster = self._notebook.cluster(cluster)
+        target, workflow = self._cluster, self._build(draft, name, keep)
+        if target is None:
+            return WorkflowPreview(workflow)
+        outdated = self._outdated_inputs(workflow, target)
+        if cache or outdated or client_of(target).caches or any(step.cache for step in every_step(workflow)):
+            return target.outdated(with_cache(workflow) if cache else workflow)
+        return WorkflowPreview(workflow)
+
+    def _outdated_inputs(self, workflow: Workflow, cluster: AnyCluster) -> dict[StepName, CacheNote]:
+        """Say which results of earlier runs are outdated. Return why, by their names in the run of the workflow."""
+        texts, notes = self._used.check(client_of(cluster), self._notebook.names)
+        for text in texts:
+            self._notebook.say(text)
+        inputs = with_earlier_results(workflow)[1] if notes else {}
+        return {name: notes[source] for name, source in inputs.items() if source in notes}
 
     # --- helpers ---
 
@@ -118,7 +152,11 @@ class WorkflowCell:
         self._lines = dict(draft.names)
         try:
             script = draft.build(self._evaluate, retries=settings.current.retries, backoff_s=settings.current.backoff)
-        except NotationError:
+        except NotationError as error:
+            if isinstance(error.__cause__, NameError) and (missing := error.__cause__.name):
+                records = () if self._cluster is None else self._cluster.runs.records
+                if hint := hint_for(missing, self._notebook.names, records):
+                    error.args = (hint,)
             # IPython keeps the exception, whose traceback refers to these copies of the notebook's variables.
             for _, names in self._evaluated:
                 names.clear()
@@ -171,6 +209,7 @@ class WorkflowCell:
 
     def _result(self, run: Run, key: str) -> object:
         cluster = self._cluster
+        self._used.add(run, key)
         if cluster is None or not cluster.has_run(run):
             return run[key]
         now = fingerprint(run[key]) if key in run.taken else None
