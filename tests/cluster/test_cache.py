@@ -11,13 +11,13 @@ import numpy as np
 import pytest
 
 from mpreg_lab import Client, LocalCluster, Ref, Run, Step, Workflow
-from tests.cluster.launching import WAYS, launched
+from tests.cluster.launching import ON_DASK, WAYS, launched
 
 NODES: dict[str, list[str]] = {"a": ["left"], "b": ["right"], "c": ["left", "right"]}
 LARGE = 100_000
 
 
-@pytest.fixture(scope="module", params=WAYS)
+@pytest.fixture(scope="module", params=[*WAYS, ON_DASK])
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     with launched(NODES, request.param) as cluster:
         yield cluster

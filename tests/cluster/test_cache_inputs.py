@@ -8,12 +8,12 @@ from types import ModuleType
 import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow, parse_workflow
-from tests.cluster.launching import launched
+from tests.cluster.launching import ON_DASK, launched
 
 ANSWER = Workflow([Step("a", "answer", cache=True)])
 
 
-@pytest.fixture(scope="module", params=["memory", "processes"])
+@pytest.fixture(scope="module", params=["memory", "processes", ON_DASK])
 def cluster(request):
     with launched({"a": [], "b": []}, request.param) as cluster:
         yield cluster

@@ -29,7 +29,7 @@ from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.workflow.model import EACH, FanOut, GrowingWorkflow
-from tests.cluster.launching import WAYS, launched
+from tests.cluster.launching import ON_DASK, WAYS, launched
 from tests.cluster.ledger import until
 
 tenant: ContextVar[object] = ContextVar("tenant", default="none")
@@ -81,7 +81,7 @@ USUAL = ("0.12", False, "warn", "[0.33333333]", "default")
 UNUSUAL = ("0.13", True, "raise", "[0.333]", "pandas")
 
 
-@pytest.fixture(scope="module", params=[*WAYS[:2], pytest.param("processes", marks=pytest.mark.slow)])
+@pytest.fixture(scope="module", params=[*WAYS[:2], pytest.param("processes", marks=pytest.mark.slow), ON_DASK])
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     with launched({"a": []}, request.param) as cluster:
         for function in (settings, settings_async, change_settings, change_settings_async):

@@ -18,7 +18,7 @@ import pytest
 
 from mpreg_lab import Client, Group, LocalCluster, Ref, Run, Step, Workflow, current_step
 from mpreg_lab.errors import DebugError, UnknownStepError
-from tests.cluster.launching import launched
+from tests.cluster.launching import ON_DASK, launched
 
 Debug = Callable[..., str]
 
@@ -54,7 +54,7 @@ STEPS = [
 WORKFLOW = Workflow(STEPS, groups=[Group("pages", [f"pages[{page}]" for page in range(3)])])
 
 
-@pytest.fixture(scope="module", params=["memory", "processes"])
+@pytest.fixture(scope="module", params=["memory", "processes", ON_DASK])
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     with launched({"one": [], "two": []}, request.param) as cluster:
         for function in (train, parse, fetch):

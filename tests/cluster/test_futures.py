@@ -29,7 +29,7 @@ from mpreg_lab.errors import (
     StepNotFinishedError,
     UnserialisableArgumentError,
 )
-from tests.cluster.launching import WAYS, launched
+from tests.cluster.launching import ON_DASK, WAYS, launched
 from tests.cluster.ledger import until
 
 
@@ -99,7 +99,7 @@ class Scale:
         return self.factor * x
 
 
-@pytest.fixture(scope="module", params=WAYS)
+@pytest.fixture(scope="module", params=[*WAYS, ON_DASK])
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     with launched({"a": [], "b": []}, request.param) as cluster:
         cluster.register(double)

@@ -27,7 +27,7 @@ from mpreg_lab import LocalCluster, current_step
 from mpreg_lab.cluster.joblib_backend import MpregBackend
 from mpreg_lab.errors import NoClusterError, NodeLostError, RunCancelledError
 from mpreg_lab.types import StepName
-from tests.cluster.launching import launched
+from tests.cluster.launching import ON_DASK, launched
 from tests.cluster.ledger import until
 
 ORDERS = """
@@ -41,7 +41,7 @@ def use():
 """
 
 
-@pytest.fixture(scope="module", params=["memory", "processes"])
+@pytest.fixture(scope="module", params=["memory", "processes", ON_DASK])
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     """A cluster on which joblib runs all tasks of the test."""
     with launched({"a": [], "b": []}, request.param) as cluster, parallel_config("mpreg", cluster=cluster.name):

@@ -15,7 +15,7 @@ import pytest
 
 from mpreg_lab import Group, LocalCluster, Run, Step, Workflow, current_step
 from mpreg_lab.workflow.record import Progress
-from tests.cluster.launching import WAYS, launched
+from tests.cluster.launching import ON_DASK, WAYS, launched
 from tests.cluster.ledger import until
 
 
@@ -53,7 +53,7 @@ def download(path: str) -> None:
         time.sleep(0.01)
 
 
-@pytest.fixture(scope="module", params=WAYS)
+@pytest.fixture(scope="module", params=[*WAYS, ON_DASK])
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     with launched({"a": [], "b": []}, request.param) as cluster:
         for function in (train, train_async, download, fail):

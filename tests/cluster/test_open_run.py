@@ -14,7 +14,7 @@ from joblib import Parallel, delayed, parallel_config
 
 from mpreg_lab import LocalCluster, OpenRun, Ref, Run, RunFailedError, RunStatus, Step, Workflow
 from mpreg_lab.errors import RunNotFinishedError, StepNotFinishedError, UnknownStepError
-from tests.cluster.launching import WAYS, launched
+from tests.cluster.launching import ON_DASK, WAYS, launched
 
 
 def load(rows: int) -> list[int]:
@@ -35,7 +35,7 @@ def wait_for(path: str) -> str:
     return path
 
 
-@pytest.fixture(scope="module", params=WAYS)
+@pytest.fixture(scope="module", params=[*WAYS, ON_DASK])
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     with launched({"a": [], "b": []}, request.param) as cluster:
         yield cluster

@@ -18,13 +18,13 @@ from mpreg_lab.errors import (
     UnknownStepError,
     WorkflowError,
 )
-from tests.cluster.launching import WAYS, launched
+from tests.cluster.launching import ON_DASK, WAYS, launched
 
 NODES: dict[str, list[str]] = {"entry": [], "one": ["w"], "two": ["v"]}
 LARGE = 100_000
 
 
-@pytest.fixture(scope="module", params=WAYS)
+@pytest.fixture(scope="module", params=[*WAYS, ON_DASK])
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     with launched(NODES, request.param) as cluster:
         yield cluster
