@@ -80,7 +80,7 @@ hunt: $(READY)
 
 # Generated programs, compared with plain Python: `make oracle SEEDS=5000`, `make oracle SEED=123`.
 oracle: $(READY)
-	$(RUN) tests.oracle.search $(if $(SEED),--seed $(SEED),\
+	$(RUN) tests.oracle.search $(if $(DASK),--dask) $(if $(SEED),--seed $(SEED),\
 		--seeds $(or $(SEEDS),1000) $(if $(FIRST),--first $(FIRST)) $(if $(PROCESSES),--processes $(PROCESSES)))
 
 # The tests of CPython's executors and of joblib, on clusters. CPYTHON is a Python 3.13 with its package `test`, which
@@ -109,7 +109,7 @@ lock: $(READY)
 # Tests the newest releases of libraries, as far as constraints.txt has older ones, with the parts of the package that use
 # libraries.
 USE_LIBRARIES := $(addprefix tests/,protocol transport view engine notebook testing \
-	cluster/test_dask.py cluster/test_joblib.py cluster/test_libraries.py)
+	cluster/test_dask.py cluster/test_dask_elsewhere.py cluster/test_joblib.py cluster/test_libraries.py)
 newest: $(READY)
 	rm -rf build/newest && mkdir -p build/newest
 	$(LOCK) build/newest/all.txt

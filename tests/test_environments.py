@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -47,6 +48,17 @@ def test_clusters_work_with_each_python(tmp_path: Path):
             failed[f"3.{minor}"] = done.stdout[-3000:] + done.stderr[-1000:]
 
     assert not failed, "\n".join(f"Python {version}:\n{text}" for version, text in failed.items())
+
+
+def test_dask_clusters_work_with_the_lowest_version_of_distributed(tmp_path: Path):
+    [requirement] = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["dask"]
+    needed = ("hypothesis", "numpy", "pytest-timeout", "trustme")
+    home = environment(tmp_path / "lowest", "test", requirement.replace(">=", "=="), *needed)
+    tests = [home / "python", "-m", "pytest", "-q", "-p", "no:cacheprovider", "tests/cluster/test_dask_elsewhere.py"]
+
+    done = subprocess.run(tests, cwd=ROOT, capture_output=True, text=True, check=False)
+
+    assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-1000:]
 
 
 def test_tutorials_run_with_the_libraries_of_colab(tmp_path: Path):

@@ -154,7 +154,8 @@ def test_a_redefined_function_runs_again_and_an_unchanged_one_does_not(cluster: 
 def test_clients_share_the_cache(cluster: LocalCluster, ledger: Ledger):
     cluster.register(doubling(ledger))
     cluster.run(Workflow([cached("x", 5)]))
-    with Client(cluster.nodes["b"].url, token=cluster.token) as client:
+    url = cluster.nodes["b"].url if isinstance(cluster, LocalCluster) else cluster.url
+    with Client(url, token=cluster.token) as client:
         assert states(client.run(Workflow([cached("x", 5)]))) == ["cached"]
         client.clear_cache()
         assert states(client.run(Workflow([cached("x", 5)]))) == ["done"]

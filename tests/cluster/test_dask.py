@@ -89,6 +89,39 @@ def test_printed_output_and_failures_come_back_with_their_steps(cluster):
     assert "dask_worker.py" not in failure.traceback
 
 
+def test_a_step_can_pickle_a_class_of_the_notebook_and_start_processes(cluster):
+    names = {"__name__": "__main__"}
+    exec(
+        "import multiprocessing, pickle\n"
+        "class Model: size = 3\n"
+        "def save():\n"
+        "    with multiprocessing.get_context('fork').Pool(1) as pool:\n"
+        "        return pickle.loads(pickle.dumps(Model())).size, pool.map(abs, [-1])\n",
+        names,
+    )
+    assert cluster.submit(names["save"]).result() == (3, [1])
+
+
+def test_launched_workers_can_be_added_retired_and_restarted(here):
+    here.register(lambda: current_step().node, name="where", resources=["gpu"])
+    here.add("gpu-1", ["gpu"])
+    assert here.call("where") == "gpu-1"
+    here.stop_node("gpu-1")
+    assert (list(here.nodes), here.status().state("gpu-1")) == (["node-1", "node-2"], "stopped")
+    waiting = here.submit("where")
+    here.restart("gpu-1")
+    assert waiting.result() == "gpu-1"
+
+
+def test_runs_and_cached_results_are_found_in_the_store_by_the_next_cluster(tmp_path):
+    workflow = Workflow((Step("a", "echo", (1,), cache=True),))
+    for status in ("done", "cached"):
+        with DaskCluster(1, store=tmp_path) as cluster:
+            assert cluster.run(workflow).record.steps["a"].status == status
+            found = [run["a"] for run in cluster.runs]
+    assert found == [1, 1]
+
+
 def test_a_function_can_call_current_step(cluster):
     def where():
         step = current_step()

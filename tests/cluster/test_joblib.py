@@ -23,7 +23,7 @@ import numpy as np
 import pytest
 from joblib import Parallel, delayed, parallel_config
 
-from mpreg_lab import LocalCluster, current_step
+from mpreg_lab import DaskCluster, LocalCluster, current_step
 from mpreg_lab.cluster.joblib_backend import MpregBackend
 from mpreg_lab.errors import NoClusterError, NodeLostError, RunCancelledError
 from mpreg_lab.types import StepName
@@ -50,7 +50,7 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
 
 def has_processes(cluster: LocalCluster) -> bool:
     """Whether nodes are processes. One may be missing: it starts again if an earlier test cancelled its task."""
-    return any(node.process is not None for node in cluster.nodes.values())
+    return isinstance(cluster, DaskCluster) or any(node.process is not None for node in cluster.nodes.values())
 
 
 def double(x: Any) -> Any:

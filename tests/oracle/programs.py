@@ -562,3 +562,9 @@ def generate(seed: int) -> Program:
     ]
     launch = choice.cluster.launch_with_store if choice.restart else choice.cluster.launch
     return Program(seed, "; ".join(facts), launch, choice.has_pyarrow, files, sessions)
+
+
+def on_dask(program: Program) -> Program:
+    """Return the same program with a DaskCluster. Workers in the notebook's process have no choice of transport."""
+    launch = program.launch.replace("LocalCluster", "DaskCluster").replace(", transport='ws'", "")
+    return replace(program, launch=launch)

@@ -22,7 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from tests.oracle.programs import Program, generate
+from tests.oracle.programs import Program, generate, on_dask
 
 HERE = Path(__file__).parent
 _BATCH = 700
@@ -125,9 +125,14 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=1000)
     parser.add_argument("--first", type=int, help="the first of the seeds; by default a random one")
     parser.add_argument("--processes", type=int, default=os.cpu_count() or 1)
+    parser.add_argument("--dask", action="store_true", help="with DaskCluster in place of LocalCluster")
     options = parser.parse_args()
+
+    def program_of(seed: int) -> Program:
+        return on_dask(generate(seed)) if options.dask else generate(seed)
+
     if options.seed is not None:
-        program = generate(options.seed)
+        program = program_of(options.seed)
         print(program, flush=True)
         findings = run_batch([program])
         print(f"\nwith {findings.package}:")
@@ -135,7 +140,7 @@ def main() -> int:
         return bool(findings.failed)
     first = random.randrange(10**9) if options.first is None else options.first
     print(f"seeds {first} to {first + options.seeds - 1}", flush=True)
-    total, programs = Findings(), map(generate, range(first, first + options.seeds))
+    total, programs = Findings(), map(program_of, range(first, first + options.seeds))
     with ThreadPoolExecutor(options.processes) as pool:
         for findings in pool.map(run_batch, batches(programs, options.processes)):
             total.differences |= findings.differences

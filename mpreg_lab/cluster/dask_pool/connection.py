@@ -120,6 +120,11 @@ class Connection:
                 f"no Dask scheduler answers at {self.address!r}: {exc}. Start one with `dask scheduler`, or launch "
                 "workers on this machine: DaskCluster(3)"
             ) from exc
+        except TypeError as exc:
+            raise ConnectError(
+                f"the Dask scheduler at {self.address!r} does not understand distributed {distributed.__version__}: "
+                f"{exc}. Install the same version here as there"
+            ) from exc
 
     async def _knock(self) -> None:
         """Check that a scheduler answers, because a Dask client that cannot connect does not clean up completely."""

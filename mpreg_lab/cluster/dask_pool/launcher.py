@@ -7,6 +7,7 @@ import sys
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from types import FunctionType
 from typing import Any
 from weakref import WeakSet
@@ -267,7 +268,7 @@ class DaskLauncher(Launcher):
 
     async def compare_libraries(self, function: Any) -> None:
         """Warn if workers lack the libraries that a function uses, or have other versions, also when they join."""
-        code = getattr(function, "__code__", type(function))
+        code = _kind_of(function)
         if self.by_reference or code in self._compared:
             return
         self._compared.add(code)
@@ -305,6 +306,13 @@ class DaskLauncher(Launcher):
         assert isinstance(self._node.router, PoolRouter)
         self._node.router.set_workers(present, left, infos, on_named)
         self.on_load()
+
+
+def _kind_of(function: Any) -> object:
+    """Return what determines the libraries of a callable, apart from its variables."""
+    while type(function) is partial:
+        function = function.func
+    return function.__code__ if type(function) is FunctionType else type(function)
 
 
 def _libraries_of(function: Any) -> set[str]:
