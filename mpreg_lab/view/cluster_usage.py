@@ -9,7 +9,7 @@ import msgspec
 from .cluster_status import ClusterStatus, Life, NodeStatus
 from .style import line, size
 
-_SHARED = "The nodes share one process. CPU, spilled data and memory, which counts large results, are those of all."
+_SHARED = "The nodes share one process, and so its CPU, memory (large results only) and spilled data."
 
 
 class Reading(msgspec.Struct, frozen=True):

@@ -53,7 +53,12 @@ def _table(value: Any) -> _Table | None:
             return head.columns, head.rows(), value.height, value.width
         case ("pyarrow", "Table"):
             columns = [column.to_pylist() for column in value.slice(0, MOST_ROWS).columns[:MOST_COLUMNS]]
-            return value.column_names[:MOST_COLUMNS], list(zip(*columns, strict=True)), *value.shape
+            return (
+                value.column_names[:MOST_COLUMNS],
+                list(zip(*columns, strict=True)),
+                value.num_rows,
+                value.num_columns,
+            )
     if isinstance(value, Mapping) and value:
         items = dict(islice(value.items(), MOST_ROWS))
         if not _are_records(list(items.values())):
