@@ -93,6 +93,7 @@ class CallKey:
     """The key of one call. After a miss, enclose the call in `begin` and `end`.
 
     Args:
+        run: Identifies the steps that were submitted together. The program does not modify variables between them.
         arguments: The fingerprints of the arguments, by their names in messages.
         values: The arguments, as far as they can contain formulas and queries.
         apart: Further texts that are part of the key, by their names in reasons.
@@ -268,7 +269,7 @@ def key_of(
         "the list of resources": repr(tuple(caching.resources)),
         "the list of files": repr(tuple(caching.files)),
     }
-    return CallKey(run, function, found, values, apart, tuple(described))
+    return CallKey(RunId(f"{run}/{caching.batch}"), function, found, values, apart, tuple(described))
 
 
 def _stand_in(
@@ -287,7 +288,7 @@ def forget_run(run: RunId) -> None:
     """Release the values that were read for a run."""
     if _readings:
         with _lock:
-            for key in [key for key in _readings if key[0] == run]:
+            for key in [key for key in _readings if key[0].startswith(run)]:
                 del _readings[key]
 
 

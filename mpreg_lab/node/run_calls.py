@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
@@ -82,6 +83,8 @@ class RunCalls:
         self._late: dict[int, Callable[[], tuple[FunctionName, Payload] | None]] = {}
         """See `NewSteps.late`."""
         self._fresh = set(submit.fresh)
+        self._batches = [0]
+        """The first key of the workflow, and of each group of steps that was appended."""
         self._settings = submit.settings
         self._settings_by_key: dict[int, str] = {}
         self._sent_steps: dict[int, tuple[float, int]] = {}
@@ -92,6 +95,7 @@ class RunCalls:
         first = len(self._arguments)
         self._arguments += new.arguments
         self._fresh.update(new.fresh)
+        self._batches.append(first)
         self._late.update(new.late or ())
         if new.settings:
             self._settings_by_key.update(dict.fromkeys(range(first, first + len(new.steps)), new.settings))
@@ -190,7 +194,8 @@ class RunCalls:
             return None
         self._notes = self._notes or RunNotes(self._history, self.id, scheduler.record, scheduler.is_current)
         resources, fresh = tuple(sorted(step.resources)), step.name in self._fresh
-        return Caching(resources, step.cache_ttl_s, fresh, step.cache_files or (), step.cache_only)
+        batch = self._batches[bisect(self._batches, key) - 1]
+        return Caching(resources, step.cache_ttl_s, fresh, step.cache_files or (), step.cache_only, batch)
 
     def _add_values(self, message: Calls, key: int, node: NodeName, made: Collection[int]) -> tuple[StepName, ...]:
         """Add the values that a step needs, except those that the node has or computes earlier in its chain.

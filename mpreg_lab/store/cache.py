@@ -16,7 +16,7 @@ from mpreg_lab import runtime
 from mpreg_lab.errors import MpregError, StoreError
 from mpreg_lab.protocol.payload import Packed, Payload
 
-from .files import content_of, make_private, split, write
+from .files import check_private, content_of, make_private, split, write
 from .foreign_code import PYTHON, without_foreign_code
 
 _TITLE = f"mpreg_lab cache, format 2, Python {PYTHON}\n".encode()
@@ -34,6 +34,7 @@ class CacheFolder:
 
     def __init__(self, folder: Path, max_bytes: int) -> None:
         self.folder, self.max_bytes = folder, max_bytes
+        self._store = folder.parent
         self._unchecked_bytes = max_bytes
         """How much was written since the size was last checked."""
 
@@ -46,7 +47,7 @@ class CacheFolder:
         path = self.folder / key
         try:
             state = path.stat()
-            make_private(self.folder.parent)
+            check_private(self._store)
             if ttl_s is not None and runtime.time() - state.st_mtime > ttl_s:
                 return None
             os.utime(path, (runtime.time(), state.st_mtime))

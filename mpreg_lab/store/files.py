@@ -32,6 +32,11 @@ def make_private(folder: Path) -> None:
         StoreError: If they can.
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    check_private(folder)
+
+
+def check_private(folder: Path) -> None:
+    """Like `make_private`, for a folder that exists."""
     state = folder.stat()
     if state.st_uid != os.getuid() or stat.S_IMODE(state.st_mode) & 0o022:
         raise StoreError(

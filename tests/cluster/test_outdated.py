@@ -238,6 +238,16 @@ def test_calls_and_maps_of_a_caching_cluster_are_cached(analyst):
         assert analyst.calls() == expected
 
 
+def test_a_call_sees_that_a_large_variable_was_modified_after_the_last_one(analyst):
+    analyst.define("import numpy\nWEIGHTS = numpy.ones(500_000)\ndef total(sums): return WEIGHTS.sum()")
+    with analyst.cluster.open_run():
+        found = [analyst.cluster.submit("total", 0).result() for _ in range(2)]
+        analyst.names["WEIGHTS"][7] = 2
+        found.append(analyst.cluster.submit("total", 0).result())
+
+    assert found == [500_000, 500_000, 500_001]
+
+
 @pytest.mark.parametrize("kind", ["def", "async def"])
 def test_equal_steps_that_are_ready_together_run_once(analyst, kind):
     analyst.define(f"{kind} total(sums):\n    note('total')\n    return sum(range(sums))")
