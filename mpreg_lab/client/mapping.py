@@ -272,7 +272,8 @@ class Mapping:
             terminal.write(warn_again(table.printed[key]))
         if not table.status[key].succeeded:
             error = run._error_of(key)
-            error = run._why_no_result(name) if error is None else error
+            if error is None:
+                error = CancelledError(f"step {name!r} was cancelled, or a call whose result it needs")
             run._received(error)
             self.cancel_and_wait()
             raise run._as_it_came(error)

@@ -151,7 +151,7 @@ class Submitter:
             validate(Workflow((step,)))  # It names the reference.
         step, kept = self._by_name(step) if waits else (step, None)
         if objects := self._prepare((step,), uses_earlier=bool(refs), doing="submit()"):
-            step, kept = with_sent_functions(validate_one(step), objects).workflow.steps[0], None
+            step, kept, is_plain = with_sent_functions(_unchecked_plan(step), objects).workflow.steps[0], None, False
         while True:
             run = self._run_for_calls()
             inputs = {(ref.run, ref.step): run._input(self._row_of(ref)) for ref in refs}
@@ -365,7 +365,7 @@ def with_futures_as_references(step: Step) -> Step:
     return with_references(step, reference, CallFuture)
 
 
-def validate_one(step: Step) -> Plan:
+def _unchecked_plan(step: Step) -> Plan:
     """Return the plan of one step, without a look at its references."""
     return Plan(Workflow((step,)), {step.name: 0}, ((),), ((),), (0,), (step.name,))
 

@@ -6,6 +6,7 @@ import sys
 import threading
 import time
 import weakref
+from concurrent.futures import CancelledError
 from itertools import count, islice, repeat
 from pathlib import Path
 
@@ -193,6 +194,17 @@ def test_each_call_gets_its_item_as_it_was_yielded(cluster, buffersize):
             yield window, number
 
     assert list(cluster.map(repr, windows(), buffersize=buffersize)) == list(map(repr, windows()))
+
+
+def test_a_map_over_a_cancelled_future_is_cancelled_there(cluster, tmp_path):
+    cancelled = cluster.submit(wait_for, tmp_path / "go")
+    results = cluster.map(str, [1, cancelled])
+    cancelled.cancel()
+    (tmp_path / "go").touch()
+
+    assert next(results) == "1"
+    with pytest.raises(CancelledError):
+        next(results)
 
 
 def test_sizes_must_be_positive_integers(cluster):
