@@ -21,6 +21,7 @@ from .libraries import is_always_code, is_library, unimportable
 from .main_module import note_received
 from .parts import global_names
 from .reducers import reducer_of
+from .shared_caches import Version, earlier_copy, version_to_send
 from .skeletons import empty_class, empty_enum, enum_state, members_of, ordered_attributes, set_enum_state
 
 _checked: ContextVar[frozenset[int]] = ContextVar("mpreg_checked", default=frozenset())
@@ -44,11 +45,11 @@ def code_pickler() -> Any:
     def is_as_code(module: str) -> bool:
         return module == "__main__" or module in cloudpickle.list_registry_pickle_by_value()
 
-    def with_empty_cache(function: Any) -> str | tuple[Any, ...]:
+    def without_values(function: Any) -> str | tuple[Any, ...]:
         name, module = function.__qualname__, function.__module__
         if not is_as_code(module) and getattr(sys.modules.get(module), name, None) is function:
             return str(name)
-        return _cached, (function.__wrapped__, function.cache_parameters())
+        return _cached, (function.__wrapped__, function.cache_parameters(), version_to_send(function))
 
     def can_be_sent(value: Any) -> bool:
         checked = _checked.get()
@@ -76,7 +77,7 @@ def code_pickler() -> Any:
         dispatch_table: ClassVar = ChainMap(
             {
                 CodeType: with_source,
-                functools._lru_cache_wrapper: with_empty_cache,
+                functools._lru_cache_wrapper: without_values,
                 # In Python 3.11, they have a lock.
                 functools.cached_property: lambda attribute: (
                     functools.cached_property,
@@ -224,8 +225,12 @@ def _made_code(make: Callable[..., CodeType], args: tuple[Any, ...], name: str, 
     return make(*args)
 
 
-def _cached(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
+def _cached(
+    function: Callable[..., Any], parameters: dict[str, Any], version: tuple[str, bytes, bytes] | None = None
+) -> Any:
     cached = functools.lru_cache(**parameters)(function)
+    if version is not None:
+        cached = earlier_copy(Version(*version), cached)
     received_caches.add(cached)
     return cached
 
