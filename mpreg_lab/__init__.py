@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from mpreg_lab.cluster.dask import DaskCluster
     from mpreg_lab.cluster.local import LocalCluster, find_cluster, running_clusters
     from mpreg_lab.engine.inline import InlineEngine
+    from mpreg_lab.engine.per_node import per_node
     from mpreg_lab.errors import (
         MpregError,
         NoStepError,
@@ -78,6 +79,7 @@ __all__ = [
     "levels",
     "load_ipython_extension",
     "parse_workflow",
+    "per_node",
     "running_clusters",
     "unload_ipython_extension",
     "validate",
@@ -94,6 +96,7 @@ _MODULES = {
     "cluster.dask": ("DaskCluster",),
     "cluster.local": ("LocalCluster", "find_cluster", "running_clusters"),
     "engine.inline": ("InlineEngine",),
+    "engine.per_node": ("per_node",),
     "protocol.mpreg": ("RPCCommand",),
     "step_context": ("CurrentStep", "current_step"),
     "store": ("Store",),

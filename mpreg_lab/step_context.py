@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
 from mpreg_lab import runtime
@@ -14,7 +14,13 @@ from mpreg_lab.types import NodeName, RunId, StepName
 
 
 class Reports(Protocol):
-    """Receives the progress of a step."""
+    """Receives the progress of a step.
+
+    Attributes:
+        place: The NodeValues of the node, `Call.key` and `Call.submitted`. None: the step runs on no node.
+    """
+
+    place: Any
 
     def report(self, share: float | None, text: str) -> None:
         """Store the latest progress."""
@@ -88,6 +94,12 @@ def enter_step(run: RunId, step: StepName, attempt: int, node: NodeName, reports
         reports: Receives the progress that the function reports. None: it is discarded.
     """
     _now.set((run, step, attempt, node, reports))
+
+
+def place_of_step() -> tuple[tuple[RunId, StepName, int], Any] | None:
+    """Return the current attempt, and its `Reports.place`. None if there is no such place."""
+    now = _now.get()
+    return None if now is None or now[4] is None or now[4].place is None else (now[:3], now[4].place)
 
 
 def leave_step() -> None:

@@ -27,18 +27,20 @@ from mpreg_lab.client.run import Run
 from mpreg_lab.client.shutdown import cancel_calls, shut_down
 from mpreg_lab.client.sync import Client
 from mpreg_lab.client.watch import StatusWatch
+from mpreg_lab.engine.per_node import clear_here, family_to_clear, per_node
 from mpreg_lab.errors import ClusterSpecError, ClusterStoppedError, ConnectError
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import BUILTINS, function_name
-from mpreg_lab.protocol.messages import Described, Member
+from mpreg_lab.protocol.messages import Described, Member, is_mpreg_server
 from mpreg_lab.transport.auth import TokenFile
 from mpreg_lab.transport.base import Connection
-from mpreg_lab.types import ClusterId, FunctionName, Resource
+from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource
 from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.view.html import without_math
 from mpreg_lab.view.style import counted
-from mpreg_lab.workflow.model import Workflow
+from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.names import normal_name
+from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.text import plain
 
 from .functions import FunctionRegistry
@@ -137,6 +139,14 @@ class BaseCluster(Executor, ABC):
     @abstractmethod
     def nodes(self) -> dict[str, Member]:
         """The nodes by name."""
+
+    @abstractmethod
+    def scale(self, nodes: int) -> None:
+        """Add or remove nodes, so that there are this many."""
+
+    async def scale_async(self, nodes: int) -> None:
+        """Async variant of `scale`. Works on any event loop."""
+        await in_a_thread(partial(self.scale, nodes))
 
     # --- the verbs of a client ---
 
@@ -348,6 +358,24 @@ class BaseCluster(Executor, ABC):
         self._check_running()
         self._loop.call(self._registry.remove(FunctionName(normal_name(name))), doing="unregister()")
 
+    per_node = staticmethod(per_node)
+
+    @hide_internal_frames
+    def clear_per_node(self, function: Callable[..., Any] | None = None) -> None:
+        """Clean up the values that the nodes have built for a function with `per_node`, or for all of them.
+
+        It waits for a free slot on each node. A value that is in use is cleaned up when its steps have ended.
+
+        Raises:
+            FunctionError: If the function has no `per_node`.
+        """
+        self._check_running()
+        family = None if function is None else family_to_clear(function)
+        nodes = [NodeName(name) for name in self.nodes if not is_mpreg_server(name)]
+        if nodes:
+            steps = [Step(f"clear_{i}", SENT_FUNCTION, (clear_here, family), node=name) for i, name in enumerate(nodes)]
+            self.run(Workflow(steps, name="clear_per_node")).print_output()
+
     # --- how it is ---
 
     @abstractmethod
@@ -430,6 +458,7 @@ class BaseCluster(Executor, ABC):
     watch_async = async_variant(watch)
     outdated_async = async_variant(outdated)
     clear_cache_async = async_variant(clear_cache)
+    clear_per_node_async = async_variant(clear_per_node)
     stop_async = async_variant(stop)
 
     def __enter__(self) -> Self:

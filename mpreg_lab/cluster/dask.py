@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterable
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from itertools import count
 from os import PathLike
@@ -18,9 +20,10 @@ from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.workflow.plan import did_you_mean
 
 from .base_cluster import BaseCluster, open_store
+from .draining import check_count, check_timeout, new_names, own_node, surplus
 from .faults import Action, FaultLog, Faults, Kill, Pause, Restart, Resume
 from .launcher import CLIENT, ListenConfig, cluster_token
-from .spec import NodeSpec, check_name, memory_limit_bytes, node_spec, node_specs
+from .spec import MAX_NODES, NodeSpec, check_name, memory_limit_bytes, node_spec, node_specs
 
 if TYPE_CHECKING:
     from mpreg_lab.store import Store
@@ -105,6 +108,7 @@ class DaskCluster(BaseCluster):
             security=own_security if security is None else security,
         )
         self._fault_log = FaultLog(launcher)
+        self._scaling = asyncio.Lock()
         self._where = where  # Dask closes a cluster object that is no longer referred to.
         self._open(
             self._launch(), PoolWatch(self.name, launcher), listen, by_code=not launcher.by_reference, cache=cache
@@ -138,15 +142,74 @@ class DaskCluster(BaseCluster):
             raise ClusterSpecError(
                 f"there is already a worker {name!r}. If it has ended, restart it: cluster.restart({name!r})"
             )
-        like = next(iter(own.specs.values()))
+        like = own.like
         named = node_spec(name, resources, like.slots)
         spec = msgspec.structs.replace(like, name=named.name, resources=named.resources)
         self._change(name, partial(own.start, spec), is_present=True, doing="add()")
 
     @hide_internal_frames
-    def stop_node(self, name: str) -> None:
-        """Retire a worker: its results move to others, and its running steps are lost. `restart` starts it again."""
-        self._change(name, partial(self._own(name).stop, name), is_present=False, doing="stop_node()")
+    def stop_node(self, name: str, *, timeout: float | None = None) -> None:
+        """Retire a worker after its running steps have ended. Its results move to others. `restart` starts it again.
+
+        Args:
+            timeout: How many seconds to wait for its steps, which are then lost. None: until they have ended.
+        """
+        check_timeout(timeout)
+        self._own(name)
+        self._loop.call(self._retire((name,), 0.0 if name == own_node() else timeout), doing="stop_node()")
+
+    @hide_internal_frames
+    def scale(self, nodes: int) -> None:
+        """Add or remove workers, so that there are this many.
+
+        Launched workers are added and removed as by `LocalCluster.scale`. Otherwise, this calls the method `scale` of
+        the Dask cluster, which waits neither for new workers nor for the steps of those that it removes.
+
+        Raises:
+            ClusterSpecError: If the number is invalid, or too few workers can be removed.
+            ClusterError: If there is no Dask cluster that can scale, as with an address.
+        """
+        self._check_running()
+        if (own := self._launcher.own) is not None:
+            check_count(nodes, 0, MAX_NODES)
+            self._loop.call(self._scale(own, nodes, own_node()), doing="scale()")
+            return
+        check_count(nodes, 0, sys.maxsize)
+        owner = self._where if hasattr(self._where, "scale") else getattr(self._where, "cluster", None)
+        if not hasattr(owner, "scale") or getattr(owner, "asynchronous", False):
+            raise ClusterError(
+                "this DaskCluster cannot start workers. Create it from a blocking cluster object of Dask, such as "
+                "DaskCluster(SLURMCluster(...)), or start workers with `dask worker`"
+            )
+        owner.scale(nodes)
+
+    async def _scale(self, own: LocalWorkers, nodes: int, of_caller: str | None) -> None:
+        async with self._scaling:
+            specs = [spec for name, spec in own.specs.items() if not own.has_ended(name)]
+            if nodes >= len(specs):
+                every = [*own.specs.values()] or [own.like]
+                common = frozenset.intersection(*[spec.resources for spec in every])
+                new = new_names(own.specs, nodes - len(specs))
+                await own.start(*[msgspec.structs.replace(own.like, name=name, resources=common) for name in new])
+                for name in new:
+                    await self._launcher.settled(name, is_present=True)
+                return
+            members = sorted(self._launcher.members, key=lambda member: member.name != of_caller)
+            names = surplus(members, max(0, len(members) - nodes)) if nodes else [spec.name for spec in specs]
+            await self._retire(names, 0.0 if of_caller in names else None)
+            for name in names:
+                own.forget(name)
+            self._launcher.on_load()
+
+    async def _retire(self, names: Sequence[str], timeout_s: float | None) -> None:
+        own = self._launcher.own
+        assert own is not None
+        async with own.drained(names, timeout_s):
+            if all(member.name in names for member in self._launcher.members):
+                await self._launcher.save_results()
+            await asyncio.shield(own.stop(*names))
+        for name in names:
+            await self._launcher.settled(name, is_present=False)
 
     @hide_internal_frames
     def kill(self, name: str) -> None:
@@ -158,7 +221,7 @@ class DaskCluster(BaseCluster):
         """Start a worker again, with its resources and functions. A running worker is stopped first."""
         own = self._own(name, has_to_live=False)
         if not own.has_ended(name):
-            self.stop_node(name)
+            self.stop_node(name, timeout=0)
         self._change(name, partial(own.start, own.specs[name]), Restart(name), is_present=True, doing="restart()")
 
     @hide_internal_frames

@@ -24,6 +24,7 @@ from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 
+from .joined_nodes import JoinedNodes
 from .late_variables import LateVariables
 from .launcher import Handle, Launcher, Location
 from .sent_functions import Registration, SentFunctions
@@ -58,6 +59,7 @@ class FunctionRegistry:
         self._is_busy: Callable[[FunctionName], bool] = lambda name: any(client.uses(name) for client in tuple(clients))
         self._shared = SharedState(launcher, self._is_busy, self._versions.outdate) if by_code else None
         self._late = LateVariables()
+        self._joined = JoinedNodes(launcher)
 
     @property
     def placed(self) -> Mapping[FunctionName, Registration]:
@@ -208,6 +210,7 @@ class FunctionRegistry:
 
     def is_current(self, steps: Sequence[Step], *, uses_earlier: bool = False) -> bool:
         names = {step.function for step in steps}
+        self._joined.check(names, self._placed)
         walked: dict[FunctionName, Parts] = {}
         if self._versions.changed(names, walked) or self._versions.missing(names):
             return False
@@ -263,6 +266,7 @@ class FunctionRegistry:
                 )  # Otherwise, it is sent again.
                 if name in missing:
                     self._versions.follow(name)
+        self._joined.check(names, self._placed)
         return objects
 
     def _uses(

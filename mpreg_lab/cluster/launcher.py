@@ -20,6 +20,7 @@ from mpreg_lab.errors import ClusterSpecError
 from mpreg_lab.node.client_runs import RunObserver
 from mpreg_lab.node.module_copies import Differences
 from mpreg_lab.node.mpreg_servers import MpregServers
+from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.protocol.module_state import Place
 from mpreg_lab.protocol.payload import Payload
@@ -219,6 +220,26 @@ class Launcher(Protocol):
     def entries(self) -> tuple[Handle, ...]:
         """The nodes that coordinate runs for the client of this process, in the order in which it tries them."""
         return tuple(self.handles.values())
+
+    @property
+    def nodes_here(self) -> Sequence[Node]:
+        """The running nodes of this process."""
+        return ()
+
+    @property
+    def joined(self) -> Sequence[Member]:
+        """The nodes that have joined from elsewhere, except those of MPREG. Can be read on any thread."""
+        return ()
+
+    async def keep_as_entry(self, handle: Handle, *, is_ours: bool) -> bool:
+        """Let a node execute no more steps, but go on coordinating runs. Return False if it can end instead.
+
+        A handle that has stopped takes its place in `handles`. `start` lets it execute steps again.
+
+        Args:
+            is_ours: Whether the client of this process uses it.
+        """
+        return False
 
     async def introduce(self, left: Sequence[Member] = ()) -> None:
         """Send the current descriptions of all nodes to each of them, with one message per node.

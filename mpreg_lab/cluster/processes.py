@@ -42,7 +42,8 @@ from mpreg_lab.transport.faulty import NetworkFaults
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName
 
-from .inprocess import InProcessLauncher
+from .draining import save_results
+from .inprocess import InProcessLauncher, has_joined, joined_to
 from .launcher import CLIENT, Handle, Launcher, ListenConfig, Location, all_done
 from .node_process import (
     BOOT,
@@ -74,8 +75,6 @@ _THREAD_LIMITS = (
 )
 _PROCESSOR_LIMITS = ("LOKY_MAX_CPU_COUNT", "POLARS_MAX_THREADS")
 """Variables for all functions of a node together. joblib counts processors for `n_jobs=-1`, as in scikit-learn."""
-_SILENT_S = 3.0
-"""How long to wait for a node that must save its results and sends nothing, because a step may hold the GIL."""
 _END_S = 0.2
 """The time limit for the system to report that the process of a lost node has ended."""
 _REPORT_S = 0.05
@@ -515,6 +514,7 @@ class ProcessLauncher(Launcher):
         )
         self.entries, self._coordinator = (entry,), entry.node
         entry.node.sender.restart_to_cancel, entry.node.losing = self._restart_to_cancel, self._losing
+        entry.node.router.has_joined = partial(has_joined, self.handles)
 
     async def start(self, spec: NodeSpec) -> ProcessHandle:
         spare = self._spare
@@ -530,6 +530,14 @@ class ProcessLauncher(Launcher):
         if handle is spare:
             self._plan_spare(handle)
         return handle
+
+    @property
+    def nodes_here(self) -> Sequence[Node]:
+        return self._here.nodes_here
+
+    @property
+    def joined(self) -> Sequence[Member]:
+        return joined_to(self.nodes_here, self.handles)
 
     def _start_process(self, spec: NodeSpec) -> ProcessHandle:
         handle = ProcessHandle(spec, self._here.dial_url, self._plan_spare, self._hash_seed)
@@ -638,7 +646,7 @@ class ProcessLauncher(Launcher):
                     break
                 await asyncio.sleep(_FINISH_CHECK_S)
             if handle.alive and not handle.paused:
-                await self._save_results(handle.spec.name)
+                await save_results(self._coordinator, handle.spec.name)
             yield
 
     def _named(self, name: NodeName) -> ProcessHandle | None:
@@ -654,7 +662,7 @@ class ProcessLauncher(Launcher):
             if handle.stopping or not handle.alive:
                 return  # It was killed or replaced in the meantime.
             handle.stopping = True
-            await self._save_results(name)
+            await save_results(self._coordinator, name)
             with self._coordinator.peers.replacing(name):
                 await handle.kill()
                 if self._ahead is not None:
@@ -668,17 +676,6 @@ class ProcessLauncher(Launcher):
                         self._ahead = None
                     return
                 await self._on_replace(name)
-
-    async def _save_results(self, name: NodeName) -> None:
-        """Copy the results that are on a node to the entry node, as long as the node responds."""
-        saving = asyncio.ensure_future(self._coordinator.runs.save_results(name))
-        heard_s, before_s = self._coordinator.peers.heard_s(name), None
-        try:
-            while heard_s != before_s and not saving.done():
-                await asyncio.wait((saving,), timeout=_SILENT_S)
-                heard_s, before_s = self._coordinator.peers.heard_s(name), heard_s
-        finally:
-            saving.cancel()
 
     async def close(self) -> None:
         self._closed = True

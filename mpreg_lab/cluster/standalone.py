@@ -13,6 +13,7 @@ from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, TypeVar
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -20,10 +21,15 @@ from mpreg_lab import files, runtime
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.session import pauses
 from mpreg_lab.errors import ClusterSpecError, ConnectError, ConnectionLostError
+from mpreg_lab.node.functions import BUILTINS
 from mpreg_lab.node.node import Node
-from mpreg_lab.protocol.messages import Described
+from mpreg_lab.node.router import JOINED_NODES
+from mpreg_lab.protocol.messages import Described, Member, Reach
+from mpreg_lab.protocol.version import PROTOCOL
 from mpreg_lab.transport import websocket
-from mpreg_lab.transport.auth import TokenFile, token_for
+from mpreg_lab.transport.auth import LOOPBACK, TokenFile, token_for
+from mpreg_lab.transport.base import Connection
+from mpreg_lab.transport.peer import Peer
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.types import ClusterId, NodeName, Resource, Secret
 
@@ -33,6 +39,7 @@ from .spec import NodeSpec
 
 T = TypeVar("T")
 
+_LISTED = 12
 _LEAVE_S = 3.0
 _TOKEN_S = 2.0
 _TOKEN_FILE_BYTES = 64 << 10
@@ -70,7 +77,7 @@ async def run_node(wanted: StandaloneNode, report: Callable[[str], object], leav
     """Run the node until `leave` is set.
 
     Args:
-        report: Called with a line when the node is ready, and once before that if it has to wait for the cluster.
+        report: Called with lines when the node is ready, and once before that if it has to wait for the cluster.
 
     Raises:
         ConnectError: If the cluster rejects the node, or its address is in use.
@@ -109,12 +116,45 @@ async def _join(
     if name in {member.name for member in described.members}:
         raise ClusterSpecError(f"the cluster already has a node {name!r}. Choose another --name")
     async with _open(wanted, name, described.cluster_id, token) as node:
+        await _check_reachable(node.member, await websocket.connect(seed, token=token, tls=wanted.tls))
         await node.join(await websocket.connect(seed, token=token, tls=wanted.tls))
         report(
             f"node {name!r} is in cluster {node.cluster_id!r} of {len(node.members)} nodes at {node.member.url}. "
             "Ctrl-C leaves"
         )
+        report(_abilities(node.member))
         await leave.wait()
+
+
+async def _check_reachable(member: Member, seed: Connection) -> None:
+    """Raise ConnectError if a node of the cluster cannot connect to a new one, which would then get no steps."""
+    peer = Peer(seed, lambda _peer, _message: None, dialled=True)
+    try:
+        is_elsewhere = isinstance(seed, websocket.WebSocketConnection) and not seed.is_local
+        if is_elsewhere and urlsplit(member.url).hostname in LOOPBACK:
+            why = "the cluster is on another machine, and this node only listens on its own"
+        elif seed.protocol != PROTOCOL:
+            return  # `join` names both versions.
+        else:
+            try:
+                await peer.request(Reach(peer.next_u(), member))
+                return
+            except ConnectError as error:
+                why = f"the cluster cannot connect to this node: {error}"
+    finally:
+        await peer.close()
+    raise ConnectError(
+        f"node {member.name!r} would get no steps, because {why}. Pass the name under which the cluster reaches this "
+        f"machine, and a certificate for it: --host {socket.gethostname()} --cert FILE --key FILE. To use several "
+        "machines without certificates for each, use DaskCluster"
+    )
+
+
+def _abilities(member: Member) -> str:
+    """Return a line that says what a node can run."""
+    names = [info.name for info in member.functions if info.name not in {each.__name__ for each in BUILTINS}]
+    listed = ", ".join(names[:_LISTED]) + (f" and {len(names) - _LISTED} more" if len(names) > _LISTED else "")
+    return f"It offers {listed or 'no functions'}. {JOINED_NODES}"
 
 
 async def _until(leave: asyncio.Event, work: Coroutine[Any, Any, T]) -> T | None:

@@ -34,12 +34,14 @@ class Printed:
 
     Attributes:
         step: A new object for each step that prints.
+        place: See `Reports`.
     """
 
-    __slots__ = ("_length", "_parts", "_progress", "_screen", "_seen", "_writes", "step")
+    __slots__ = ("_length", "_parts", "_progress", "_screen", "_seen", "_writes", "place", "step")
 
     def __init__(self) -> None:
         self.step = object()
+        self.place: Any = None
         self._parts: list[str] = []
         self._length = 0
         self._screen: _Screen | None = None

@@ -143,6 +143,10 @@ class ClusterPeers:
         """Whether a node is a member."""
         return self._membership.get(name) is not None
 
+    def member(self, name: NodeName) -> Member | None:
+        """Return the description of a member. None if there is none of this name."""
+        return self._membership.get(name)
+
     def change(self, **changes: Any) -> None:
         """Change the description of this node. Other nodes receive it with `announce`, or later through gossip."""
         changed = msgspec.structs.replace(self.itself, version=self.itself.version + 1, **changes)

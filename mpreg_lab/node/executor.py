@@ -16,6 +16,7 @@ from msgspec.structs import force_setattr
 from mpreg_lab import runtime
 from mpreg_lab.engine.interrupt import interrupt
 from mpreg_lab.engine.memory import Memory
+from mpreg_lab.engine.node_values import NodeValues, end_step, holding, set_ups_of
 from mpreg_lab.engine.output import Printed, capture, install, uninstall
 from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.protocol.messages import (
@@ -95,6 +96,8 @@ class Executor:
         self._dispatcher.workers.open()
         self._lock = self._dispatcher.lock
         self._memory = memory = memory or Memory()
+        self.node_values = NodeValues()
+        """The values of functions with `per_node`."""
         self.caller = Caller(node, self._lock, self._was_alone, cache=cache, share_values=share_values, memory=memory)
         self._jobs: dict[Job, None] = {}  # jobs that have a thread
         self._waiting: deque[Job] = deque()  # jobs that wait for a slot
@@ -213,6 +216,7 @@ class Executor:
                 return
             self._stopped = True
             uninstall(self)
+            self._lock.send(self.node_values.close)
             for job in self._all_jobs():
                 job.dropped = frozenset(call.key for call in job.calls)
                 if job.task is not None:
@@ -321,6 +325,7 @@ class Executor:
                 break
             if began_s >= meter.due_s:
                 meter.read(began_s, alone=self._used == 1)
+            printed.place = self.node_values, call.key, call.submitted
             # Not in a variable: an exception refers to this frame, and would keep itself and all arguments alive.
             if not self._put(job, self.caller.call(job, call, function, began_s, printed)):
                 break
@@ -409,11 +414,13 @@ class Executor:
             if (began_s := self._begin(job, call)) is None:
                 break
             enter_step(job.run, call.step, call.attempt, self._node, printed)
+            printed.place = self.node_values, call.key, call.submitted
             try:
                 # Not in a variable, as in `make_calls`.
                 if not self._put(job, await self.caller.call_async(job, call, function, began_s, printed)):
                     break
             except asyncio.CancelledError:
+                end_step((job.run, call.step, call.attempt))
                 job.since_s = None
                 break
         return True
@@ -428,6 +435,11 @@ class Executor:
 
     def _put(self, job: Job, outcome: CallReturned | CallFailed) -> bool:
         """Store an outcome for the next report. Return whether the chain continues."""
+        if holding:
+            attempt = job.run, job.calls[job.position].step, outcome.attempt
+            if outcome.usage is not None and job.since_s is not None:
+                outcome.usage.set_ups = set_ups_of(attempt, job.since_s)
+            end_step(attempt)
         if outcome.ran_s is not None:
             function = job.calls[job.position].function
             self._typical_s[function] = outcome.ran_s

@@ -27,6 +27,7 @@ from mpreg_lab.protocol.messages import (
     Member,
     Message,
     ProcessId,
+    Reach,
     Register,
     Submit,
     Unregister,
@@ -200,6 +201,7 @@ class Node:
             **self.watchers.handlers,
             Describe: self._on_describe,
             Meet: self._on_meet,
+            Reach: self._on_reach,
             Register: self._on_register,
             Unregister: self._on_unregister,
         }
@@ -352,6 +354,13 @@ class Node:
             return Done(message.u)
 
         self.background.reply(peer, message.u, met())
+
+    def _on_reach(self, peer: Peer, message: Reach) -> None:
+        async def reached() -> Done:
+            await (await self._connections.dial(message.member)).close()
+            return Done(message.u)
+
+        self.background.reply(peer, message.u, reached())
 
     def _on_register(self, peer: Peer, message: Register) -> None:
         async def registered() -> Done:

@@ -79,6 +79,7 @@ class RunCalls:
         self._notes: RunNotes | None = None
         """None: no step has used the cache."""
         self._is_local = is_local
+        self._is_open = submit.open
         self._arguments = list(submit.arguments)
         self._late: dict[int, Callable[[], tuple[FunctionName, Payload] | None]] = {}
         """See `NewSteps.late`."""
@@ -185,6 +186,7 @@ class RunCalls:
             self._caching(key, step) if step.cache or step.always_run else None,
             self._discards(key) if fetches else (),
             fetches,
+            len(self._arguments) if self._is_open else 0,
         )
 
     def _caching(self, key: int, step: Step) -> Caching | None:

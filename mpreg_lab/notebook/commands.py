@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     import pandas as pd
 
 _EXIT_S = 5.0
+_MOST_DIGITS = 9
 
 COMMANDS: dict[str, Command] = {}
 """By name, in the order of the help."""
@@ -198,6 +199,17 @@ def _add(notebook: Notebook, node: str, resources: list[str] | None = None, *, c
     resources = [*names(also), *(resources or ())]
     notebook.local_cluster(cluster).add(name, resources)
     notebook.say(f"added {name}, which holds {', '.join(resources)}" if resources else f"added {name}")
+
+
+@_command("scale", LocalCluster.scale, nodes=Parameter("N"), examples={"%mpreg scale 8": "eight nodes from now on"})
+def _scale(notebook: Notebook, nodes: str, *, cluster: str | None = None) -> None:
+    target = notebook.cluster(cluster)
+    if isinstance(target, Client):
+        raise MagicError("%mpreg scale: this cluster was started elsewhere; it is read-only here")
+    if not nodes.isdecimal() or len(nodes) > _MOST_DIGITS:
+        raise MagicError(f"%mpreg scale: {nodes!r:.40} is not a number of nodes. Write: %mpreg scale 4")
+    target.scale(int(nodes))
+    notebook.say(f"scaled to {counted(int(nodes), 'node')}")
 
 
 def _for_nodes(method: Callable[[LocalCluster, str], None], done: str) -> Callable[..., None]:

@@ -164,6 +164,11 @@ class WebSocketConnection(Connection):
             # websockets waits indefinitely for a peer that does not read.
             self.abort()
 
+    @property
+    def is_local(self) -> bool:
+        """Whether both ends are on this machine."""
+        return _is_local(self._websocket.transport.get_extra_info("socket"))
+
     def abort(self) -> None:
         self._unsent, self._unsent_bytes = [], 0
         self._websocket.transport.abort()

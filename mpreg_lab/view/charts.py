@@ -41,6 +41,15 @@ class Span(msgspec.Struct, frozen=True):
     end_s: float
 
 
+class SetUpSpan(msgspec.Struct, frozen=True):
+    """The part of an attempt in which it has built the value of a function with `per_node`, or has waited for it."""
+
+    text: str
+    start_s: float
+    end_s: float
+    waited: bool
+
+
 class Bar(msgspec.Struct, frozen=True):
     """An attempt of a step.
 
@@ -49,6 +58,7 @@ class Bar(msgspec.Struct, frozen=True):
         status: How the attempt ended: `done`, `failed`, …, or `retrying` if another one followed.
         spans: The phases in chronological order, without gaps.
         critical: Whether it is the last attempt of a step on the critical path.
+        set_ups: They are drawn over the running phase.
     """
 
     step: StepName
@@ -57,6 +67,7 @@ class Bar(msgspec.Struct, frozen=True):
     status: StepStatus
     spans: tuple[Span, ...]
     critical: bool = False
+    set_ups: tuple[SetUpSpan, ...] = ()
 
     @property
     def busy(self) -> tuple[float, float]:
@@ -202,7 +213,16 @@ def _bars(step: StepRecord, now_s: float, *, is_critical: bool) -> Iterable[tupl
         left_s = max(step.sent_s, step.started_s - (step.travel_s or 0.0) / 2)
         known_s = ended_s if step.known_s is None else step.known_s
         spans = _spans(ready_s, step.sent_s, left_s, step.started_s, ended_s, known_s)
-    yield step.node, Bar(step.name, step.attempts, 0, step.status, spans, is_critical)
+    yield step.node, Bar(step.name, step.attempts, 0, step.status, spans, is_critical, _set_ups(step, ended_s))
+
+
+def _set_ups(step: StepRecord, ended_s: float) -> tuple[SetUpSpan, ...]:
+    found = []
+    for each in step.usage.set_ups if step.started_s is not None else ():
+        start_s = min((step.started_s or 0.0) + each.after_s, ended_s)
+        text = f"{'waits for' if each.waited else 'set-up of'} {line(each.function)}()"
+        found.append(SetUpSpan(text, start_s, min(start_s + each.ran_s, ended_s), each.waited))
+    return tuple(sorted(found, key=lambda span: span.start_s))
 
 
 _KINDS: tuple[SpanKind, ...] = ("waiting", "travelling", "running", "travelling")
@@ -632,6 +652,17 @@ def _draw_lane(chart: Chart, record: RunRecord, lane: Lane, top: float, colours:
         chart.add("path", class_=kind, stroke=colour, d="".join(pieces))
     for bar, x, width in bars:
         _draw_text(chart, record, bar, x, width, top + bar.row * ROW + 3, colours)
+        for set_up in bar.set_ups:
+            _draw_set_up(chart, set_up, top + bar.row * ROW + 3)
+
+
+def _draw_set_up(chart: Chart, set_up: SetUpSpan, top: float) -> None:
+    x, shade = chart.x(set_up.start_s), PALETTE[StepStatus.QUEUED].light
+    width = chart.x(set_up.end_s) - x
+    outline = {"stroke": shade.stroke, "stroke_dasharray": "2 3" if set_up.waited else "none"}
+    chart.add("rect", x=x, y=top, width=f"{width:.4g}", height=_BAR, rx=2, fill=shade.fill, **outline)
+    if text_width(set_up.text, _TEXT_PX) < width - 8:
+        chart.add("text", set_up.text, x=x + 5, y=top + 12, style=f"fill:{ink_on(shade.fill)}")
 
 
 def _draw_text(

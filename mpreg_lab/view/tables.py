@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, get_args
 
 import msgspec
@@ -52,6 +53,7 @@ USAGE = {
     "in_bytes": UsageColumn("Data in", "Int64", size),
     "out_bytes": UsageColumn("Data out", "Int64", size),
 }
+_usage_columns = attrgetter(*USAGE)
 
 
 def usage_texts(step: StepRecord) -> tuple[tuple[str, str], ...]:
@@ -59,9 +61,12 @@ def usage_texts(step: StepRecord) -> tuple[tuple[str, str], ...]:
     values = msgspec.structs.asdict(step.usage)
     if (step.ran_s or 0.0) < MEASURED_S:
         values["cpu_s"] = None  # Short calls are not measured.
-    return tuple(
-        [(column.title, column.format(values[name])) for name, column in USAGE.items() if values[name] is not None]
-    )
+    texts = [(column.title, column.format(values[name])) for name, column in USAGE.items() if values[name] is not None]
+    set_ups = [
+        f"{'waited for ' if each.waited else ''}{whole(each.function)}(): {duration(each.ran_s)}"
+        for each in step.usage.set_ups
+    ]
+    return (*texts, ("Set-up", ", ".join(set_ups))) if set_ups else tuple(texts)
 
 
 def frame(record: RunRecord, steps: Iterable[StepRecord] | None = None) -> pd.DataFrame:
@@ -76,7 +81,7 @@ def frame(record: RunRecord, steps: Iterable[StepRecord] | None = None) -> pd.Da
         (
             (
                 *(whole(s.name), whole(s.plan.function), s.node, whole(" ".join(s.plan.resources)), s.status.value),
-                *(s.attempts, s.queued_s, s.ran_s, s.travel_s, *msgspec.structs.astuple(s.usage), _error(s)),
+                *(s.attempts, s.queued_s, s.ran_s, s.travel_s, *_usage_columns(s.usage), _error(s)),
                 *((reason_of(s), saved_s(s)) if cached else ()),
             )
             for s in (record.steps.values() if steps is None else steps)

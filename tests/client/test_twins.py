@@ -24,6 +24,7 @@ def methods(kind: type) -> dict[str, Callable[..., Any]]:
 NOT_BLOCKING: dict[type, set[str]] = {
     LocalCluster: {
         "function",  # a decorator, which cannot be awaited
+        "per_node",  # a decorator too
         "log",  # returns the output that has arrived so far
         "view",  # returns a widget, which updates itself
         # Those of concurrent.futures.Executor. Futures can be awaited: asyncio.wrap_future(cluster.submit(...)).
@@ -33,7 +34,7 @@ NOT_BLOCKING: dict[type, set[str]] = {
         "open_run",
         "has_run",
     },
-    DaskCluster: {"function", "view", "submit", "map", "shutdown", "open_run", "has_run"},
+    DaskCluster: {"function", "per_node", "view", "submit", "map", "shutdown", "open_run", "has_run"},
     Client: {"on", "view", "submit", "map", "shutdown", "open_run", "has_run"},
     Run: {
         "apply",

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import signal
+import socket
 import stat
 import subprocess
 import sys
@@ -14,12 +16,13 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_lab import Client, LocalCluster, Step, Workflow
+from mpreg_lab import Client, LocalCluster, Step, Workflow, current_step
 from mpreg_lab.cli import UsageError, load_offered, main
 from mpreg_lab.cluster.base_cluster import status_text
-from mpreg_lab.cluster.standalone import read_token, write_token
-from mpreg_lab.errors import ClusterSpecError
+from mpreg_lab.cluster.standalone import StandaloneNode, read_token, run_node, write_token
+from mpreg_lab.errors import ClusterSpecError, ConnectError, MpregError, RoutingError
 from mpreg_lab.protocol.messages import Described, FunctionInfo, Member
+from mpreg_lab.transport import websocket
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, Secret
 from tests.ports import free_port
 
@@ -85,6 +88,47 @@ def test_a_node_joins_a_cluster_from_another_terminal_and_leaves_on_ctrl_c(folde
             assert process.stderr is not None
             assert process.stderr.read() == ""
         assert list(cluster.nodes) == ["first", "second"]
+
+
+@pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_a_node_that_has_joined_says_that_it_lacks_the_functions_of_the_program(folder, processes):
+    def own():
+        return current_step().node
+
+    with LocalCluster({"first": []}, processes=processes) as cluster:
+        words = ("--join", cluster.url, "--resources", "gpu", "--functions", "offers", "--name", "guest")
+        with node(folder, *words) as (process, _):
+            assert re.match(r"It offers double, anywhere\. .*DaskCluster", process.stdout.readline())
+            cluster.register(own)
+
+            with pytest.warns(RuntimeWarning, match=r"own\(\) does not run on node 'guest'.*DaskCluster") as caught:
+                assert [cluster.call("own") for _ in range(3)] == ["first"] * 3
+
+            assert len(caught) == 1
+            for place in ({"node": "guest"}, {"resources": {"gpu"}}):
+                with pytest.raises(RoutingError, match=r"--functions.*DaskCluster"):
+                    cluster.run(Workflow([Step("s", "own", **place)]))
+            for place in ({"nodes": "guest"}, {"resources": "gpu"}):
+                with pytest.raises(MpregError, match=r"'guest'.*DaskCluster"):
+                    cluster.register(own, **place)
+
+
+async def test_a_node_that_the_cluster_cannot_reach_does_not_join(monkeypatch):
+    async def join(url: str) -> None:
+        await run_node(StandaloneNode(url, 1, "guest", join=cluster.url, token=cluster.token), print, asyncio.Event())
+
+    async with await LocalCluster.launch_async(1) as cluster:
+        # It listens, but announces another port, as behind a tunnel.
+        with socket.socket() as closed, monkeypatch.context() as patch:
+            closed.bind(("127.0.0.1", 0))
+            patch.setattr(websocket, "url_of", lambda *_: f"ws://127.0.0.1:{closed.getsockname()[1]}")
+            with pytest.raises(ConnectError, match=r"'guest' would get no steps.*cannot connect.*--host"):
+                await join("ws://127.0.0.1:0")
+        monkeypatch.setattr(websocket.WebSocketConnection, "is_local", False)
+        with pytest.raises(ConnectError, match=r"another machine.*--host.*--cert.*DaskCluster"):
+            await join("ws://127.0.0.1:0")
+
+        assert list(await cluster.nodes_async()) == ["node-1"]
 
 
 @pytest.mark.slow

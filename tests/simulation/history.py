@@ -26,7 +26,7 @@ from .leftovers import leftovers
 from .network import SimulatedConnection
 from .player import Player
 from .promises import FlakyError, Start, broken_promises, wrong_results
-from .scenario import FAULTS_END_S, NODES, Ambush, Job, Scenario, SingleCall, StopNode, make_result
+from .scenario import FAULTS_END_S, NODES, Ambush, Drain, Job, Scenario, SingleCall, StopNode, make_result
 from .simulation import Simulation
 from .virtual_time import DeadlockError
 
@@ -130,6 +130,7 @@ class History:
                 cluster.register(function)
             threads = [
                 self._start("the faults", self._do_faults, cluster),
+                self._start("the changes of nodes", self._change_nodes, cluster),
                 self._start("register()", self._register, cluster),
                 *(
                     self._start(f"the client of {job.workflow.name}", self._run_job, cluster, job)
@@ -151,6 +152,7 @@ class History:
                 cluster.stop()  # The end of the block would wait for futures.
                 return
             self._end_ambushes()
+            self._restore_nodes(cluster)
             self._check_healed(cluster)
             if self._players:
                 self._check_programs(cluster)
@@ -298,8 +300,7 @@ class History:
     def _loses_releases(self) -> bool:
         """Whether the message that releases a result can get lost. It is sent only once."""
         cuts = any(isinstance(action, Cut) for _, action in self.scenario.faults)
-        cuts = cuts or any(ambush.cut_from for ambush in self.scenario.ambushes)
-        return cuts
+        return cuts or any(ambush.cut_from for ambush in self.scenario.ambushes)
 
     def _watch(self, name: str, run: Run) -> None:
         self.runs.append((name, run))
@@ -313,8 +314,8 @@ class History:
             self._do(cluster, action)
         self._simulation.sleep(max(0.0, began_s + FAULTS_END_S - self._simulation.now_s))
         self._do(cluster, Heal())
-        if self.scenario.ambushes:
-            return  # Each restarts the node that it has killed.
+        if self.scenario.ambushes or self.scenario.changes:
+            return  # They restart nodes themselves, and `_restore_nodes` starts the others.
         for name in sorted(NODES.keys() - _living(cluster)):
             self._note(f"restart {name}")
             cluster.restart(name)
@@ -323,12 +324,47 @@ class History:
         self._note(str(action))
         try:
             if isinstance(action, StopNode):
-                cluster.stop_node(action.node)
+                cluster.stop_node(action.node, timeout=0)
             else:
                 cluster.faults.do(action)
         except MpregError as error:
             # For example, a node cannot join because all its links are cut.
             self._note(f"{action} fails: {error!r:.100}")
+
+    def _change_nodes(self, cluster: LocalCluster) -> None:
+        for pause_s, change in self.scenario.changes:
+            self._simulation.sleep(pause_s)
+            self._note(str(change))
+            try:
+                if isinstance(change, Drain):
+                    cluster.stop_node(change.node)
+                    self._note(f"{change.node} has stopped")
+                    self._simulation.sleep(change.for_s)
+                    if change.node not in _living(cluster):
+                        cluster.restart(change.node)
+                else:
+                    cluster.scale(len(_living(cluster)) + change.more)
+                    self._simulation.sleep(change.for_s)
+                    # A node that was killed in the meantime is made up for by one that stays.
+                    cluster.scale(max(1, len(_living(cluster) & NODES.keys())))
+                self._note(f"{change} has ended")
+            except MpregError as error:
+                self._note(f"{change} fails: {error!r:.100}")
+                if self.scenario.calm:
+                    self._break(f"{change} fails without a fault: {error!r:.200}")
+
+    def _restore_nodes(self, cluster: LocalCluster) -> None:
+        """Return to the first nodes after changes."""
+        if not self.scenario.changes:
+            return
+        known = {str(node.name) for node in cluster.status().nodes}
+        for name in sorted(NODES.keys() - _living(cluster)):
+            if name in known:
+                cluster.restart(name)
+            else:
+                cluster.add(name, NODES[name])
+        for name in sorted(_living(cluster) - NODES.keys()):
+            cluster.stop_node(name)
 
     def _register(self, cluster: LocalCluster) -> None:
         self._simulation.sleep(self.scenario.registers_s)
@@ -340,7 +376,7 @@ class History:
         """Check that each node knows all others, has no steps left, and runs new steps."""
         self._simulation.sleep(_RECOVERY_S)
         status = cluster.status()
-        for node in status.nodes:
+        for node in [node for node in status.nodes if node.name in NODES]:
             others = {name for name, belief in node.beliefs.items() if belief == "alive"}
             if node.life != "alive" or not node.heard or others != NODES.keys() - {node.name}:
                 self._break(f"node {node.name} does not recover: {node.life}, knows {sorted(others)}")

@@ -18,7 +18,9 @@ from .programs import Program, draw_program
 __all__ = [
     "NODES",
     "Ambush",
+    "Drain",
     "Job",
+    "Scale",
     "Scenario",
     "SingleCall",
     "StopNode",
@@ -36,9 +38,23 @@ _LARGE = "x" * 70_000
 
 
 class StopNode(msgspec.Struct, frozen=True):
-    """Shut down a node with `stop_node`."""
+    """Shut down a node with `stop_node`, without waiting for its steps."""
 
     node: str
+
+
+class Drain(msgspec.Struct, frozen=True):
+    """Remove a node with `stop_node` while other faults happen, and start it again later."""
+
+    node: str
+    for_s: float
+
+
+class Scale(msgspec.Struct, frozen=True):
+    """Add nodes with `scale` while other faults happen, and remove them later."""
+
+    more: int
+    for_s: float
 
 
 @dataclass(frozen=True)
@@ -112,15 +128,21 @@ class Scenario:
     """Functions that took less than this are called without messages, if all nodes are in this process."""
     programs: tuple[Program, ...] = ()
     ambushes: tuple[Ambush, ...] = ()
+    changes: tuple[tuple[float, Drain | Scale], ...] = ()
+    """Pauses in seconds, and the changes of the nodes after them. They make no step fail that has another node."""
 
     @property
     def calm(self) -> bool:
         """Whether no fault can make a step fail."""
+        # A node that is stopped closes the connection of a client that has no runs there.
+        drained = {change.node for _, change in self.changes if isinstance(change, Drain)}
+        if any(program.entry in drained for program in self.programs):
+            return False
         return not self.ambushes and all(_is_harmless(action) for _, action in self.faults)
 
     def smaller(self) -> Iterator[Scenario]:
-        """Yield the scenarios that have one workflow, call, ambush, program or instruction less."""
-        for field in ("jobs", "calls", "ambushes", "programs"):
+        """Yield the scenarios that have one workflow, call, ambush, change, program or instruction less."""
+        for field in ("jobs", "calls", "ambushes", "changes", "programs"):
             parts = getattr(self, field)
             for i in range(len(parts)):
                 yield replace(self, **{field: parts[:i] + parts[i + 1 :]})
@@ -153,8 +175,16 @@ def draw_scenario(seed: int) -> Scenario:
         registers_s=chance.uniform(0.0, FAULTS_END_S),
         brief_s=random.Random(f"brief {seed}").choice((0.0002, 0.1, 10.0)),
     )
+    scenario = replace(scenario, changes=tuple(_changes(random.Random(f"changes {seed}"))))
     # Like single calls, futures have no timeout.
     return scenario if lossy else _with_programs(scenario)
+
+
+def _changes(chance: random.Random) -> Iterator[tuple[float, Drain | Scale]]:
+    for _ in range(chance.choice((0, 1, 2, 4))):
+        for_s = chance.choice((0.0, 0.3, 1.5))
+        drain, scale = Drain(chance.choice(sorted(NODES)), for_s), Scale(chance.choice((1, 3)), for_s)
+        yield round(chance.uniform(0.0, 1.2), 3), drain if chance.random() < 0.6 else scale
 
 
 def _with_programs(scenario: Scenario) -> Scenario:

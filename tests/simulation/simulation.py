@@ -134,9 +134,9 @@ def _numbered_objects() -> Iterator[None]:
 
     def number(self: Any) -> int:
         values = vars(self)
-        if "_number" not in values:
-            values["_number"] = next(numbers)
-        return int(values["_number"])
+        if "_simulated_hash" not in values:
+            values["_simulated_hash"] = next(numbers)
+        return int(values["_simulated_hash"])
 
     modules = [module for name, module in sys.modules.items() if name.startswith("mpreg_lab.")]
     found: set[Any] = {value for module in modules for value in vars(module).values() if isinstance(value, type)}

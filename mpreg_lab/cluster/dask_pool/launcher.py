@@ -29,7 +29,7 @@ from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.protocol.parts import Parts
 from mpreg_lab.transport.base import Connection as NodeConnection
 from mpreg_lab.transport.peer import Peer
-from mpreg_lab.types import ClusterId, FunctionName, NodeName
+from mpreg_lab.types import POOL, ClusterId, FunctionName, NodeName
 from mpreg_lab.view.cluster_status import ClusterStatus, FunctionStatus, Life, NodeStatus
 
 from .connection import Connection, agent, is_in_process
@@ -110,6 +110,11 @@ class DaskLauncher(Launcher):
             await asyncio.sleep(_CHECK_S)
         await self.prepared()
         self.on_load()
+
+    async def save_results(self) -> None:
+        """Fetch the results that the workers have, because no worker will be left."""
+        for name in (POOL, *[member.name for member in self.members]):
+            await self._node.runs.save_results(name)
 
     def worker(self, name: str) -> WorkerHandle | None:
         """Return the present worker of this name, or None."""

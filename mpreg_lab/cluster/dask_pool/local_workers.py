@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import math
 import os
 import signal
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Collection, Iterable
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import distributed
 
+from mpreg_lab import runtime
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.engine.output import MATPLOTLIB_BACKEND
 from mpreg_lab.errors import ClusterError
 from mpreg_lab.view.cluster_status import Life
+
+_CHECK_S = 0.01
 
 
 class LocalWorkers:
@@ -26,11 +31,13 @@ class LocalWorkers:
 
     Attributes:
         specs: The workers by name, including those that have ended.
+        like: The first worker, whose slots and memory limit further ones have.
         lives: The states of those that were stopped, killed or paused.
     """
 
     def __init__(self, specs: Iterable[NodeSpec], *, processes: bool) -> None:
         self.specs: dict[str, NodeSpec] = {spec.name: spec for spec in specs}
+        self.like = next(iter(self.specs.values()))
         self.lives: dict[str, Life] = {}
         self.processes = processes
         self._place: dict[str, Any] = {"dashboard_address": "127.0.0.1:0", "dashboard": False}
@@ -58,18 +65,52 @@ class LocalWorkers:
         """Return whether a worker was stopped or killed."""
         return self.lives.get(name) in (Life.STOPPED, Life.DEAD)
 
-    async def start(self, spec: NodeSpec) -> None:
-        """Start a new worker, or one that has ended."""
-        self.specs[spec.name] = spec
-        self._cluster.worker_spec[spec.name] = self._for_dask(spec)
+    async def start(self, *specs: NodeSpec) -> None:
+        """Start new workers, or some that have ended."""
+        for spec in specs:
+            self.specs[spec.name] = spec
+            self._cluster.worker_spec[spec.name] = self._for_dask(spec)
         await self._cluster
-        self.lives.pop(spec.name, None)
+        for spec in specs:
+            self.lives.pop(spec.name, None)
 
-    async def stop(self, name: str) -> None:
-        """End a worker after Dask has moved its results to others, if there are any."""
-        self.resume(name)
-        await self._cluster.scheduler.retire_workers(names=[name], remove=False)
-        await self._end(name, Life.STOPPED)
+    @asynccontextmanager
+    async def drained(self, names: Collection[str], timeout_s: float | None) -> AsyncIterator[None]:
+        """Wait until workers have no tasks. They start none within the context, as the scheduler refuses the claims.
+
+        Args:
+            timeout_s: None: there is no limit.
+        """
+        scheduler = self._cluster.scheduler
+        until_s = math.inf if timeout_s is None else runtime.monotonic() + timeout_s
+
+        def set_status(status: str) -> list[Any]:
+            workers = [worker for worker in scheduler.workers.values() if str(worker.name) in names]
+            for worker in workers:
+                scheduler.handle_worker_status_change(status, worker, "mpreg-drains")
+            return workers
+
+        for name in names:
+            self.resume(name)
+        try:
+            # Each time, because a worker reports itself as running after it has paused for lack of memory.
+            while any(worker.processing for worker in set_status("closing_gracefully")):
+                if runtime.monotonic() >= until_s:
+                    break
+                await asyncio.sleep(_CHECK_S)
+            yield
+        finally:
+            set_status("running")  # After an interrupt.
+
+    async def stop(self, *names: str) -> None:
+        """End workers after Dask has moved their results to others, if there are any."""
+        await self._cluster.scheduler.retire_workers(names=[*names], remove=False)
+        await asyncio.gather(*(self._end(name, Life.STOPPED) for name in names))
+
+    def forget(self, name: str) -> None:
+        """Remove a worker that has ended from `specs`."""
+        if self.has_ended(name):
+            del self.specs[name], self.lives[name]
 
     async def kill(self, name: str) -> None:
         """End a worker with its results."""

@@ -7,7 +7,8 @@ file twice.
 """
 
 from .digests import keep_digests_in
+from .kept import KeptFiles
 from .states import file_changes
 from .watch import FileWatch
 
-__all__ = ["FileWatch", "file_changes", "keep_digests_in"]
+__all__ = ["FileWatch", "KeptFiles", "file_changes", "keep_digests_in"]

@@ -101,7 +101,7 @@ def end(ledger: Ledger) -> None:
 
 def report(handler: Handler, frame: FrameType | None, *args: Any) -> None:
     """Pass an operation to the ledger of the current call, if there is one."""
-    ledgers = () if _is_reporting.get() else _ledgers()
+    ledgers = () if _is_reporting.get() else current_ledgers()
     if not ledgers or (origin := _origin(frame)) is None:
         return
     token = _is_reporting.set(True)
@@ -126,7 +126,8 @@ def path_of(value: Any) -> str:
     return os.fsdecode(value) if isinstance(value, (str, bytes, os.PathLike)) else ""
 
 
-def _ledgers() -> tuple[Ledger, ...]:
+def current_ledgers() -> tuple[Ledger, ...]:
+    """Return the ledgers that receive the operations of this context."""
     if not _open:
         return ()
     ledger = _current.get() or getattr(runtime.current_thread(), _OF_THREAD, None)
@@ -324,7 +325,7 @@ def _in_thread_pool(module: Any) -> None:
 
     @functools.wraps(original)
     def submit(self: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        ledgers = _ledgers()
+        ledgers = current_ledgers()
         if len(ledgers) == 1:
             return original(self, run, ledgers[0], function, *args, **kwargs)
         return original(self, function, *args, **kwargs)

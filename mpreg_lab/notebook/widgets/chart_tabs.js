@@ -187,8 +187,34 @@ export class TimelineTab {
       isFolded ? this.createLoad(load, rows) : null,
       ...outages.map((outage) => this.createOutage(outage, end_s)),
       ...spans.map(({ bar, span }) => this.createSpan(bar, span, end_s)),
+      // A folded lane keeps the set-ups themselves, in its first row.
+      ...bars.flatMap((bar) =>
+        bar.set_ups
+          .filter((setUp) => !(isFolded && setUp.waited))
+          .map((setUp) => this.createSetUp(setUp, isFolded ? 0 : bar.row, end_s)),
+      ),
     );
     return element("div", { class: "mpreg-lane" }, this.createLaneName(lane), track);
+  }
+
+  /**
+   * @param {Bar["set_ups"][number]} setUp
+   * @param {number} row
+   * @param {number} end_s
+   */
+  createSetUp(setUp, row, end_s) {
+    const duration_s = setUp.end_s - setUp.start_s;
+    const hasText = this.widthOf(duration_s, end_s) - 10 > setUp.text.length * CHARACTER_WIDTH;
+    return element(
+      "div",
+      {
+        class: `mpreg-span mpreg-set-up mpreg-queued${setUp.waited ? " mpreg-waited" : ""}`,
+        style:
+          `left:${percent(setUp.start_s, end_s)};width:${percent(duration_s, end_s)};` +
+          `top:${row * BAR_ROW_HEIGHT + 4}px`,
+      },
+      hasText ? setUp.text : null,
+    );
   }
 
   /**
