@@ -49,6 +49,11 @@ def crash(dask: Any, name: str) -> None:
     asyncio.run_coroutine_threadsafe(worker.close(executor_wait=False), dask.loop.asyncio_loop).result()
 
 
+def tasks(dask: Any) -> list[Any]:
+    """Return the keys of all tasks and values. Earlier versions of Dask also list a key for each session."""
+    return [key for key in dict(dask.scheduler.tasks) if key[0] != "session"]
+
+
 def stored(dask: Any) -> list[Any]:
     return [key for key, task in dict(dask.scheduler.tasks).items() if task.who_has]
 
@@ -85,7 +90,7 @@ def test_two_programs_have_their_own_functions_and_results(dask):
         assert [run.wait()["data"][0] for run in runs] == [1, 2]
         first.stop()
         assert second.call("load")[0] == 2
-    until(lambda: not dask.scheduler.tasks)
+    until(lambda: not tasks(dask))
 
 
 def test_results_stay_on_the_workers_until_their_run_is_dropped(dask):
@@ -108,7 +113,7 @@ def test_a_shared_argument_moves_once_to_each_worker(dask):
     before = sum(worker.transfer_outgoing_bytes_total for worker in dask.workers.values())
     with DaskCluster(dask) as cluster:
         assert list(cluster.map(np.take, [table] * 40, range(40))) == [*range(40)]
-        until(lambda: not dask.scheduler.tasks)
+        until(lambda: not tasks(dask))
     sent = [event for event in dask.scheduler.get_events("all") if event[1].get("action") == "scatter"]
     assert len([event for event in sent if event[1]["client"] == sent[-1][1]["client"]]) == 1
     assert sum(worker.transfer_outgoing_bytes_total for worker in dask.workers.values()) - before < 1.1 * table.nbytes
@@ -140,9 +145,9 @@ def test_a_cancelled_step_that_dask_has_queued_never_starts(dask, tmp_path):
         cluster.submit(Workflow([Step("block", "block", node=name)]))
         until(lambda: blocker.starts == 1)
         run = cluster.submit(Workflow([Step("note", "note", node=name)]))
-        until(lambda: len(dask.scheduler.tasks) == 2)
+        until(lambda: len(tasks(dask)) == 2)
         run.cancel()
-        until(lambda: len(dask.scheduler.tasks) == 1)
+        until(lambda: len(tasks(dask)) == 1)
         blocker.gate.touch()
         assert cluster.run(Workflow([Step("note", "note", node=name)]))["note"] == 1
 
