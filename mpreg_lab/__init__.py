@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from mpreg_lab.client.aio import AsyncClient
     from mpreg_lab.client.futures import CallFuture
     from mpreg_lab.client.open_run import OpenRun
+    from mpreg_lab.client.prediction import Prediction
     from mpreg_lab.client.run import Run
     from mpreg_lab.client.sync import Client
     from mpreg_lab.cluster.dask import DaskCluster
@@ -60,6 +61,7 @@ __all__ = [
     "NoStepError",
     "NotationError",
     "OpenRun",
+    "Prediction",
     "RPCCommand",
     "Ref",
     "RoutingError",
@@ -91,6 +93,7 @@ _MODULES = {
     "client.aio": ("AsyncClient",),
     "client.futures": ("CallFuture",),
     "client.open_run": ("OpenRun",),
+    "client.prediction": ("Prediction",),
     "client.run": ("Run",),
     "client.sync": ("Client",),
     "cluster.dask": ("DaskCluster",),
