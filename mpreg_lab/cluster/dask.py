@@ -175,7 +175,7 @@ class DaskCluster(BaseCluster):
             self._loop.call(self._scale(own, nodes, own_node()), doing="scale()")
             return
         check_count(nodes, 0, sys.maxsize)
-        owner = self._where if hasattr(self._where, "scale") else getattr(self._where, "cluster", None)
+        owner: Any = self._where if hasattr(self._where, "scale") else getattr(self._where, "cluster", None)
         if not hasattr(owner, "scale") or getattr(owner, "asynchronous", False):
             raise ClusterError(
                 "this DaskCluster cannot start workers. Create it from a blocking cluster object of Dask, such as "
@@ -311,7 +311,7 @@ class _WorkerFaults(Faults):
             raise ClusterError("faults on links need a LocalCluster, because Dask makes its own connections")
         super().do(action)
 
-    do_async = async_variant(do)
+    do_async = async_variant(do)  # type: ignore[arg-type]  # mypy expects the type of the base class
 
 
 def _unknown(name: str, known: Collection[str]) -> UnknownNodeError:

@@ -18,6 +18,7 @@ from distributed.comm.core import connect
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import ConnectError
+from mpreg_lab.protocol.libraries import version_of
 
 from .wire import Frame, Stored, Wire, wires
 
@@ -122,7 +123,7 @@ class Connection:
             ) from exc
         except TypeError as exc:
             raise ConnectError(
-                f"the Dask scheduler at {self.address!r} does not understand distributed {distributed.__version__}: "
+                f"the Dask scheduler at {self.address!r} does not understand distributed {version_of('distributed')}: "
                 f"{exc}. Install the same version here as there"
             ) from exc
 
@@ -174,7 +175,7 @@ class Connection:
 
     async def open_session(self, worker: str) -> tuple[str, str]:
         """Begin the session on a worker. Return the name of its machine, and why it cannot run steps."""
-        function, archives = _InAgent("open_session"), {}
+        function, archives = _InAgent("open_session"), dict[str, bytes]()
         needs = await asyncio.to_thread(_needs)
         while True:
             machine, missing, problem = await self._run(worker, function, self.session, needs, archives)

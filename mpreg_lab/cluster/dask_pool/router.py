@@ -23,7 +23,7 @@ class PoolRouter(Router):
 
     def __init__(self, lock: AbstractContextManager[None]) -> None:
         super().__init__(lock=lock, undefined=DEFINE)
-        self._functions: Mapping[str, FunctionInfo] = {}
+        self._functions: Mapping[FunctionName, FunctionInfo] = {}
         self._on_named: Collection[str] = ()
         self._present: tuple[NodeName, ...] = ()
         self._first: Demand = FunctionName(""), frozenset(), None
@@ -36,7 +36,7 @@ class PoolRouter(Router):
         self,
         present: Collection[Member],
         left: Iterable[Member],
-        functions: Mapping[str, FunctionInfo],
+        functions: Mapping[FunctionName, FunctionInfo],
         on_named: Collection[str],
     ) -> None:
         """Replace all workers and functions.

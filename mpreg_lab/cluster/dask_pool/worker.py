@@ -133,7 +133,8 @@ class _EntryNode:
         self._send(message)
 
     async def ask(self, _: NodeName, message: Any) -> Message:
-        reply = self.asked[message.u] = asyncio.get_running_loop().create_future()
+        reply: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
+        self.asked[message.u] = reply
         try:
             self._send(message)
             return await reply
