@@ -52,7 +52,7 @@ def test_clusters_work_with_each_python(tmp_path: Path):
 
 def test_dask_clusters_work_with_the_lowest_version_of_distributed(tmp_path: Path):
     [requirement] = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["dask"]
-    needed = ("hypothesis", "numpy", "pytest-timeout", "trustme")
+    needed = ("hypothesis", "jupyter-client", "numpy", "pytest-timeout", "trustme")
     home = environment(tmp_path / "lowest", "test", requirement.replace(">=", "=="), *needed)
     tests = [home / "python", "-m", "pytest", "-q", "-p", "no:cacheprovider", "tests/cluster/test_dask_elsewhere.py"]
 
