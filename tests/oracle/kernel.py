@@ -32,12 +32,9 @@ from IPython.utils.capture import capture_output
 from traitlets.config import Config
 
 from .describe import describe
+from .reruns import BrokenPromiseError, check_plan
 
 _HANGS_S = 30
-
-
-class BrokenPromiseError(Exception):
-    """A step was computed although it should be cached, or the reverse."""
 
 
 def expect_cached(run: Any) -> None:
@@ -50,6 +47,14 @@ def expect_cached(run: Any) -> None:
 def expect_computed(run: Any, name: str) -> None:
     if (status := run.record.steps[name].status) != "done":
         raise BrokenPromiseError(f"{name} should run again, but is {status}")
+
+
+def predicted_run(cluster: Any, workflow: Any) -> Any:
+    """Run a workflow, and check that the dry run has predicted which steps are computed."""
+    plan = cluster.outdated(workflow)
+    run = cluster.run(workflow)
+    check_plan(run, plan)
+    return run
 
 
 @functools.cache
@@ -76,7 +81,7 @@ class Notebook:
         self.shell.ast_node_interactivity = "none"
         self.names = self.shell.user_ns
         self.names.update(observe=self._observe, manager=manager)
-        self.names.update(expect_cached=expect_cached, expect_computed=expect_computed)
+        self.names.update(expect_cached=expect_cached, expect_computed=expect_computed, predicted_run=predicted_run)
         self._observed: list[str] = []
 
     def _observe(self, *values: Any) -> None:

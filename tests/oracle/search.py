@@ -22,7 +22,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from tests.oracle.programs import Program, generate, on_dask
+from tests.oracle.pipelines import generate as pipeline_of
+from tests.oracle.programs import Program, on_dask
+from tests.oracle.programs import generate as program_of
 
 HERE = Path(__file__).parent
 _BATCH = 700
@@ -42,6 +44,16 @@ class Findings:
     @property
     def failed(self) -> dict[int, str]:
         return {seed: text for seed, text in sorted(self.differences.items()) if text}
+
+
+def is_pipeline(seed: int) -> bool:
+    """Return whether a seed stands for a pipeline over files, as every third does."""
+    return seed % 3 == 2
+
+
+def generate(seed: int) -> Program:
+    """Return the program of a seed."""
+    return pipeline_of(seed) if is_pipeline(seed) else program_of(seed)
 
 
 def batches(programs: Iterable[Program], processes: int = 1) -> list[list[Program]]:
@@ -81,7 +93,7 @@ def _prepare(folder: Path, programs: list[Program]) -> None:
     for name, text in files.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text, encoding="utf-8")
-    for name in ("kernel.py", "describe.py"):
+    for name in ("kernel.py", "describe.py", "reruns.py"):
         shutil.copy(HERE / name, folder / "site-packages" / "oracle")
 
 

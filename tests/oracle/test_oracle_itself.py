@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from tests.oracle import places, programs, ways
+from mpreg_lab import LocalCluster, Step, Workflow
+from tests.oracle import pipelines, places, programs, reruns, ways
 from tests.oracle.describe import describe
 from tests.oracle.kernel import BrokenPromiseError, Outcome, difference
 from tests.oracle.programs import Cell, Program, generate, with_imports
@@ -46,6 +47,32 @@ def test_seeds_reach_all_kinds():
     ]
 
     assert {kind.name for kind in kinds} | {*programs.HOMES, "cache", "restart", "without pyarrow"} <= facts
+
+
+def test_seeds_reach_all_kinds_of_pipelines():
+    facts = {fact.split(": ", 1)[-1] for seed in range(150) for fact in pipelines.generate(seed).summary.split("; ")}
+    kinds: list = [*pipelines.READERS, *pipelines.LOCATIONS, *pipelines.LISTINGS, *ways.CLUSTERS]
+    names = {*pipelines.OPTIONAL_FILES, *pipelines.WRITERS, *pipelines.EDITS, "restart"}
+
+    assert {kind.name for kind in kinds} | names <= facts
+
+
+def test_a_needless_run_and_a_wrong_prediction_are_noticed(tmp_path):
+    def check(run, plan, version):
+        reruns.check(run, plan, ({}, {}), lambda files: {"a": [version]}, str(tmp_path / "inputs"))
+
+    first, second = (Workflow([Step("a", "abs", [x], cache=True)]) for x in (1, 2))
+    with LocalCluster(1) as cluster:
+        outdated, computed = cluster.outdated(first), cluster.run(first)
+        current, cached = cluster.outdated(first), cluster.run(first)
+        check(computed, outdated, 1)
+        check(cached, current, 1)
+        with pytest.raises(BrokenPromiseError, match="a is outdated, but it was cached"):
+            check(cached, outdated, 1)
+        with pytest.raises(BrokenPromiseError, match="inputs of a are unchanged"):
+            check(cluster.run(second), outdated, 1)
+        with pytest.raises(BrokenPromiseError, match="a is current, but it was done"):
+            check(computed, current, 2)
 
 
 def test_only_a_message_with_the_listed_words_replaces_a_result():

@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 import mpreg_lab
-from tests.oracle.programs import Program, generate, on_dask
-from tests.oracle.search import batches, run_batch
+from tests.oracle.programs import Program, on_dask
+from tests.oracle.search import batches, generate, is_pipeline, run_batch
 
-SEEDS = range(240)
+SEEDS = [seed for seed in range(240) if seed < 36 or not is_pipeline(seed)]
 
 
 def starts_slowly(program: Program) -> bool:
@@ -37,10 +37,11 @@ def test_programs_that_have_found_rare_faults_give_the_results_of_plain_python()
 
 @pytest.mark.slow
 def test_further_programs_give_the_results_of_plain_python():
-    check([program for program in map(generate, range(600)) if program.seed not in SEEDS or starts_slowly(program)])
+    seeds = [seed for seed in range(600) if seed < 150 or not is_pipeline(seed)]
+    check([program for program in map(generate, seeds) if program.seed not in SEEDS or starts_slowly(program)])
 
 
 @pytest.mark.slow
 @pytest.mark.dask
 def test_the_same_programs_give_these_results_on_dask():
-    check([on_dask(program) for program in map(generate, range(100)) if not starts_slowly(program)])
+    check([on_dask(program) for program in map(generate, SEEDS[:80]) if not starts_slowly(program)])

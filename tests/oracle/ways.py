@@ -108,7 +108,13 @@ def _workflow(call: Call, *, chain: bool = False) -> str:
     for name in ("step_y", "step_z") if chain else ():
         lines.append(f"steps$ += [Step(f'{name}{{x}}', '$forward', [Ref(f'{last}{{x}}')]{cache}) for x in (1, 2)]")
         last = name
-    return "\n".join([*lines, "run$ = cluster.run(Workflow(steps$))", f"got$ = [run$['{last}1'], run$['{last}2']]"])
+    # Not for all of them: a dry run must not be needed for the run to be right.
+    run = (
+        "predicted_run(cluster, Workflow(steps$))"
+        if call.cache and (chain or call.earlier)
+        else "cluster.run(Workflow(steps$))"
+    )
+    return "\n".join([*lines, f"run$ = {run}", f"got$ = [run$['{last}1'], run$['{last}2']]"])
 
 
 def _cell(call: Call) -> str:

@@ -1,0 +1,88 @@
+"""Edits files and checks which steps ran, for the cells of `pipelines.py`. It is installed with `kernel.py`."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+
+class BrokenPromiseError(Exception):
+    """A step was computed although it should be cached, or the reverse."""
+
+
+def write_table(path: str, numbers: list[int], *, keep_time: bool = False, replace: bool = False) -> None:
+    """Write numbers in the format that the name of the file says. Numbers of equal length give equal sizes."""
+    before = Path(path).stat() if keep_time else None
+    target = Path(f"{path}.new" if replace else path)
+    with target.open("wb") as file:
+        if path.endswith(".csv"):
+            file.write("".join(f"{line}\n" for line in ("x", *numbers)).encode())
+        elif path.endswith(".parquet"):
+            import pyarrow.parquet
+
+            pyarrow.parquet.write_table(pyarrow.table({"x": numbers}), file)
+        elif path.endswith(".npy"):
+            import numpy as np
+
+            np.save(file, numbers)
+        else:
+            import PIL.Image
+
+            PIL.Image.frombytes("L", (len(numbers), 1), bytes(numbers)).save(file, "png")
+    target.replace(path)
+    if before is not None:
+        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+def content(path: str | Path) -> str | None:
+    return hashlib.sha256(Path(path).read_bytes()).hexdigest() if Path(path).exists() else None
+
+
+def contents(*folders: str) -> dict[str, str | None]:
+    return {str(path): content(path) for folder in folders for path in sorted(Path(folder).glob("*"))}
+
+
+def check(run: Any, plan: Any, files: tuple[Any, Any], inputs: Callable[..., dict[str, Any]], memory: str) -> None:
+    """Check that only steps with new inputs ran, that each says why, and that the dry run has predicted it.
+
+    Args:
+        files: The contents of all files before and after the run.
+        inputs: Returns the inputs of the steps of each line for such contents. None: they cannot be compared.
+        memory: The file that keeps the inputs for the next run, also after a restart.
+    """
+    earlier = json.loads(Path(memory).read_text()) if Path(memory).exists() else {}
+    for line, members in json.loads(json.dumps(inputs(files[0]))).items():
+        for place, member in enumerate([None] if members is None else members):
+            name = line if line in run.record.steps else f"{line}[{place}]"
+            step = run.record.steps[name]
+            if step.status == "cached":
+                continue
+            if not step.cache.reasons:
+                raise BrokenPromiseError(f"{name} ran without a reason")
+            if (members is None) != any(reason.kind == "incomparable" for reason in step.cache.reasons):
+                raise BrokenPromiseError(f"{name} is wrongly marked or not marked as not comparable: {step.cache}")
+            if members is not None and (member in earlier.get(line, ()) or step.cache.problem):
+                raise BrokenPromiseError(
+                    f"the inputs of {name} are unchanged, but it ran or is not cached: {step.cache}"
+                )
+    Path(memory).write_text(json.dumps(inputs(files[1])))
+    check_plan(run, plan)
+
+
+def check_plan(run: Any, plan: Any) -> None:
+    """Check that current steps were cached and outdated ones ran. Those that depend on outdated ones can do either."""
+    steps, states = run.record.steps, plan.states
+    if "dependent" in states.values() and "outdated" not in states.values():
+        raise BrokenPromiseError(f"the dry run has steps that depend on outdated ones, but none of these: {states}")
+    computed = {step.cache.key for step in steps.values() if step.status == "done" and step.cache is not None}
+    for name, step in steps.items():
+        # Of several equal steps, only one runs.
+        has_run = step.status == "done" or (step.cache is not None and step.cache.key in computed)
+        state = states.get(name, "dependent" if "dependent" in states.values() else "current")
+        if (state == "current" and step.status == "done") or (state == "outdated" and not has_run):
+            why = plan.reasons.get(name), step.cache
+            raise BrokenPromiseError(f"the dry run says that {name} is {state}, but it was {step.status}: {why}")
