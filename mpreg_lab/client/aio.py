@@ -50,11 +50,11 @@ from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import FunctionName, RunId, Secret, StepName
 from mpreg_lab.workflow.chunks import shape_of
-from mpreg_lab.workflow.model import Step, Workflow, references
+from mpreg_lab.workflow.model import Keep, Step, Workflow, references
 from mpreg_lab.workflow.plan import Plan, validate, with_sent_functions
 from mpreg_lab.workflow.rows import NO_STEPS
 
-from .arguments import check_arguments, check_wholly, have_plain_arguments, shared_arguments
+from .arguments import check_arguments, check_wholly, have_plain_arguments, keeping, shared_arguments
 from .history import Runs
 from .rows import RowRun
 from .run import Run
@@ -140,12 +140,15 @@ class AsyncClient:
         await self._session.connect()
         return self
 
-    async def run(self, workflow: Workflow, *, timeout: float | None = None, check: bool = True) -> Run:
+    async def run(
+        self, workflow: Workflow, *, timeout: float | None = None, check: bool = True, keep: Keep | None = None
+    ) -> Run:
         """Run a workflow and wait until it has ended.
 
         Args:
             timeout: Seconds after which the run is cancelled. None: no limit.
             check: Whether to raise an exception if the run fails. If not, see `run.exception`.
+            keep: Replaces `Workflow.keep`. "returned" discards intermediate results.
 
         Raises:
             WorkflowError: If the workflow is invalid. Nothing was sent.
@@ -153,17 +156,17 @@ class AsyncClient:
             Exception: With `check`, the exception of the step that failed, or a RunFailedError if several failed.
         """
         with program:
-            run = await self.submit(workflow, timeout=timeout)
+            run = await self.submit(workflow, timeout=timeout, keep=keep)
             return await (run if check else run.ended())
 
-    async def submit(self, workflow: Workflow, *, timeout: float | None = None) -> Run:
+    async def submit(self, workflow: Workflow, *, timeout: float | None = None, keep: Keep | None = None) -> Run:
         """Start a workflow and return its run without waiting for it.
 
         Raises:
             WorkflowError: If the workflow is invalid.
             OverloadedError: If 50,000 runs of this client are in progress, or more than 2 GiB wait to be sent.
         """
-        return await self.begin(workflow, timeout, [])
+        return await self.begin(keeping(workflow, keep), timeout, [])
 
     async def begin(
         self,
@@ -246,6 +249,11 @@ class AsyncClient:
         contexts[call.id] = CallerContext()
         self._session.start_call(call)
         return call
+
+    @property
+    def moves_arguments(self) -> bool:
+        """Whether large arrays that several steps have as an argument move to shared memory."""
+        return not self._share_values and not self._session.sends_bytes
 
     def has_run(self, run: Run) -> bool:
         """Whether this client has started the run."""
@@ -436,6 +444,7 @@ class AsyncClient:
                 plan.workflow.steps,
                 None if waits or self._share_values else SubmittedMemo(),
                 partial(_unused_name, plan),
+                can_move=self.moves_arguments,
             )
             workflow, steps = plan.workflow, plan.workflow.steps
             local = LocalRun(plan, run.record, values) if peer.connection.carries_objects else None
@@ -641,6 +650,11 @@ class RunOwner:
 
     def call_soon(self, function: Callable[[], object]) -> None:
         call_soon(self._loop, function)
+
+    @property
+    def moves_arguments(self) -> bool:
+        """Whether large arrays that several steps have as an argument move to shared memory."""
+        return not self._share_values and not self._session.sends_bytes
 
     def has_run(self, run: Run) -> bool:
         return self._client.has_run(run)

@@ -8,11 +8,13 @@ from typing import Any
 
 from mpreg_lab.errors import UnserialisableArgumentError
 from mpreg_lab.protocol.copying import Memo, copied, copied_arguments
+from mpreg_lab.protocol.libraries import module_of
 from mpreg_lab.protocol.messages import SharedArgument
 from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.protocol.shared_memory import SHARED_BYTES
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.containers import is_container
-from mpreg_lab.workflow.model import Ref, Step, references
+from mpreg_lab.workflow.model import Keep, Ref, Step, Workflow, references
 from mpreg_lab.workflow.plan import SENT_FUNCTION, function_name
 
 _LONG_TEXT = 1024
@@ -22,6 +24,11 @@ _NUMBERS = frozenset((int, float, bool, type(None), Ref))
 """Arguments of these types are small and immutable."""
 _PLAIN = _NUMBERS | {str}
 _arguments_of = attrgetter("args", "kwargs")
+
+
+def keeping(workflow: Workflow, keep: Keep | None) -> Workflow:
+    """Apply the option `keep` of a call. Anything but a workflow is left for `validate` to refuse."""
+    return workflow.keeping(keep) if keep is not None and isinstance(workflow, Workflow) else workflow
 
 
 def are_plain(values: Iterable[Any]) -> bool:
@@ -35,13 +42,14 @@ def have_plain_arguments(steps: Iterable[Step]) -> bool:
 
 
 def shared_arguments(
-    steps: Sequence[Step], memo: Memo | None, unique: Callable[[str], StepName]
+    steps: Sequence[Step], memo: Memo | None, unique: Callable[[str], StepName], *, can_move: bool = False
 ) -> tuple[list[tuple[Any, Any]], tuple[SharedArgument, ...]]:
     """Return the arguments of each step, and separately the objects that are arguments of several steps.
 
     Args:
         memo: For copies of the arguments, which the caller can modify afterwards. None: they are not copied.
         unique: Returns a name that no step and no other shared argument has.
+        can_move: Whether large arrays move to shared memory. Otherwise, each node process receives a copy.
     """
     arguments: list[tuple[Any, Any]] = list(map(_arguments_of, steps))
     if _argument_types(steps) <= _NUMBERS:
@@ -70,12 +78,16 @@ def shared_arguments(
         )
     if memo is not None:
         arguments = [copied_arguments(args, kwargs, memo) for args, kwargs in arguments]
-    return arguments, tuple(
+    shared = tuple(
         SharedArgument(
             name, Payload(values[address] if memo is None else copied(values[address], memo)), tuple(users[address])
         )
         for address, name in names.items()
     )
+    for each in shared if can_move else ():
+        if module_of(type(each.value.value())) == "numpy" and each.value.memory_bytes >= SHARED_BYTES:
+            each.value.share()
+    return arguments, shared
 
 
 def _argument_types(steps: Iterable[Step]) -> set[type]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import concurrent.futures
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from hashlib import sha256
@@ -33,7 +33,7 @@ from mpreg_lab.types import RunId, StepName
 from mpreg_lab.view.style import counted
 from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow, references
-from mpreg_lab.workflow.plan import map_steps
+from mpreg_lab.workflow.plan import EARLIER_RESULT, map_steps
 from mpreg_lab.workflow.record import Failure, RunRecord, StepTable
 
 from .rows import RowRun
@@ -267,7 +267,10 @@ class _UnsavedRun:
         self._kept: dict[int, int] = {}
         """The number of attempts of each step whose result was saved."""
         self._reachable = True
+        self._not_kept: Container[StepName] = ()
+        """The steps whose results are discarded, because their workflow keeps only those that it returns."""
         if isinstance(run, RowRun):
+            self._not_kept = run._not_kept
             self._calls[WORKFLOW] = _snapshot(run.template or Workflow(()))
             with self._lock:
                 run.on_steps = self._add
@@ -275,6 +278,9 @@ class _UnsavedRun:
                     self._add(dict(enumerate(run._steps)))
         else:
             self._calls[WORKFLOW] = _snapshot(run.workflow)
+            if run.workflow.keep == "returned":
+                steps, wanted = enumerate(run.workflow.steps), run.plan.wanted
+                self._not_kept = {s.name for key, s in steps if key not in wanted and s.function != EARLIER_RESULT}
 
     @property
     def ended(self) -> bool:
@@ -360,6 +366,8 @@ class _UnsavedRun:
     def _result(self, name: StepName) -> Payload | None:
         """Return a result as the function returned it. None if it is not available."""
         run = self._run
+        if name in self._not_kept:
+            return None
         value = run.produced.get(run._plan.keys[name])
         if isinstance(value, Payload):
             return value

@@ -23,11 +23,12 @@ from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.workflow.cache_options import with_cache
-from mpreg_lab.workflow.model import GrowingWorkflow, Step, Workflow
+from mpreg_lab.workflow.model import GrowingWorkflow, Keep, Step, Workflow
 from mpreg_lab.workflow.plan import EARLIER_RESULT, validate
 from mpreg_lab.workflow.record import RunRecord
 
 from .aio import AsyncClient, check_timeout, result_of_call
+from .arguments import keeping
 from .blocking import async_variant, hide_internal_frames, in_a_thread, wait, wait_async
 from .call_runs import RunOfRows
 from .frontend import frontend
@@ -91,17 +92,19 @@ class Client(Submitter, Executor):
         wait_at_exit(self)
 
     @hide_internal_frames
-    def run(self, workflow: Workflow, *, timeout: float | None = None, check: bool = True) -> Run:
+    def run(
+        self, workflow: Workflow, *, timeout: float | None = None, check: bool = True, keep: Keep | None = None
+    ) -> Run:
         """Run a workflow and wait until it has ended. An interrupt cancels the run. See AsyncClient.run."""
         with program, _CancelledByInterrupt(self._loop) as started:
-            run = self._submit(workflow, timeout, started, "run()", waits=True)
+            run = self._submit(keeping(workflow, keep), timeout, started, "run()", waits=True)
             run.join()
         if EARLIER_RESULT in run.record.table.functions:
             mark_outdated(run, outdated_inputs(self, workflow))
         return run.wait() if check else run
 
     @overload
-    def submit(self, workflow: Workflow, /, *, timeout: float | None = None) -> Run: ...
+    def submit(self, workflow: Workflow, /, *, timeout: float | None = None, keep: Keep | None = None) -> Run: ...
     @overload
     def submit(self, function: str | Callable[..., Any], /, *args: Any, **kwargs: Any) -> CallFuture: ...
     @hide_internal_frames
@@ -162,10 +165,16 @@ class Client(Submitter, Executor):
         return Mapping(self, fn, iterables, timeout=timeout, chunksize=chunksize, buffersize=buffersize).start()
 
     def _submit_workflow(
-        self, workflow: Workflow, context: CallerContext | None, /, *, timeout: float | None = None
+        self,
+        workflow: Workflow,
+        context: CallerContext | None,
+        /,
+        *,
+        timeout: float | None = None,
+        keep: Keep | None = None,
     ) -> Run:
         with _CancelledByInterrupt(self._loop) as started:
-            return self._submit(workflow, timeout, started, "submit()", context)
+            return self._submit(keeping(workflow, keep), timeout, started, "submit()", context)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more calls, and close the connection after the submitted ones have ended.
@@ -350,15 +359,17 @@ class Client(Submitter, Executor):
 
     # --- async variants, for any event loop ---
 
-    async def run_async(self, workflow: Workflow, *, timeout: float | None = None, check: bool = True) -> Run:
+    async def run_async(
+        self, workflow: Workflow, *, timeout: float | None = None, check: bool = True, keep: Keep | None = None
+    ) -> Run:
         """Async variant of `run`. Works on any event loop. Cancelling the awaiting task cancels the run."""
         with program:
-            run = await self.submit_async(workflow, timeout=timeout)
+            run = await self.submit_async(workflow, timeout=timeout, keep=keep)
             return await (run if check else run.ended())
 
-    async def submit_async(self, workflow: Workflow, *, timeout: float | None = None) -> Run:
+    async def submit_async(self, workflow: Workflow, *, timeout: float | None = None, keep: Keep | None = None) -> Run:
         """Async variant of `submit`. Works on any event loop."""
-        workflow = self._cached(workflow)
+        workflow = self._cached(keeping(workflow, keep))
         if isinstance(workflow, GrowingWorkflow):
             return await started_run(start_growing(self, workflow, timeout))
         return await self._submit_async(workflow, timeout)

@@ -38,7 +38,7 @@ from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource
 from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.view.html import without_math
 from mpreg_lab.view.style import counted
-from mpreg_lab.workflow.model import Step, Workflow
+from mpreg_lab.workflow.model import Keep, Step, Workflow
 from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.text import plain
@@ -151,12 +151,15 @@ class BaseCluster(Executor, ABC):
     # --- the verbs of a client ---
 
     @hide_internal_frames
-    def run(self, workflow: Workflow, *, timeout: float | None = None, check: bool = True) -> Run:
+    def run(
+        self, workflow: Workflow, *, timeout: float | None = None, check: bool = True, keep: Keep | None = None
+    ) -> Run:
         """Run a workflow and wait for its end. An interrupt (Ctrl-C, the Stop button) cancels it.
 
         Args:
             timeout: The time limit in seconds, after which the run is cancelled.
             check: Whether to raise an exception if the run fails. Otherwise, see `run.exception`.
+            keep: Replaces `Workflow.keep`. "returned" discards intermediate results.
 
         Raises:
             WorkflowError: If the workflow is invalid. Nothing was sent.
@@ -164,10 +167,10 @@ class BaseCluster(Executor, ABC):
             Exception: With `check`, the exception of a failed step, or a RunFailedError if several steps failed.
         """
         self._check_running()
-        return self._client.run(workflow, timeout=timeout, check=check)
+        return self._client.run(workflow, timeout=timeout, check=check, keep=keep)
 
     @overload
-    def submit(self, workflow: Workflow, /, *, timeout: float | None = None) -> Run: ...
+    def submit(self, workflow: Workflow, /, *, timeout: float | None = None, keep: Keep | None = None) -> Run: ...
     @overload
     def submit(self, function: str | Callable[..., Any], /, *args: Any, **kwargs: Any) -> CallFuture: ...
     @hide_internal_frames
@@ -222,10 +225,10 @@ class BaseCluster(Executor, ABC):
     def _max_workers(self) -> int:
         """The number of calls that can run at once. Libraries that accept an executor read this attribute."""
 
-    async def submit_async(self, workflow: Workflow, *, timeout: float | None = None) -> Run:
+    async def submit_async(self, workflow: Workflow, *, timeout: float | None = None, keep: Keep | None = None) -> Run:
         """Async variant of `submit`. Works on any event loop."""
         self._check_running()
-        return await self._client.submit_async(workflow, timeout=timeout)
+        return await self._client.submit_async(workflow, timeout=timeout, keep=keep)
 
     def has_run(self, run: Run) -> bool:
         """Whether workflows on this cluster can use results of a run by reference: see `run.ref`."""
@@ -286,9 +289,11 @@ class BaseCluster(Executor, ABC):
         self._check_running()
         self._client.clear_cache()
 
-    async def run_async(self, workflow: Workflow, *, timeout: float | None = None, check: bool = True) -> Run:
+    async def run_async(
+        self, workflow: Workflow, *, timeout: float | None = None, check: bool = True, keep: Keep | None = None
+    ) -> Run:
         """Async variant of `run`. Works on any event loop."""
-        run = await self.submit_async(workflow, timeout=timeout)
+        run = await self.submit_async(workflow, timeout=timeout, keep=keep)
         return await (run if check else run.ended())
 
     # --- functions ---

@@ -50,6 +50,11 @@ class Queue:
         priorities = sorted({*self._sorted, *self._heap})
         return (each & KEY_MASK for each in priorities if self._waiting.get(each & KEY_MASK) == each)
 
+    @property
+    def in_order(self) -> deque[int] | None:
+        """All priorities, including outdated ones, if they have arrived in order."""
+        return None if self._heap else self._sorted
+
     def add(self, priority: int) -> None:
         """Add a step, or give it a new priority."""
         self._waiting[priority & KEY_MASK] = priority

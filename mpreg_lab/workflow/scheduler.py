@@ -867,7 +867,20 @@ class RunScheduler:
         """Place at most so many waiting steps in order, until none with these demands can be placed."""
         ready, dependents = self._ready_steps, self.rows.dependents
         queues, waiting = ready.queues, ready.waiting
+        if len(queues) == 1 and (ordered := next(iter(queues.values())).in_order) is not None:
+            while ordered and most:  # A shortcut for the steps of a fan-out.
+                key = (priority := ordered[0]) & KEY_MASK
+                if waiting.get(key) != priority or self.results.lost or (priority >= 0 and dependents[key]):
+                    break
+                if not self._place(key, now_s):
+                    return
+                ordered.popleft()
+                del waiting[key]
+                self.placed += 1
+                most -= 1
         firsts = ready.firsts(queues)
+        if not firsts:
+            queues.clear()
         while demands and most and firsts:
             priority, demand = heapq.heappop(firsts)
             key, queue = priority & KEY_MASK, queues.get(demand)

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
-from mpreg_lab.errors import StepNotFinishedError, WorkflowError
+from mpreg_lab.errors import StepNotFinishedError, StoreError, WorkflowError
 
 MB = 1_000_000
 
@@ -66,7 +66,7 @@ def test_intermediate_results_move_to_disk_and_stay_readable(cluster):
 
 
 def test_only_returned_results_are_kept_on_request(cluster):
-    run = cluster.run(reduction(4, returns=["total", "load 3"], keep="returned"))
+    run = cluster.run(reduction(4, returns=["total", "load 3"]), keep="returned")
 
     wait_for_mb(cluster, 2)
     assert (run["total"], run["load 3"][0]) == (12, 3)
@@ -94,6 +94,31 @@ def test_a_forgotten_run_keeps_only_the_result_that_another_run_uses(cluster):
     wait_for_mb(cluster, 4)
 
     assert second.rerun()["last"] == 5
+
+
+def test_a_store_saves_only_the_results_that_are_kept(tmp_path):
+    workflow = Workflow([Step("one", "total", (1,)), Step("two", "total", (Ref("one"), 1))])
+    with LocalCluster(1, store=tmp_path) as saving:
+        saving.register(total)
+        saving.submit(workflow, keep="returned").wait()
+
+    with LocalCluster(1, store=tmp_path) as loading:
+        run = loading.runs[-1]
+        assert (run["two"], run.workflow.keep) == (2, "returned")
+        with pytest.raises(StoreError, match="'one'"):
+            run["one"]
+
+
+def test_steps_cannot_modify_a_large_array_that_they_share(cluster):
+    def overwrite(array: np.ndarray) -> float:
+        before, array[:] = float(array[-1]), -1
+        return before
+
+    array = load(7, size_mb=20)
+    results = cluster.map(overwrite, [array] * 4)
+    array[:] = 0
+
+    assert list(results) == [7] * 4
 
 
 def test_keep_accepts_only_its_two_values():
