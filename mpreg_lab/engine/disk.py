@@ -70,7 +70,7 @@ class Disk:
 
     def _file(self, run: str) -> _File:
         """Return the file for the next result. The more files are open, the larger they get: 60 hold 200 GB."""
-        file, count = self._last and self._last(), len(self._files)
+        file, count = None if self._last is None else self._last(), len(self._files)
         if file is None or file.size_bytes >= 2 ** (20 + count / 4) or (file.run != run and count < _FEW_FILES):
             file = self._open(run)
             self._files.add(file)

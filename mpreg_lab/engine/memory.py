@@ -127,13 +127,13 @@ class Memory:
         if size_bytes >= SMALL_BYTES:
             self._add(payload, run, size_bytes, is_idle=True)
 
-    def use(self, payload: Payload, *, is_local: bool = False) -> None:
+    def use(self, payload: Payload, *, stays: bool = False) -> None:
         """Note that a result is about to be copied. If that is worthwhile, move it to shared memory first.
 
         Args:
-            is_local: Whether the copy is for this process.
+            stays: Whether it stays in this process.
         """
-        if (entry := self._to_share(payload)) is not None and not (is_local and payload.copies_lazily):
+        if (entry := self._to_share(payload)) is not None and not (stays and payload.copies_lazily):
             with entry.moving:  # Other steps wait, and then need no copy either.
                 if entry.uses_left == 0:
                     payload.share()
@@ -163,7 +163,9 @@ class Memory:
         with self._lock:
             if entry.uses_left > 0:
                 entry.uses_left -= 1
-                return None
+                # A step that copies all results must not exceed the limit.
+                if self.limit_bytes is None or 2 * self._held_bytes < _WAIT_SHARE * self.limit_bytes:
+                    return None
         return entry
 
     def check(self) -> None:

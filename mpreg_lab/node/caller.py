@@ -210,7 +210,9 @@ class Caller:
     def _arguments(self, job: Job, call: Call) -> Arguments:
         results: Mapping[StepName, Payload] | None = job.values if call.refers else None
         if self._memory.has_large and results is not None:
-            results = Inputs(results, self._memory, job.calls[job.position - 1].step if job.position else None)
+            results = Inputs(
+                results, self._memory, job.calls[job.position - 1].step if job.position else None, stay=not job.pack
+            )
         arguments = call.arguments.arguments(results, self._share_values)
         if call.discards:
             self._discard_inputs(job, call)
@@ -255,6 +257,7 @@ class Caller:
             usage = usage or Usage()
             usage.out_bytes = payload.size_bytes
             if usage.out_bytes > INLINE_BYTES:
+                result.release_buffers()
                 payload = None
         if ran_s > _TOO_BRIEF_S and type(value) not in SCALARS:
             self._memory.add(result, job.run)

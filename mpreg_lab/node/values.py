@@ -35,15 +35,18 @@ class Inputs(dict[StepName, Payload]):
 
     Args:
         previous: The step before it in its chain. No other step uses that result, so one copy is cheapest.
+        stay: Whether the results stay in this process.
     """
 
-    def __init__(self, values: Mapping[StepName, Payload], memory: Memory, previous: StepName | None) -> None:
-        self._values, self._memory, self._previous = values, memory, previous
+    def __init__(
+        self, values: Mapping[StepName, Payload], memory: Memory, previous: StepName | None, *, stay: bool
+    ) -> None:
+        self._values, self._memory, self._previous, self._stay = values, memory, previous, stay
 
     def __missing__(self, step: StepName) -> Payload:
         value = self[step] = self._values[step]
         if step != self._previous:
-            self._memory.use(value, is_local=True)
+            self._memory.use(value, stays=self._stay)
         return value
 
 
@@ -111,7 +114,8 @@ class NodeValues:
                 named_in.pop(step, None)
         for step, items in calls.discarded_items.items():
             if type(known := values.get(step)) is SomeItems and named_in.get(step, 0) <= number:
-                self.put(run, step, SomeItems({at: known.value()[at] for at in known.positions.difference(items)}))
+                had = known.value()
+                self.put(run, step, SomeItems({at: had[at] for at in known.positions.difference(items)}))
         for step in calls.idle:
             if (idle := values.get(step)) is not None:
                 self._memory.idle(idle, run)

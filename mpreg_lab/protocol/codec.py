@@ -258,7 +258,7 @@ def _split(frame: bytes | memoryview, outside: Mapping[int, memoryview] | None) 
     view = memoryview(frame)
     head_at = _PREFIX.size + 8 * count
     at = head_at + size_bytes
-    buffers = []
+    buffers: list[memoryview] = []
     if count and at <= len(frame):
         for length in struct.unpack_from(f"<{count}Q", frame, _PREFIX.size):
             at += -at % _ALIGNMENT

@@ -168,6 +168,12 @@ class Payload:
             self._packed = packed = (b"".join((packed[0], trailer)), packed[1]) if trailer else packed
         return packed
 
+    def release_buffers(self) -> None:
+        """Forget a packed form that is quick to make again. Its buffers are copies of arrays that have gaps."""
+        packed = self._packed
+        if packed is not None and self._value is not _NOT_LOADED and _are_mainly_buffers([packed[0]], packed[1]):
+            self._packed = None
+
     def _pack_moved(self) -> Packed:
         if self._moved.kept is None:
             return self._read()
@@ -213,7 +219,7 @@ class Payload:
                 moved = self._written(pickled, write)
             elif moved is None or moved.region.in_memory:
                 head, buffers = self._read()
-                moved = MovedValue([head], buffers, moved and moved.kept, write)
+                moved = MovedValue([head], buffers, None if moved is None else moved.kept, write)
         except NoRoomError:
             raise
         except (Exception, SystemExit):  # noqa: BLE001 - pickling runs code of the value's class
@@ -284,8 +290,8 @@ class Payload:
 
     @property
     def copies_lazily(self) -> bool:
-        """Whether the value never leaves this process, and is a table whose library shares columns between copies."""
-        return self._packed is None and module_of(type(self._value)).partition(".")[0] in (
+        """Whether the value is a table whose library shares columns between copies."""
+        return module_of(type(self._value)).partition(".")[0] in (
             "pandas",
             "polars",
             "pyarrow",

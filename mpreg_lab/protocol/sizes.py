@@ -49,7 +49,7 @@ def _size(value: Any, seen: set[int], depth: int) -> int:
     package = str(kind.__module__).partition(".")[0]
     if (numpy := sys.modules.get("numpy")) is not None and issubclass(kind, numpy.ndarray):
         items = value.flat[:: max(1, value.size // _SAMPLE)].tolist() if value.dtype.kind == "O" else ()
-        return int(value.nbytes) + _of_items(items, seen, depth) * value.size // max(1, len(items))
+        return int(value.nbytes + _of_items(items, seen, depth) * value.size // max(1, len(items)))
     if package == "pandas" and hasattr(value, "_mgr"):  # `sys.getsizeof` would visit each string.
         return _of_items([*(block.values for block in value._mgr.blocks), *value.axes], seen, depth)
     if package == "polars" and hasattr(kind, "estimated_size"):

@@ -7,6 +7,7 @@ import os
 import resource
 import tempfile
 import threading
+import weakref
 from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
@@ -283,3 +284,13 @@ def test_the_limit_of_a_container_counts(tmp_path):
         file.write_text(text)
 
         assert usable_memory_bytes(tmp_path) == expected, text
+
+
+def test_copies_that_were_made_for_packing_are_released():
+    payload = Payload([block(1)[::2]])
+    copy = weakref.ref(payload.pack()[1][0].obj)
+
+    payload.release_buffers()
+
+    assert copy() is None
+    assert Payload.packed(*payload.pack()).value()[0].sum() == MB // 16
