@@ -250,10 +250,10 @@ class AsyncClient:
         self._session.start_call(call)
         return call
 
-    @property
-    def moves_arguments(self) -> bool:
-        """Whether large arrays that several steps have as an argument move to shared memory."""
-        return not self._share_values and not self._session.sends_bytes
+    def _may_share(self, argument: Payload) -> bool:
+        """Whether a large argument should move to shared memory. Within a process, tables need no copy anyway."""
+        stays = self._functions is not None and not self._functions.by_code
+        return not (self._share_values or self._session.sends_bytes or (stays and argument.copies_lazily))
 
     def has_run(self, run: Run) -> bool:
         """Whether this client has started the run."""
@@ -444,7 +444,7 @@ class AsyncClient:
                 plan.workflow.steps,
                 None if waits or self._share_values else SubmittedMemo(),
                 partial(_unused_name, plan),
-                can_move=self.moves_arguments,
+                self._may_share,
             )
             workflow, steps = plan.workflow, plan.workflow.steps
             local = LocalRun(plan, run.record, values) if peer.connection.carries_objects else None
@@ -568,6 +568,8 @@ class LocalFunctions(Protocol):
 
     clients: WeakSet[AsyncClient]
     """The clients whose steps use them."""
+    by_code: bool
+    """Whether the nodes run in other processes."""
 
     def offered(self, function: Callable[..., Any], *, waits: bool) -> FunctionName | Callable[..., Any]:
         """Return the name of a function if the nodes have it now. Its code is then sent to each node only once.
@@ -650,11 +652,6 @@ class RunOwner:
 
     def call_soon(self, function: Callable[[], object]) -> None:
         call_soon(self._loop, function)
-
-    @property
-    def moves_arguments(self) -> bool:
-        """Whether large arrays that several steps have as an argument move to shared memory."""
-        return not self._share_values and not self._session.sends_bytes
 
     def has_run(self, run: Run) -> bool:
         return self._client.has_run(run)

@@ -8,7 +8,6 @@ from typing import Any
 
 from mpreg_lab.errors import UnserialisableArgumentError
 from mpreg_lab.protocol.copying import Memo, copied, copied_arguments
-from mpreg_lab.protocol.libraries import module_of
 from mpreg_lab.protocol.messages import SharedArgument
 from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
 from mpreg_lab.protocol.shared_memory import SHARED_BYTES
@@ -42,14 +41,14 @@ def have_plain_arguments(steps: Iterable[Step]) -> bool:
 
 
 def shared_arguments(
-    steps: Sequence[Step], memo: Memo | None, unique: Callable[[str], StepName], *, can_move: bool = False
+    steps: Sequence[Step], memo: Memo | None, unique: Callable[[str], StepName], may_share: Callable[[Payload], bool]
 ) -> tuple[list[tuple[Any, Any]], tuple[SharedArgument, ...]]:
     """Return the arguments of each step, and separately the objects that are arguments of several steps.
 
     Args:
         memo: For copies of the arguments, which the caller can modify afterwards. None: they are not copied.
         unique: Returns a name that no step and no other shared argument has.
-        can_move: Whether large arrays move to shared memory. Otherwise, each node process receives a copy.
+        may_share: Returns whether a large argument may move to shared memory, which replaces its copy.
     """
     arguments: list[tuple[Any, Any]] = list(map(_arguments_of, steps))
     if _argument_types(steps) <= _NUMBERS:
@@ -78,16 +77,15 @@ def shared_arguments(
         )
     if memo is not None:
         arguments = [copied_arguments(args, kwargs, memo) for args, kwargs in arguments]
-    shared = tuple(
-        SharedArgument(
-            name, Payload(values[address] if memo is None else copied(values[address], memo)), tuple(users[address])
-        )
-        for address, name in names.items()
+
+    def payload_of(value: Any) -> Payload:
+        payload = Payload(value)
+        is_shared = payload.memory_bytes >= SHARED_BYTES and may_share(payload) and payload.share()
+        return payload if is_shared or memo is None else Payload(copied(value, memo))
+
+    return arguments, tuple(
+        SharedArgument(name, payload_of(values[address]), tuple(users[address])) for address, name in names.items()
     )
-    for each in shared if can_move else ():
-        if module_of(type(each.value.value())) == "numpy" and each.value.memory_bytes >= SHARED_BYTES:
-            each.value.share()
-    return arguments, shared
 
 
 def _argument_types(steps: Iterable[Step]) -> set[type]:

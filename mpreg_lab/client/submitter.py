@@ -272,7 +272,7 @@ class Submitter:
             with_sent_functions(replace(plan, workflow=Workflow(steps)), objects).workflow.steps if objects else steps
         )
         memo = None if waits or self._aio._share_values else SubmittedMemo()
-        arguments, shared = shared_arguments(sent, memo, run._unique, can_move=self._aio.moves_arguments)
+        arguments, shared = shared_arguments(sent, memo, run._unique, self._aio._may_share)
         payloads = tuple(map(Payload, arguments))
         self._capture(sent, (*payloads, *[each.value for each in shared]))
 

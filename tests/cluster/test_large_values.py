@@ -111,9 +111,17 @@ def test_processes_map_one_copy_of_a_result_and_do_not_see_each_others_changes(p
         assert run["value"].equals(frame())
 
 
-def test_threads_map_one_copy_of_a_result():
+def test_processes_map_one_copy_of_a_shared_argument(processes):
+    for value in (array(), frame()):
+        check_one_copy(processes, value)
+
+        assert np.sum(value if type(value) is np.ndarray else value["x"]) == COUNT
+
+
+def test_threads_map_one_copy_of_a_result_and_of_an_argument():
     with launch() as cluster:
         assert check_one_copy(cluster, Ref("value"), Step("value", "array"))["value"].sum() == COUNT
+        check_one_copy(cluster, array())
 
 
 def test_waiting_calls_map_one_copy_of_an_argument(processes, tmp_path):
