@@ -78,11 +78,14 @@ def check_plan(run: Any, plan: Any) -> None:
     steps, states = run.record.steps, plan.states
     if "dependent" in states.values() and "outdated" not in states.values():
         raise BrokenPromiseError(f"the dry run has steps that depend on outdated ones, but none of these: {states}")
-    computed = {step.cache.key for step in steps.values() if step.status == "done" and step.cache is not None}
+    equal: dict[str, list[str]] = {}
     for name, step in steps.items():
-        # Of several equal steps, only one runs.
-        has_run = step.status == "done" or (step.cache is not None and step.cache.key in computed)
-        state = states.get(name, "dependent" if "dependent" in states.values() else "current")
-        if (state == "current" and step.status == "done") or (state == "outdated" and not has_run):
-            why = plan.reasons.get(name), step.cache
-            raise BrokenPromiseError(f"the dry run says that {name} is {state}, but it was {step.status}: {why}")
+        equal.setdefault((step.cache and step.cache.key) or name, []).append(name)
+    unlisted = "dependent" if "dependent" in states.values() else "current"
+    for names in equal.values():  # Any one of several equal steps runs.
+        said = {str(states.get(name, unlisted)) for name in names}
+        has_run = any(steps[name].status == "done" for name in names)
+        if said == {"current"} if has_run else "outdated" in said:
+            name, state = names[0], "current" if has_run else "outdated"
+            why = plan.reasons.get(name), steps[name].cache
+            raise BrokenPromiseError(f"the dry run says that {name} is {state}, but it was {steps[name].status}: {why}")
