@@ -240,6 +240,8 @@ class Caller:
                 payload.fingerprint()  # Now, so that it travels with the result.
             if job.pack:
                 payload.pack()
+                if call.refers and self._memory.has_large:
+                    payload = result = payload.detached()
         except CannotTravelError as exc:
             raise UnserialisableResultError(
                 f"step {call.step!r}: {call.function} returned a value that cannot be sent to another node: "

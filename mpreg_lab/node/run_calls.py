@@ -279,12 +279,13 @@ class RunCalls:
         was_sent = key in self._sent_steps
         if was_sent:
             ended_s -= self._one_way_s(node, outcome, now_s)
-        if self._scheduler.is_current(key, outcome.attempt):
+        may_be_large = outcome.ran_s > _TOO_BRIEF_S or outcome.value is None or outcome.cached
+        if (was_sent or may_be_large) and self._scheduler.is_current(key, outcome.attempt):
             if usage is not None:
                 usage.in_bytes = self._received_bytes(key, node)
             if was_sent:
                 self._results.computed(key, node)
-            if outcome.ran_s > _TOO_BRIEF_S or outcome.value is None or outcome.cached:
+            if may_be_large:
                 self._values.measure(key, value)
             if not self._rows.steps[key].retries:
                 self._arguments[key] = _NO_ARGUMENTS

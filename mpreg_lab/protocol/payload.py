@@ -23,6 +23,7 @@ from .mappings import place_of
 from .moved_values import LocalPickle, MovedValue, NoRoomError, Write
 from .pickling import pack_by_value, pack_value
 from .reducers import _new_error, _variable
+from .shared_memory import SHARED_BYTES
 from .sizes import SCALARS, estimated_bytes
 from .unpickling import Packed, loads
 
@@ -167,6 +168,13 @@ class Payload:
             trailer = b"" if known is None or type(value) in IMMUTABLE else trailer_of(known)
             self._packed = packed = (b"".join((packed[0], trailer)), packed[1]) if trailer else packed
         return packed
+
+    def detached(self) -> Payload:
+        """Return a payload with its own copy of an array or table. A slice keeps all of its origin in memory."""
+        if module_of(type(self._value)).partition(".")[0] not in ("numpy", "pandas") or self.size_bytes >= SHARED_BYTES:
+            return self
+        head, buffers = self.pack()
+        return Payload.packed(head, tuple(map(bytes, buffers)))
 
     def release_buffers(self) -> None:
         """Forget a packed form that is quick to make again. Its buffers are copies of arrays that have gaps."""

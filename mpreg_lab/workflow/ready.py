@@ -100,7 +100,9 @@ class ReadySteps:
         needs = self._rows.needs
         while self._unranked:
             graph = self._unranked.pop(0)
-            if any(needs[graph.start : graph.stop]):
+            # Independent steps need no ranks, also if a last one collects their results.
+            collects = len(graph) > 1 and needs[graph[-1]] == tuple(graph[:-1])
+            if any(needs[graph.start : graph.stop - collects]):
                 dependents = self._rows.dependents
                 self._rank([key for key in graph if not dependents[key] or dependents[key][0] >= graph.stop])
         found = list(map(self._ranks.get, keys, keys)) if self._ranks else list(keys)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 import time
+import weakref
 from collections.abc import Iterator
 
 import numpy as np
@@ -119,6 +121,23 @@ def test_steps_cannot_modify_a_large_array_that_they_share(cluster):
     array[:] = 0
 
     assert list(results) == [7] * 4
+
+
+def test_a_slice_does_not_keep_the_input_of_its_step_in_the_memory_of_a_node_process():
+    def head(array):
+        part = array[:100_000]
+        sys.whole = weakref.ref(part.base)
+        return part
+
+    def has_whole() -> bool:
+        return sys.whole() is not None
+
+    with LocalCluster(1, processes=True) as single:
+        part = single.submit(head, single.submit(load, 3, 20))
+        assert part.exception() is None
+
+        assert not single.submit(has_whole).result()
+        assert np.array_equal(part.result(), np.full(100_000, 3.0))
 
 
 def test_keep_accepts_only_its_two_values():
