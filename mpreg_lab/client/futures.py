@@ -219,7 +219,7 @@ class CallFuture(Future[Any]):
         if run._was_cancelled(row.key):
             self.cancel()
         else:
-            self._end(run._error_of(row.key))
+            self._end(None if run._replacement(row.key) else run._error_of(row.key))
 
     @uninterrupted  # Otherwise, it could count as done without notifying those that wait for it.
     def _end(self, error: Exception | None) -> None:

@@ -95,7 +95,7 @@ class GrowingRun(OpenRun):
     def loadable_results(self) -> dict[str, Any]:
         """Return the requested results that are in this process, in the order of `results`."""
         there = super().loadable_results()
-        groups = {group.name: group.steps for group in self.record.groups}
+        groups = {group.name: self.record.present(group).steps for group in self.record.groups}
         found: dict[str, Any] = {}
         for name in self._growth.returns:
             if all(step in there for step in groups.get(name, (name,))):

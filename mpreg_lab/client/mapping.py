@@ -6,6 +6,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError
+from copy import deepcopy
 from functools import partial
 from itertools import chain, islice
 from typing import Any, Self
@@ -14,12 +15,15 @@ from mpreg_lab import runtime, terminal
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.protocol.differences import warn_again
+from mpreg_lab.protocol.payload import Payload, add_note, loaded_error
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.attributes import name_of
-from mpreg_lab.workflow.chunks import CHUNK
+from mpreg_lab.workflow.chunks import CATCH, CHUNK, Caught
 from mpreg_lab.workflow.limits import MAX_STEPS, mapped_arguments
 from mpreg_lab.workflow.model import Group, Step, Workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION, validate
+from mpreg_lab.workflow.record import StepStatus
+from mpreg_lab.workflow.step_options import RAISE, SKIP
 
 from .aio import RunOwner
 from .arguments import is_small
@@ -28,11 +32,14 @@ from .call_runs import MOST_CALLS, without_arguments
 from .futures import futures_in
 from .map_items import steady
 from .rows import RowRun
-from .submitter import Submitter, with_futures_as_references
+from .submitter import Submitter, with_futures_as_references, with_keys
 
 MAP_TIMEOUT = "the next result was not available in time, so the remaining calls were cancelled"
 
 _CANCEL_S = 1.0
+_FOR_CHUNKS = {"resources", "node", "wait_for_s", "limit", "limit_per_node", "limit_key", "cache", "always_run"}
+"""The options that mean the same for a chunk as for each of its calls."""
+_GO_ON = "to get the results of the other items: map(..., return_exceptions=True), or options(on_error=None).map(...)"
 
 Calls = Sequence[tuple[Any, ...]]
 
@@ -53,7 +60,7 @@ class MapRun(RowRun):
     def loadable_results(self) -> dict[str, Any]:
         """Return the list of all results, if they are in this process."""
         there = super().loadable_results()
-        groups = [group for group in self.record.groups if there.keys() >= set(group.steps)]
+        groups = [group for group in map(self.record.present, self.record.groups) if there.keys() >= set(group.steps)]
         return {str(group.name): [there[step] for step in group.steps] for group in groups}
 
 
@@ -91,6 +98,8 @@ class Mapping:
         timeout: float | None,
         chunksize: int,
         buffersize: int | None,
+        return_exceptions: bool = False,
+        options: dict[str, Any] | None = None,
     ) -> None:
         _check_size("chunksize", chunksize)
         if buffersize is not None:
@@ -101,7 +110,13 @@ class Mapping:
         self._name = function if isinstance(function, str) else name_of(function)
         # A server of MPREG cannot make several calls in one step.
         is_ours = not isinstance(function, str) or self.owner.function(function) is not None  # type: ignore[arg-type]
-        self._chunksize = chunksize if is_ours else 1
+        self._options = with_keys(options or {}, function)
+        is_for_each_call = not self._options.keys() <= _FOR_CHUNKS or (return_exceptions and self._options.get("cache"))
+        self._chunksize = chunksize if is_ours and not is_for_each_call else 1
+        self._returns_exceptions = return_exceptions
+        if return_exceptions:
+            # The result of a chunk can contain exceptions, and must not be cached.
+            self._options |= {"on_error": SKIP} if self._chunksize == 1 else {"on_error": SKIP, "always_run": True}
         self._buffered = None if buffersize is None else buffersize * chunksize
         self._open_run = client._open_run()
         self._run: RowRun | None = None
@@ -141,12 +156,14 @@ class Mapping:
                         self._wait(run, key)
                     if self._unread is not None:
                         self._read_next()
-                    if self._chunksize == 1:
+                    if not run._record.table.status[key].succeeded:
+                        yield from self._instead(run, key)
+                    elif self._chunksize == 1:
                         yield self._take(run, key)
                     else:
                         chunk = self._take(run, key)[::-1]
                         while chunk:
-                            yield chunk.pop()
+                            yield _exception_of(chunk.pop()) if type(chunk[-1]) is Caught else chunk.pop()
                 self._rows.popleft()
             if self._error is not None:
                 raise self._error
@@ -208,13 +225,15 @@ class Mapping:
         function = self._client._offered(self._function, waits=waits)
         called, first = (function, ()) if isinstance(function, str) else (SENT_FUNCTION, (function,))
         size, kwargs = self._chunksize, {} if self._chunksize == 1 else {CHUNK: len(calls[0])}
+        if size > 1 and self._returns_exceptions:
+            kwargs[CATCH] = True
         if size > 1:
             calls = [tuple(chain.from_iterable(calls[i : i + size])) for i in range(0, len(calls), size)]
         while True:
             run = self._next_run()
-            name, caches = self._group, self._client.caches
+            name, options = self._group, self._client._with_cache(self._options)
             steps = [
-                Step(f"{name}[{i}]", called, (*first, *args), kwargs, cache=caches)
+                Step(f"{name}[{i}]", called, (*first, *args), kwargs, **options)
                 for i, args in enumerate(calls, self._count)
             ]
             if futures:
@@ -264,19 +283,33 @@ class Mapping:
             self.cancel_and_wait()
             raise TimeoutError(MAP_TIMEOUT)
 
+    def _instead(self, run: RowRun, key: int) -> list[Any]:
+        """Return what is yielded for a step without a result, or raise its exception."""
+        table, step = run._record.table, run._steps[key]
+        if key in table.printed:
+            terminal.write(warn_again(table.printed[key]))
+        error, fallback = run._error_of(key), table.fallback.get(key)
+        if error is None:
+            error = CancelledError(f"step {table.names[key]!r} was cancelled, or a call whose result it needs")
+        run._received(error)
+        if self._returns_exceptions and (
+            fallback is not None or (table.status[key] is StepStatus.SKIPPED and step.max_failures is None)
+        ):
+            count = (len(step.args) - (step.function == SENT_FUNCTION)) // step.kwargs[CHUNK] if step.kwargs else 1
+            return [error] * count
+        if fallback is not None:
+            return [] if fallback.is_left_out else [deepcopy(fallback.value)]
+        if table.status[key] is StepStatus.FAILED and step.on_error == RAISE:
+            add_note(error, _GO_ON)
+        self.cancel_and_wait()
+        raise run._as_it_came(error)
+
     def _take(self, run: RowRun, key: int) -> Any:
         """Return a result, and release it if it is large. With a store, it may still have to be saved."""
         table = run._record.table
         name = table.names[key]
         if key in table.printed:
             terminal.write(warn_again(table.printed[key]))
-        if not table.status[key].succeeded:
-            error = run._error_of(key)
-            if error is None:
-                error = CancelledError(f"step {name!r} was cancelled, or a call whose result it needs")
-            run._received(error)
-            self.cancel_and_wait()
-            raise run._as_it_came(error)
         value = run._result(name)
         if self._buffered is not None and isinstance(run, MapRun) and not is_small(run._steps[key].args):
             run._steps[key] = without_arguments(run._steps[key])
@@ -304,6 +337,10 @@ class _AwaitedStep:
         self._callbacks.append(callback)
         if self.ended.is_set():
             callback()
+
+
+def _exception_of(caught: Caught) -> Exception:
+    return loaded_error(Payload.packed(caught.head, caught.buffers))
 
 
 def _check_size(name: str, size: object) -> None:

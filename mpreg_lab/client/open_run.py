@@ -117,7 +117,7 @@ class OpenRun(RowRun):
     def _new_errors(self) -> list[Exception]:
         """Return the exceptions that the block has not received from futures or runs."""
         cause = None if self._cancelled and isinstance(self._refused, RunCancelledError) else self._refused
-        errors = (*self._errors.values(), *self._refusals.values(), cause)
+        errors = (*self._untolerated().values(), *self._refusals.values(), cause)
         return list(
             {id(error): error for error in errors if error is not None and id(error) not in self._seen}.values()
         )

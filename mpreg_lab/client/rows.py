@@ -28,7 +28,7 @@ from mpreg_lab.workflow.chunks import shape_of
 from mpreg_lab.workflow.model import Group, ParameterValue, Step, Workflow
 from mpreg_lab.workflow.parameters import distinguishing
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Plan, function_name, plan_of, unused
-from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus, StepTable
+from mpreg_lab.workflow.record import Fallback, RunRecord, RunStatus, StepStatus, StepTable
 from mpreg_lab.workflow.results import discarded_result
 from mpreg_lab.workflow.rows import NO_STEPS
 from mpreg_lab.workflow.scheduler import failure_of
@@ -195,7 +195,7 @@ class RowRun(Run):
     def _has_result(self, step: StepName) -> bool:
         key = self._names.get(step, -1)
         can_get = step in self._payloads or not self._owner.here
-        return key >= 0 and can_get and self._record.table.status[key].succeeded
+        return key >= 0 and can_get and (self._record.table.status[key].succeeded or bool(self._replacement(key)))
 
     def _check_result(self, name: StepName) -> None:
         if self._names.get(name, -1) < 0:
@@ -399,7 +399,7 @@ class RowRun(Run):
         if isinstance(run, RowRun) and source.key >= 0 and run._was_cancelled(source.key):
             self._drop([row])
         elif error is not None:
-            self._supply_error(row, error)
+            self._supply_error(row, error, run.record.table.fallback.get(source.key))
         elif self._owner.has_run(run):
             self._change(self._supplied, (row, Supply(0, (run.id, source.name))), source)
         else:
@@ -416,13 +416,13 @@ class RowRun(Run):
         else:
             self._change(self._supplied, (row, Supply(0, None, payload)))
 
-    def _supply_error(self, row: Row, error: Exception) -> None:
+    def _supply_error(self, row: Row, error: Exception, fallback: Fallback | None = None) -> None:
         """Let a row fail. The exception stays in this process, and the entry node receives its text."""
         self._loaded_errors[row.name] = error
         self._frames[id(error)] = error.__traceback__
         failure = failure_of(error)
         text = Payload(RemoteError(failure.message, type_name=failure.type_name))
-        self._change(self._supplied, (row, Supply(0, None, text, failure)))
+        self._change(self._supplied, (row, Supply(0, None, text, failure, fallback)))
 
     # --- cancelling and closing ---
 
@@ -556,6 +556,8 @@ class RowRun(Run):
                     continue  # RunDone has the cause.
             elif status.succeeded:
                 self._keep(key, row, payload)
+            if table.fallback and (replacement := self._replacement(key)) is not None:
+                self._keep(key, row, replacement)
             self._end_step(key)
 
     def _keep(self, key: int, row: Row | None, payload: Payload | None) -> None:
@@ -665,6 +667,8 @@ class RowRun(Run):
         name = self._record.table.names[key]
         self._suggest_function(error)
         add_note(error, self._place_of(key, name))
+        if note := self._stopped_batch(key, self._steps[key]):
+            add_note(error, note)
         return error
 
     @property

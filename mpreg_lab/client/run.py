@@ -6,6 +6,7 @@ import asyncio
 import sys
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from concurrent.futures import Future
+from copy import deepcopy
 from functools import partial
 from os import PathLike
 from types import TracebackType
@@ -44,7 +45,8 @@ from mpreg_lab.step_context import CurrentStep, cancel_with_step
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 from mpreg_lab.view.style import listed
 from mpreg_lab.workflow.export import python_script
-from mpreg_lab.workflow.model import Group, GrowingWorkflow, Ref, Workflow
+from mpreg_lab.workflow.fallbacks import LeftOutError, fallbacks_for, with_fallbacks
+from mpreg_lab.workflow.model import Group, GrowingWorkflow, Ref, Step, Workflow
 from mpreg_lab.workflow.names import by_name
 from mpreg_lab.workflow.plan import (
     DEFINE,
@@ -183,12 +185,12 @@ class Run(SavedRun):
 
         While the run is in progress, or if it failed, the results of the steps that have succeeded.
         """
-        returned, members = self._returned, self.record.members
+        record = self.record
         found: dict[str, Any] = {}
-        for name in returned:
+        for name in self._returned:
             if name in self._payloads:
                 found[name] = self._noted(name, self._own(name))
-            elif all(map(self._has_result, members(name))):
+            elif all(map(self._has_result, record.present(group).steps if (group := record.group(name)) else (name,))):
                 found[name] = self._noted(name, self._item(name))
         return by_name(found)
 
@@ -200,9 +202,16 @@ class Run(SavedRun):
     def _has_result(self, step: StepName) -> bool:
         if step in self._payloads:
             return True
+        if self._replacement(self._plan.keys[step]) is not None:
+            return True
         # After the end, all requested results have arrived, unless the run is lazy. Others are fetched.
         can_fetch = (self.lazy or not self.done) and not self._owner.here
         return can_fetch and self.record.table.status[self._plan.keys[step]].succeeded
+
+    def _replacement(self, key: int) -> Payload | None:
+        """Return the value that `on_error` puts in place of the result of a failed step. None: there is none."""
+        fallback = self.record.table.fallback.get(key)
+        return None if fallback is None or fallback.is_left_out else Payload(deepcopy(fallback.value))
 
     def as_completed(self) -> Iterator[tuple[str, Any]]:
         """Yield the name and the result of each requested step as soon as it has succeeded.
@@ -262,7 +271,7 @@ class Run(SavedRun):
         if name in self._payloads:
             return self._own(name)
         self._check_result(name)
-        self._payloads[name] = self._fetch(name)
+        self._payloads[name] = self._replacement(self._plan.keys[name]) or self._fetch(name)
         return self._own(name)
 
     def _check_result(self, name: StepName) -> None:
@@ -270,13 +279,13 @@ class Run(SavedRun):
         key = self._plan.keys.get(name)
         if key is None:
             raise self._unknown(name)
-        if not self.record.table.status[key].succeeded:
+        if not self.record.table.status[key].succeeded and self._replacement(key) is None:
             raise self._as_it_came(self._why_no_result(name))
 
     def _items(self, group: Group) -> list[Any]:
         """Return the results of a fan-out. After the end, it is the same list each time: callers may modify it."""
         if group.name not in self._values:
-            items = [self._item(member) for member in group.steps]
+            items = [self._item(member) for member in self.record.present(group).steps]
             if not self.done:  # More steps may follow.
                 return items
             self._values.setdefault(group.name, items)
@@ -296,13 +305,43 @@ class Run(SavedRun):
         """
         if isinstance(self._refused, RunCancelledError):
             return self._refused
+        errors = self._untolerated()
         # If the entry node was lost, all steps that were in progress have the same exception.
-        failed = list(
-            {id(error): error for error in (*self._errors.values(), self._refused) if error is not None}.values()
-        )
+        failed = list({id(error): error for error in (*errors.values(), self._refused) if error is not None}.values())
         if len(failed) <= 1:
             return failed[0] if failed else None
-        return RunFailedError(f"{len(failed)} steps failed: {listed(self._errors, 8)}", failed, run=self)
+        group = RunFailedError(f"{len(failed)} steps failed: {listed(errors, 8)}", failed, run=self)
+        if advice := self.advice:
+            group.add_note(advice)
+        return group
+
+    def _untolerated(self) -> dict[StepName, Exception]:
+        """Return the exceptions of the failed steps that have no fallback."""
+        errors, table = self._errors, self.record.table
+        tolerated = {table.names[key] for key in tuple(table.fallback)}
+        return {step: error for step, error in errors.items() if step not in tolerated} if tolerated else errors
+
+    @property
+    def advice(self) -> str:
+        """How to get the results of a fan-out of which only some steps have failed. Empty: there is no such fan-out."""
+        record = self.record
+        failed = {step.name: step._key for step in record.failed if step.fallback is None}
+        for group in record.groups if failed else ():
+            first = next((failed[step] for step in group.steps if step in failed), None)
+            if first is not None and (stopped := self._stopped_batch(first, self.workflow.steps[first])):
+                return stopped
+            if first is not None and (good := sum(record.steps[step].status.succeeded for step in group.steps)):
+                return (
+                    f"{good:,} of {len(group.steps):,} steps of {group.name!r} have results: run.frame({group.name!r})"
+                    '. To go on without the others, add | on_error("skip") or | on_error(None), in a Step on_error=...'
+                )
+        return ""
+
+    def _stopped_batch(self, key: int, step: Step) -> str:
+        """Return a note if a step has failed although it has `on_error`, because too many others have."""
+        if step.max_failures is None or key in self.record.table.fallback:
+            return ""
+        return f"more steps have failed than max_failures={step.max_failures} allows, so the rest was not started"
 
     @property
     def done(self) -> bool:
@@ -407,8 +446,10 @@ class Run(SavedRun):
         """
         name = self.record.known(name)
         if (group := self.record.group(name)) is not None:
-            return [self.ref(member) for member in group.steps]
+            return [self.ref(member) for member in self.record.present(group).steps]
         self._check_result(StepName(name))
+        if (replacement := self._replacement(self._plan.keys[StepName(name)])) is not None:
+            return replacement.value()
         return Ref(name, run=self)
 
     def cancel(self) -> None:
@@ -755,6 +796,12 @@ class Run(SavedRun):
                 run=self,
             )
         context = CurrentStep(self.id, name, max(1, record.attempts), record.node or NodeName("notebook"))
+        if fallbacks := fallbacks_for(self.record.table, self.record.table.needs[record._key]):
+            try:
+                function, args, kwargs = with_fallbacks(function, step.args, step.kwargs, fallbacks)
+                step = replace(step, args=args, kwargs=kwargs)
+            except LeftOutError:
+                pass  # `_used_result` says which step to debug instead.
         return call_of(context, step, function, partial(self._used_result, user=name), self._errors.get(name))
 
     def _used_result(self, name: StepName, user: StepName) -> Any:
@@ -830,6 +877,11 @@ class Run(SavedRun):
         notes = [self._place_of(self._plan.keys[name], name)]
         if name in skipped:
             notes.append(f"skipped because of it: {listed(skipped[name], 8)}")
+        if (
+            len(self._unloaded_errors) == len(self.record.table.fallback) + 1
+            and self.record.steps[name].fallback is None
+        ):
+            notes += filter(None, [self.advice])  # If there are several, their group has it.
         for note in notes:
             add_note(error, note)
         return error

@@ -89,7 +89,7 @@ class SavedRun:
         results = self.results
         if name in results:
             return results[name]
-        for group in self.record.groups:
+        for group in map(self.record.present, self.record.groups):
             if group.name in results and name in group.steps:
                 return results[group.name][group.steps.index(StepName(name))]
         if name not in {*self.record.steps, *(group.name for group in self.record.groups)}:
@@ -119,6 +119,11 @@ class SavedRun:
     def _source_text(self) -> str:
         """The text of the workflow. Empty if it is unknown."""
         return ""
+
+    @property
+    def partial(self) -> bool:
+        """Whether steps have failed with `on_error`, so that results lack items or contain replacements."""
+        return self.record.partial
 
     # --- views ---
 

@@ -28,7 +28,7 @@ from mpreg_lab.protocol.messages import NewSteps
 from mpreg_lab.protocol.payload import CannotTravelError, Payload
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.types import FunctionName, StepName
-from mpreg_lab.workflow.attributes import name_of
+from mpreg_lab.workflow.attributes import callee_of, name_of
 from mpreg_lab.workflow.chunks import shape_of
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow, references, with_references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, named_groups, validate, with_sent_functions
@@ -112,11 +112,16 @@ class Submitter:
     # --- single calls ---
 
     def _submit_call(
-        self, function: str | Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+        self,
+        function: str | Callable[..., Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        options: Mapping[str, Any] | None = None,
     ) -> CallFuture:
         """Call a function without waiting for it. As with other executors, the future raises all errors."""
         needs = futures_in((*args, *kwargs.values()) if kwargs else args)
         waits = bool(needs) and not all(need.done() for need in needs)
+        options = options and with_keys(options, function)
         function = self._offered(function, waits=waits)
         if waits and (functions := self._aio._functions) is not None:
             args = tuple(map(functions.kept_argument, args))
@@ -130,6 +135,8 @@ class Submitter:
                 step = Step(name, function, args, kwargs, cache=self.caches)
             else:
                 step = Step(name, SENT_FUNCTION, (function, *args), kwargs, cache=self.caches)
+            if options:
+                step = Step(name, step.function, step.args, kwargs, **self._with_cache(options))
             self._add_call(future, with_futures_as_references(step) if needs else step, waits=waits)
         except KeyboardInterrupt:
             future.cancel()
@@ -139,6 +146,10 @@ class Submitter:
         except Exception as error:  # noqa: BLE001  # the future raises it
             self._fail(future, name, error)
         return future
+
+    def _with_cache(self, options: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return the options of a call, with `cache` if the cluster caches all steps."""
+        return {"cache": True, **options} if self.caches and not options.get("always_run") else options
 
     def _add_call(self, future: CallFuture, step: Step, *, waits: bool) -> None:
         self._loop.check_not_here("submit()")
@@ -363,6 +374,13 @@ def with_futures_as_references(step: Step) -> Step:
         return future.result() if row is None else Ref(row.step.name, run=row)
 
     return with_references(step, reference, CallFuture)
+
+
+def with_keys(options: Mapping[str, Any], function: str | Callable[..., Any]) -> dict[str, Any]:
+    """Return options whose limit and rate have keys. A function can be sent, or be on the nodes under another name."""
+    name = function if isinstance(function, str) else callee_of(function)
+    keys = {f"{main}_key": options.get(f"{main}_key") or name for main in ("limit", "rate") if options.get(main)}
+    return {**options, **keys}
 
 
 def _unchecked_plan(step: Step) -> Plan:

@@ -37,6 +37,7 @@ from .growing_run import GrowingRun, start_growing
 from .history import Runs
 from .mapping import Mapping
 from .open_run import OpenRun
+from .options import CallOptions
 from .outdated import mark_outdated, outdated_inputs, predict
 from .prediction import Prediction
 from .rows import RowRun
@@ -142,6 +143,7 @@ class Client(Submitter, Executor):
         timeout: float | None = None,
         chunksize: int = 1,
         buffersize: int | None = None,
+        return_exceptions: bool = False,
     ) -> Iterator[Any]:
         """Call a function for each item in parallel, and yield the results in order.
 
@@ -155,6 +157,7 @@ class Client(Submitter, Executor):
             chunksize: The number of calls in each step. Thousands of short calls are faster in chunks.
             buffersize: The maximum number of steps whose results have not been yielded. The iterables are then read as
                 the results are used, and can be endless. None: they are read at once.
+            return_exceptions: Whether to yield the exception of a failed call in place of its result, and go on.
 
         Raises:
             WorkflowError: Without `buffersize`, if ranges or iterators have more than 5,000,000 items.
@@ -162,7 +165,27 @@ class Client(Submitter, Executor):
             Exception: The exception of the next call, if it failed. The other calls are cancelled.
         """
         self._check_accepts_calls()
-        return Mapping(self, fn, iterables, timeout=timeout, chunksize=chunksize, buffersize=buffersize).start()
+        return Mapping(
+            self,
+            fn,
+            iterables,
+            timeout=timeout,
+            chunksize=chunksize,
+            buffersize=buffersize,
+            return_exceptions=return_exceptions,
+        ).start()
+
+    def options(self, **options: Any) -> CallOptions:
+        """Return an executor whose calls have options: `options(limit=5, retries=3).map(fetch, urls)`.
+
+        The options are `resources` and the fields of Step after it. Their names in the notation work too, such as
+        `timeout` for `timeout_s`. See docs/batches.md.
+
+        Raises:
+            TypeError: If there is no such option.
+            InvalidStepError: If a value is invalid.
+        """
+        return CallOptions(self, options, lambda: None)
 
     def _submit_workflow(
         self,

@@ -22,6 +22,7 @@ from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.futures import CallFuture
 from mpreg_lab.client.history import Runs, add_other_run
 from mpreg_lab.client.open_run import OpenRun
+from mpreg_lab.client.options import CallOptions
 from mpreg_lab.client.prediction import Prediction
 from mpreg_lab.client.run import Run
 from mpreg_lab.client.shutdown import cancel_calls, shut_down
@@ -198,10 +199,23 @@ class BaseCluster(Executor, ABC):
         timeout: float | None = None,
         chunksize: int = 1,
         buffersize: int | None = None,
+        return_exceptions: bool = False,
     ) -> Iterator[Any]:
         """Call a function for each item in parallel, and yield the results in order. See Client.map."""
         self._check_running()
-        return self._client.map(fn, *iterables, timeout=timeout, chunksize=chunksize, buffersize=buffersize)
+        return self._client.map(
+            fn,
+            *iterables,
+            timeout=timeout,
+            chunksize=chunksize,
+            buffersize=buffersize,
+            return_exceptions=return_exceptions,
+        )
+
+    def options(self, **options: Any) -> CallOptions:
+        """Return an executor whose calls have options: `options(limit=5, retries=3).map(f, xs)`. See Client.options."""
+        self._check_running()
+        return CallOptions(self._client, options, self._check_running)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more calls, and stop the cluster after the submitted ones have ended.

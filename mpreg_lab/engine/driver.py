@@ -60,7 +60,8 @@ class Driver:
         self._on_loop = on_loop
         self._live = live
         self._loop = loop or asyncio.get_running_loop()
-        self._began_s = self._loop.time()
+        self.began_s = self._loop.time()
+        """When the run began, on the clock of the loop."""
         self._over = False
         self._published = 0
         self._reporting = False
@@ -72,7 +73,7 @@ class Driver:
     @property
     def now_s(self) -> float:
         """Seconds since the run began."""
-        return self._loop.time() - self._began_s
+        return self._loop.time() - self.began_s
 
     def start(self) -> None:
         self._carry_out(self.scheduler.start(self.now_s))
@@ -101,7 +102,7 @@ class Driver:
         There is no delay as for other changes, because the node that reports the fault may be about to end.
         """
         if not self._over:
-            self.scheduler.note(msgspec.structs.replace(fault, now_s=fault.now_s - self._began_s))
+            self.scheduler.note(msgspec.structs.replace(fault, now_s=fault.now_s - self.began_s))
             self._publish_changes()
 
     def limit(self, timeout_s: float, cause: Callable[[], MpregError]) -> None:
@@ -113,7 +114,7 @@ class Driver:
 
         def start() -> None:
             if not self._over:
-                self._limit = self._loop.call_at(self._began_s + timeout_s, expire)
+                self._limit = self._loop.call_at(self.began_s + timeout_s, expire)
 
         self._on_loop(start)
 
@@ -155,7 +156,7 @@ class Driver:
             self._alarm.cancel()
             self._alarm = None
         if self._due_s is not None and not self._over:
-            self._alarm = self._loop.call_at(self._began_s + self._due_s, self._tick, self._due_s)
+            self._alarm = self._loop.call_at(self.began_s + self._due_s, self._tick, self._due_s)
 
     def _tick(self, due_s: float) -> None:
         # The event loop may call this slightly early, but the scheduler expects the time that it requested.

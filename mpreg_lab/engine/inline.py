@@ -8,21 +8,27 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Self
+
+from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import UnknownFunctionError
 from mpreg_lab.step_context import enter_step, leave_step
 from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.workflow.fallbacks import fallbacks_for, with_fallbacks
 from mpreg_lab.workflow.model import Step, Workflow
-from mpreg_lab.workflow.plan import did_you_mean, validate
+from mpreg_lab.workflow.plan import SENT_FUNCTION, did_you_mean, validate
 from mpreg_lab.workflow.record import RunRecord
+from mpreg_lab.workflow.retries import asked_delay_s, kinds_of
 from mpreg_lab.workflow.scheduler import (
     Abort,
     Began,
     Event,
     Execute,
+    Freed,
     Raised,
     Returned,
     RunScheduler,
@@ -53,7 +59,9 @@ class InlineEngine:
         Raises:
             WorkflowError: If the workflow is invalid.
         """
-        return InlineRun(RunScheduler(validate(workflow), _Here(self._functions)), self._functions)
+        return InlineRun(
+            RunScheduler(validate(workflow), _Here(self._functions), random=runtime.random), self._functions
+        )
 
 
 class InlineRun:
@@ -91,12 +99,24 @@ class InlineRun:
                 raise StopAsyncIteration
             if self._todo:
                 await self._call_chain(self._driver, self._todo.popleft())
+            elif self._scheduler.demands:
+                await self._offer_slots(self._driver)
             else:
                 # There is nothing to call until the driver schedules a retry.
                 self._news.clear()
                 await self._news.wait()
         self._changed = False
         return self.record
+
+    async def _offer_slots(self, driver: Driver) -> None:
+        """Place steps that wait for their limit or rate. If none is allowed, wait until one may be."""
+        throttles = self._scheduler.permits.throttles
+        throttles.due_s = None
+        driver.feed([Freed(driver.now_s, demand) for demand in self._scheduler.demands])
+        if not self._todo:
+            self._news.clear()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._news.wait(), throttles.due_s and throttles.due_s - driver.now_s)
 
     async def _call_chain(self, driver: Driver, first: Execute) -> None:
         for piece in (first, *first.then):
@@ -112,6 +132,11 @@ class InlineRun:
         enter_step(self._id, step.name, piece.attempt, HERE)
         try:
             function = self._functions[step.function]
+            if fallbacks := fallbacks_for(self.record.table, self._scheduler.plan.needs[piece.key]):
+                given = None if step.function == SENT_FUNCTION else function
+                called, args, kwargs = with_fallbacks(given, step.args, step.kwargs, fallbacks)
+                function = function if called is None else called
+                piece = replace(piece, step=replace(step, args=args, kwargs=kwargs))
             wait = None if step.timeout_s is None else partial(self._until_aborted, piece)
             value = await invoke_async(function, self._arguments(piece), self._id, step.name, wait=wait)
         except asyncio.CancelledError:
@@ -120,7 +145,17 @@ class InlineRun:
             raise
         except Exception as error:  # noqa: BLE001  # a user's function
             ended_s = driver.now_s
-            event = Raised(ended_s, piece.key, piece.attempt, started_s, ended_s, error, failure_of(error))
+            event = Raised(
+                ended_s,
+                piece.key,
+                piece.attempt,
+                started_s,
+                ended_s,
+                error,
+                failure_of(error),
+                kinds=kinds_of(type(error)),
+                retry_after_s=asked_delay_s(error, runtime.time()),
+            )
         else:
             ended_s = driver.now_s
             event = Returned(ended_s, piece.key, piece.attempt, started_s, ended_s, value)
@@ -185,6 +220,11 @@ class _Here:
     def choose(self, step: Step, near: Collection[NodeName], avoid: Collection[NodeName]) -> NodeName:
         check_function(step, self._functions)
         return HERE
+
+    def pin(
+        self, step: Step, near: Collection[NodeName], avoid: Collection[NodeName], is_full: Callable[[NodeName], bool]
+    ) -> NodeName | None:
+        return None if is_full(HERE) else HERE
 
     def can_run(self, step: Step, node: NodeName) -> bool:
         return step.function in self._functions

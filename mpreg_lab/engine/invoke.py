@@ -17,8 +17,9 @@ from typing import Any, NoReturn
 from mpreg_lab.errors import RemoteError
 from mpreg_lab.protocol.copying import IMMUTABLE, Memo, copied, copied_arguments, copied_result
 from mpreg_lab.protocol.differences import check_arguments, received
+from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.workflow.chunks import CHUNK, await_each_call, for_each_call
+from mpreg_lab.workflow.chunks import CHUNK, Caught, await_each_call, for_each_call
 from mpreg_lab.workflow.model import follow, substitute
 from mpreg_lab.workflow.record import Failure
 
@@ -71,7 +72,7 @@ def invoke(  # each step pays for keywords
     args, kwargs = arguments
     observed = None if observe is None else observe(args[0] if is_sent else function)
     if kwargs and CHUNK in kwargs:
-        function = for_each_call(function, is_sent)
+        function = for_each_call(function, _caught, is_sent)
     try:
         if interrupt_key is None:
             value = variables.run(function, *args, **kwargs)
@@ -105,7 +106,7 @@ async def invoke_async(
     args, kwargs = arguments
     observed = None if observe is None else observe(function)
     try:
-        value = await_each_call(function, *args, **kwargs) if CHUNK in kwargs else function(*args, **kwargs)
+        value = await_each_call(function, _caught, *args, **kwargs) if CHUNK in kwargs else function(*args, **kwargs)
         if inspect.isawaitable(value):
             if variables is not None:
                 value = awaited_in(variables, value)
@@ -139,6 +140,11 @@ def reportable(error: BaseException, files: Collection[str]) -> tuple[Exception,
     BaseException.__setattr__(error, "__traceback__", frames)
     description = failure(error)
     return error if isinstance(error, Exception) else _replacement(error), description
+
+
+def _caught(error: Exception) -> Caught:
+    head, buffers = Payload(reportable(error, ())[0]).pack()
+    return Caught(bytes(head), tuple(map(bytes, buffers)))
 
 
 def _replacement(error: BaseException) -> RemoteError:

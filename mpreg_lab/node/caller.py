@@ -9,6 +9,8 @@ from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context, ContextVar
 from typing import Any
 
+from msgspec.structs import replace
+
 from mpreg_lab import runtime
 from mpreg_lab.engine.caller_context import context_of
 from mpreg_lab.engine.invoke import Arguments, end_child, invoke, invoke_async, reportable
@@ -25,8 +27,10 @@ from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_seriali
 from mpreg_lab.protocol.sizes import SCALARS
 from mpreg_lab.step_context import enter_step
 from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.workflow.fallbacks import with_fallbacks
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.record import MEASURED_S, Usage
+from mpreg_lab.workflow.retries import asked_delay_s, kinds_of
 
 from .cache import Cache
 from .cached_call import CachedCall
@@ -112,6 +116,8 @@ class Caller:
                 raise _missing_function(call)
             enter_step(job.run, call.step, call.attempt, self._node, printed)
             variables = self._enter(job, call, printed)
+            if call.fallbacks:
+                function, call = _with_fallbacks(function, call, printed)
             cached = None if call.caching is None else self._cached_call(job, call, function)
             if cached is not None and (found := cached.find_now()) is not None:
                 return self._cached(job, call, found, began_s, cached)
@@ -144,6 +150,8 @@ class Caller:
         cached = None
         try:
             variables = self._enter(job, call, printed)
+            if call.fallbacks:
+                function, call = _with_fallbacks(function, call, printed)
             cached = None if call.caching is None else self._cached_call(job, call, function)
             if cached is not None and (found := await cached.find()) is not None:
                 return self._cached(job, call, found, began_s, cached)
@@ -284,11 +292,21 @@ class Caller:
             printed.take(),
             None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s),
             None if cached is None else cached.lookup(),
+            kinds_of(type(error)),
+            asked_delay_s(error, runtime.time()),
         )
 
     def _usage(self, job: Job, began_s: float, ran_s: float) -> Usage:
         """Return the processor time and the memory of a step that has just ended, if its function is not async."""
         return Usage() if job.meter is None else job.meter.usage(ran_s, alone=self._was_alone(began_s))
+
+
+def _with_fallbacks(function: Function, call: Call, printed: Printed) -> tuple[Function, Call]:
+    """Return a call whose arguments no longer refer to steps that have failed."""
+    args, kwargs = call.arguments.value()
+    given = None if call.function == SENT_FUNCTION else function
+    called, args, kwargs = with_fallbacks(given, args, kwargs, call.fallbacks or {}, printed.write)
+    return function if called is None else called, replace(call, arguments=Payload((args, kwargs)))
 
 
 def attempt_of(run: RunId, call: Call) -> tuple[RunId, int, int]:

@@ -53,6 +53,7 @@ from .background import Background
 from .calls import NodeCalls
 from .cluster_peers import ClusterPeers
 from .entry_run import EntryRun
+from .permits import PermitKeeper
 from .router import Router
 from .run_report import PastRuns
 from .run_values import RunValues
@@ -136,6 +137,7 @@ class ClientRuns:
         self._waiting: dict[Demand, dict[RunId, EntryRun]] = {}
         """For each demand, the runs with steps that wait for a free slot. The first one gets the next slot."""
         router.on_free = self._slots_are_free
+        self._permits = PermitKeeper(self._slots_are_free, sender.await_end, background, lock)
         self._offering = False
         self._faults: tuple[FaultNote, ...] = ()
         self._stopped = False
@@ -265,6 +267,7 @@ class ClientRuns:
         with self._lock:
             self._stopped = True
             self._stop_all_waiting()
+            self._permits.stop()
             error = RunCancelledError(f"node {self._sender.name!r}, which coordinated the run, was stopped")
             for served in list(self._served.values()):
                 served.run.cancel(error)
@@ -275,6 +278,7 @@ class ClientRuns:
         with self._lock:
             self._stopped = True
             self._stop_all_waiting()
+            self._permits.stop()
             # The loop outlives this node. Timers would start retries, which need no connection within a process.
             for served in self._served.values():
                 served.run.abandon()
@@ -424,6 +428,7 @@ class ClientRuns:
             history=self._history,
             kept=submit.keep,
             waits=self._wait_for_slot,
+            throttles=self._permits.throttles,
         )
         if submit.local is None:
             started = (observe(run.id, peer.name, run.record) for observe in self._observers)

@@ -8,6 +8,7 @@ from types import MappingProxyType
 
 import msgspec
 
+from mpreg_lab import runtime
 from mpreg_lab.engine.driver import Driver
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.errors import MpregError, NodeLostError, RunTimeoutError
@@ -48,6 +49,7 @@ from mpreg_lab.workflow.scheduler import (
     failure_of,
     retry_advice,
 )
+from mpreg_lab.workflow.throttles import RunPermits, Throttles
 
 from .appends import AppendQueue
 from .background import Background
@@ -70,6 +72,7 @@ class EntryRun:
         nodes: The nodes of the cluster, in order.
         kept: Whether the run continues when its client loses the connection.
         waits: Called with this run when its steps wait for a free slot. Call `use_slots` when a slot may be free.
+        throttles: The limits and rates of all runs of the coordinating node.
         lock: The lock of the coordinating node. The caller of each method holds it, except for coroutines.
     """
 
@@ -86,6 +89,7 @@ class EntryRun:
         lock: StateLock,
         background: Background,
         memory: Memory,
+        throttles: Throttles,
         history: StepHistory,
         kept: bool = False,
         waits: Callable[[EntryRun], object] = lambda _: None,
@@ -98,7 +102,10 @@ class EntryRun:
         self._send = send
         self._reuse = reuse = _reuse(plan.keys, plan.workflow.steps, 0, plan.wanted, submit, sources)
         _, record, values = submit.local if isinstance(submit.local, LocalRun) else (None, None, None)
-        self._scheduler = RunScheduler(plan, placer, reuse, nodes, record, values, is_open=submit.open)
+        permits = RunPermits(throttles, submit.u)
+        self._scheduler = RunScheduler(
+            plan, placer, reuse, nodes, record, values, is_open=submit.open, permits=permits, random=runtime.random
+        )
         self._rows, self._results = self._scheduler.rows, self._scheduler.results
         self._results.wanted.update(plan.wanted)
         self._lazy = set(plan.wanted if submit.lazy else ())
@@ -123,6 +130,7 @@ class EntryRun:
             live=not self.report.shared,
             loop=lock.loop,
         )
+        permits.began_s = self._driver.began_s
 
     @property
     def record(self) -> RunRecord:
@@ -203,7 +211,9 @@ class EntryRun:
             result = Earlier(supply.value)
         if result is not None:
             self.values.measure(supply.key, result.value)
-        self._driver.feed([Supplied(self._driver.now_s, supply.key, result, supply.value, supply.failure)])
+        self._driver.feed(
+            [Supplied(self._driver.now_s, supply.key, result, supply.value, supply.failure, supply.fallback)]
+        )
 
     def drop(self, keys: Collection[int], *, unless_started: bool) -> None:
         """Cancel steps, and all that depend on them."""

@@ -10,6 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
+from weakref import WeakSet
 
 from msgspec.structs import force_setattr
 
@@ -50,6 +51,17 @@ _ENDS = (CallReturned, CallFailed)
 
 FindFunction = Callable[[str], tuple[Function, bool] | None]
 """Returns a function by its name, and whether it is async. None if there is no function of this name."""
+
+_executors: WeakSet[Executor] = WeakSet()
+_executors_lock = runtime.Lock()
+
+
+def runs_in_this_process(run: RunId, key: int) -> bool:
+    """Return whether a call is running on any node of this process. Killing such a node does not end its threads."""
+    with _executors_lock:
+        executors = list(_executors)
+    running = (job.current for executor in executors for job in executor._started_jobs() if job.run == run)
+    return any(found is not None and found[0].key == key for found in running)
 
 
 class Executor:
@@ -113,6 +125,8 @@ class Executor:
         self._ticks = 0
         self._ended_before = 0
         self._stopped = False
+        with _executors_lock:
+            _executors.add(self)
 
     def submit(self, *jobs: Job) -> None:
         """Add chains. Has no effect after `stop`."""

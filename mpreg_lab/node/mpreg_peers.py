@@ -273,6 +273,10 @@ class MpregPeers:
         """Discard the results of these calls. An MPREG node cannot cancel them."""
         self._available[node].executor.cancel(message.run, frozenset(message.keys))
 
+    async def await_end(self, node: NodeName, run: RunId, key: int) -> bool:
+        """Return False, because an MPREG node does not say which calls it is executing."""
+        return False
+
     async def fetch(self, node: NodeName, run: RunId, step: StepName) -> Payload:
         """Return a result. This node has it, because MPREG nodes keep none."""
         return self._calls.held(run, step)

@@ -29,6 +29,7 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
+from mpreg_lab.workflow.fallbacks import fallbacks_for
 from mpreg_lab.workflow.model import Step, references
 from mpreg_lab.workflow.scheduler import (
     Abort,
@@ -73,6 +74,7 @@ class RunCalls:
     ) -> None:
         self.id = submit.u
         self._scheduler, self._rows, self._results = scheduler, scheduler.rows, scheduler.results
+        self._fallbacks = scheduler.record.table.fallback
         self._values = values
         self._sender = sender
         self._history = history
@@ -170,7 +172,12 @@ class RunCalls:
     def _chain_for_pool(self, first: Step, calls: list[Call]) -> Chain:
         """Return a chain with all that a pool needs to choose its worker."""
         keys, shared_by = {call.key for call in calls}, self._results.shared_by
-        names = [self._name(need) for call in calls for need in self._rows.needs[call.key] if need not in keys]
+        names = [
+            self._name(need)
+            for call in calls
+            for need in self._rows.needs[call.key]
+            if need not in keys and need not in self._fallbacks
+        ]
         names += [shared.name for call in calls for shared in shared_by.get(call.key, ())]
         return Chain(tuple(calls), tuple(dict.fromkeys(names)), tuple(first.resources), first.node)
 
@@ -187,6 +194,7 @@ class RunCalls:
             self._discards(key) if fetches else (),
             fetches,
             len(self._arguments) if self._is_open else 0,
+            (self._fallbacks and fallbacks_for(self._scheduler.record.table, self._rows.needs[key])) or None,
         )
 
     def _caching(self, key: int, step: Step) -> Caching | None:
@@ -217,7 +225,7 @@ class RunCalls:
                 fetches += (shared.name,)
         has = results.on(node)
         for need in self._rows.needs[key]:
-            if need in has or need in made:
+            if need in has or need in made or need in self._fallbacks:
                 continue
             if type(value := results.values[need]) is RemoteResult:
                 remote.append(need)
@@ -314,7 +322,19 @@ class RunCalls:
                     usage.in_bytes = self._received_bytes(key, node)
                 ended_s = now_s - outcome.idle_s - self._one_way_s(node, outcome, now_s)
                 began_s = None if outcome.ran_s is None else ended_s - outcome.ran_s
-                return Raised(now_s, key, attempt, began_s, ended_s, error, failure, outcome.printed, usage)
+                return Raised(
+                    now_s,
+                    key,
+                    attempt,
+                    began_s,
+                    ended_s,
+                    error,
+                    failure,
+                    outcome.printed,
+                    usage,
+                    kinds=outcome.kinds,
+                    retry_after_s=outcome.retry_after_s,
+                )
         return None
 
     def _one_way_s(self, node: NodeName, outcome: CallReturned | CallFailed, now_s: float) -> float:

@@ -211,6 +211,22 @@ class Sender:
             self._router.release(node)
             await asyncio.gather(ended, return_exceptions=True)
 
+    async def await_end(self, node: NodeName, run: RunId, key: int) -> bool:
+        """Wait until a call that was given up is not running. Return False if its node is lost or cannot say so.
+
+        Raises:
+            ConnectionError: If the node is a member, but cannot be reached.
+        """
+        if node == self.name:
+            await self._calls.executor.ended_calls(run, frozenset((key,)))
+        elif (workers := self._workers_of(node)) is not None:
+            return await workers.await_end(node, run, key)
+        elif self._peers.knows(node):
+            await self._peers.ask(node, AwaitCalls(_unique(), run, (key,)))
+        else:
+            return False
+        return True
+
     def _reporter(self, run: RunId, node: NodeName) -> Report:
         return lambda outcomes: self.runs.take_outcomes(run, node, outcomes)
 

@@ -31,6 +31,9 @@ class Workers(Protocol):
     def cancel_calls(self, node: NodeName, message: CancelCalls) -> None:
         """Skip calls that have not started, and stop the others if possible. They need no outcome."""
 
+    async def await_end(self, node: NodeName, run: RunId, key: int) -> bool:
+        """Wait until a call that was cancelled or lost is not running. Return False if that cannot be known."""
+
     async def fetch(self, node: NodeName, run: RunId, step: StepName) -> Payload:
         """Return a result whose outcome had no value.
 

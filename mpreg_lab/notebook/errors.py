@@ -85,7 +85,7 @@ def _failed(run: Run, cell: str, lines: Mapping[StepName, int]) -> list[str]:
         shown += [f"... and {others} more: run.record.failed", ""]
     if skipped := run.record.skipped:
         shown.append(f"Skipped as a result: {listed((plain(step.name) for step in skipped), 8)}")
-    return [*shown, _kept(run)]
+    return [*shown, _kept(run), *filter(None, [plain(run.advice)])]
 
 
 def _failed_step(run: Run, step: StepRecord, cell: str, lines: Mapping[StepName, int]) -> list[str]:

@@ -150,7 +150,7 @@ def _with_columns(table: pd.DataFrame, columns: Mapping[str, Sequence[object]]) 
 def labelled_results(record: RunRecord, results: Mapping[str, object]) -> dict[str, object]:
     """Return the results for display. A fan-out with parameters becomes a list of rows: parameters and result."""
     shown = dict(results)
-    for group in record.groups:
+    for group in map(record.present, record.groups):
         values = results.get(group.name)
         if group.parameters and isinstance(values, list) and len(values) == len(group.steps):
             rows = Sweep(
@@ -165,7 +165,7 @@ def labelled_results(record: RunRecord, results: Mapping[str, object]) -> dict[s
 def results_of_steps(record: RunRecord, results: Mapping[str, object]) -> dict[str, object]:
     """Return the results by name of step. The result of a group is split into those of its steps."""
     of_step = dict(results)
-    for group in record.groups:
+    for group in map(record.present, record.groups):
         values = of_step.pop(group.name, None)
         if isinstance(values, list) and len(values) == len(group.steps):
             of_step.update(zip(group.steps, values, strict=True))

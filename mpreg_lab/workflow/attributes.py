@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from functools import partial
 from typing import Any
 
 
@@ -24,6 +25,13 @@ def signature_of(function: Any) -> inspect.Signature:
         return inspect.signature(function)
     except Exception as error:  # a user's `__getattr__`
         raise ValueError("the callable has no signature") from error
+
+
+def callee_of(function: Any) -> str:
+    """Return the name of the function that a callable calls in the end, if it is a `partial`. Otherwise, its own."""
+    while isinstance(function, partial) and "__name__" not in vars(function):
+        function = function.func
+    return name_of(function)
 
 
 def name_of(function: Any) -> str:

@@ -3,12 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from .model import Step
 
 CHUNK = "arguments per call"
 """The keyword argument that marks such a step. Its positional arguments are those of all calls, one after the other."""
+CATCH = "returns exceptions"
+"""A further keyword argument of a chunk that goes on after a failed call. Its result then contains a Caught."""
+
+
+@dataclass(frozen=True)
+class Caught:
+    """The pickled exception of a call in a chunk."""
+
+    head: bytes
+    buffers: tuple[bytes, ...]
 
 
 def shape_of(step: Step) -> tuple[int, tuple[str, ...]]:
@@ -18,27 +29,42 @@ def shape_of(step: Step) -> tuple[int, tuple[str, ...]]:
     return (step.kwargs[CHUNK], ()) if CHUNK in step.kwargs else (len(step.args), tuple(step.kwargs))
 
 
-def for_each_call(function: Callable[..., Any], shared: int = 0) -> Callable[..., list[Any]]:
+def for_each_call(
+    function: Callable[..., Any], caught: Callable[[Exception], Caught], shared: int = 0
+) -> Callable[..., list[Any]]:
     """Return a function that takes the arguments of a chunk, and returns the list of its results.
 
     Args:
+        caught: Converts an exception, if the chunk returns them.
         shared: The number of arguments at the beginning that each call receives.
     """
 
     def chunk(*args: Any, **kwargs: int) -> list[Any]:
         results, first = [], args[:shared]
         for own in _calls(args[shared:], kwargs[CHUNK]):
-            results.append(function(*first, *own))  # a comprehension would be a frame of its own
+            try:
+                results.append(function(*first, *own))
+            except Exception as error:
+                if CATCH not in kwargs:
+                    raise
+                results.append(caught(error))
         return results
 
     return chunk
 
 
-async def await_each_call(function: Callable[..., Any], *args: Any, **kwargs: int) -> list[Any]:
+async def await_each_call(
+    function: Callable[..., Any], caught: Callable[[Exception], Caught], *args: Any, **kwargs: int
+) -> list[Any]:
     """Return the results of a chunk of an async function."""
     results = []
     for own in _calls(args, kwargs[CHUNK]):
-        results.append(await function(*own))  # as above
+        try:
+            results.append(await function(*own))
+        except Exception as error:
+            if CATCH not in kwargs:
+                raise
+            results.append(caught(error))
     return results
 
 

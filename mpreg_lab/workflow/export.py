@@ -35,9 +35,6 @@ from .plan import expression_of
 from .step_options import STEP_OPTIONS
 from .syntax import free_names
 
-_DEFAULTS = {"()", "0", "0.0", "None", "False"}
-"""The texts of default values. Options with these values are omitted."""
-
 
 def to_notation(workflow: Workflow) -> str:
     """Return the workflow in the notation, which `parse_workflow` can parse.
@@ -146,14 +143,19 @@ def _call(step: Step, texts: Sequence[str], names: set[str]) -> str:
 def _options(remaining: Iterator[str]) -> str:
     """Return the resources and options that follow a call."""
     call = ""
-    if (resources := next(remaining)) not in _DEFAULTS:
+    if (resources := next(remaining)) != "()":
         call += f" @ {resources}"
     for name, option in STEP_OPTIONS.items():
         value, *others = islice(remaining, len(option.values))
-        given = [f"{key}={text}" for key, text in zip(option.keywords, others, strict=True) if text not in _DEFAULTS]
-        if given or value not in _DEFAULTS:
+        keywords = zip(option.keywords.items(), others, strict=True)
+        given = [f"{key}={text}" for (key, each), text in keywords if not _is_default(each.field, text)]
+        if given or not _is_default(option.value.field, value):
             call += f" | {name}({', '.join(given if option.is_switch else [value, *given])})"
     return call
+
+
+def _is_default(field: str, text: str) -> bool:
+    return text.removesuffix(".0") == _text(OPTION_DEFAULTS[field]).removesuffix(".0")
 
 
 def _fan_out(group: Group, members: Sequence[Step], workflow: Workflow, names: set[str]) -> str:
@@ -345,8 +347,12 @@ def _step(step: Step) -> str:
         parts.append(f"resources={sorted(step.resources)!r}")
     for name, default in OPTION_DEFAULTS.items():
         if (value := getattr(step, name)) != default:
-            parts.append(f"{name}={_number(value) if isinstance(value, float) else repr(value)}")
+            parts.append(f"{name}={_literal(value, step, name) if name == 'on_error' else _option(value)}")
     return f"Step({', '.join(parts)})"
+
+
+def _option(value: object) -> str:
+    return _number(value) if isinstance(value, float) else repr(value)
 
 
 def _literal(value: Any, step: Step, argument: str, depth: int = 0) -> str:

@@ -12,6 +12,7 @@ from mpreg_lab.types import POOL, NodeName, StepName
 
 from .record import RunStatus, StepStatus
 from .scheduler import RunScheduler
+from .throttles import throttle_of
 
 Slots = Mapping[tuple[NodeName, StepName], int]
 """For a node and a step: the calls of `Placer.began` minus those of `Placer.ended`. Zeros are left out."""
@@ -38,6 +39,7 @@ def violations(scheduler: RunScheduler, slots: Slots) -> Iterator[str]:
     for key, text in _outcomes(scheduler):
         yield _about(scheduler, key, text)
     yield from _slots(scheduler, unfinished, slots)
+    yield from _permits(scheduler, unfinished)
 
 
 def run_violations(scheduler: RunScheduler) -> Iterator[str]:
@@ -45,8 +47,9 @@ def run_violations(scheduler: RunScheduler) -> Iterator[str]:
     status = scheduler.status
     if scheduler.done == (status is RunStatus.RUNNING):
         yield f"the run is {status}, but {'all' if scheduler.done else 'not all'} of its steps have ended"
-    if status in (RunStatus.DONE, RunStatus.FAILED) and bool(scheduler.errors) != (status is RunStatus.FAILED):
-        yield f"the run is {status} with {len(scheduler.errors)} errors"
+    errors = scheduler.errors.keys() - scheduler.record.table.fallback.keys()
+    if status in (RunStatus.DONE, RunStatus.FAILED) and bool(errors) != (status is RunStatus.FAILED):
+        yield f"the run is {status} with {len(errors)} errors that have no fallback"
 
 
 def _about(scheduler: RunScheduler, key: int, text: str) -> str:
@@ -62,6 +65,8 @@ def _inputs(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[in
             if status[need] not in _ENDED:
                 # A result that is computed again is only passed on to the steps that have asked for it.
                 coming += need not in waiters or key in waiters[need]
+            elif need in scheduler.record.table.fallback:
+                continue
             elif status[need] in _WITHOUT_RESULT and need not in scheduler.results.lost:
                 yield key, f"has not ended, although its input in row {need} is {status[need]}"
         if scheduler._missing[key] != coming:
@@ -77,7 +82,7 @@ def _progress(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[
             queued[key] += 1
             if status[key] not in (StepStatus.QUEUED, StepStatus.RETRYING):
                 yield key, "waits for a slot"
-            if demand[:3] != (steps[key].function, steps[key].resources, steps[key].node):
+            if demand != (steps[key].function, steps[key].resources, steps[key].node, throttle_of(steps[key])):
                 yield key, f"is in the queue of {demand}"
     timers = [timer for timer in scheduler._timers if scheduler._is_relevant(timer)]
     delayed = {key for _, key, _, is_timeout in timers if not is_timeout}
@@ -147,12 +152,27 @@ def _outcomes(scheduler: RunScheduler) -> Iterator[tuple[int, str]]:
     for key in scheduler.errors:
         if table.status[key] not in _WITHOUT_RESULT:
             yield key, "has an error"
+    for key in table.fallback:
+        if table.status[key] not in (StepStatus.FAILED, StepStatus.SKIPPED):
+            yield key, "has a fallback"
+    for key in table.waits_for:
+        if scheduler._is_sent[key] or table.status[key] in _ENDED:
+            yield key, f"is said to wait for {table.waits_for[key]}"
     for key in scheduler._awaited:
         if table.status[key] in _ENDED:
             yield key, "is still awaited"
     for key in scheduler._lent:
         if not scheduler._is_sent[key]:
             yield key, "has lent a slot, but is on no node"
+
+
+def _permits(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[str]:
+    """The run has a permit for each step with a limit or a rate that a node has, and no such step waits in a chain."""
+    sent = {key for key in unfinished if scheduler._is_sent[key] and throttle_of(scheduler.rows.steps[key])}
+    if sent != scheduler.permits.held.keys():
+        yield f"the rows {sorted(scheduler.permits.held)} have permits, but {sorted(sent)} need them"
+    if chained := [key for key in sent if scheduler._missing[key]]:
+        yield f"the rows {chained} have a limit or a rate, and were sent in chains"
 
 
 def _slots(scheduler: RunScheduler, unfinished: list[int], slots: Slots) -> Iterator[str]:

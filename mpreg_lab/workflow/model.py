@@ -15,10 +15,14 @@ from msgspec.structs import force_setattr
 from mpreg_lab.errors import InvalidStepError, ReferenceValueError, UnknownStepError, WorkflowError
 from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 
+from .attributes import callee_of
 from .containers import SCALARS, TooDeepError, find, is_container, replaced
 from .limits import limited
 from .names import known_name, normal_name
-from .step_options import STEP_OPTIONS, paths_in
+from .step_options import RAISE, STEP_OPTIONS, exceptions_in, paths_in
+
+SENT_FUNCTION = FunctionName("sent function")
+"""Calls its first argument, a function that was sent, with the other arguments."""
 
 
 class Attr(msgspec.Struct, frozen=True, tag_field="$", tag="attr"):
@@ -110,6 +114,26 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the step stays out of the cache if the cell or the cluster caches all steps."""
     cache_files: tuple[str, ...] | None = None
     """Files, folders and patterns that are inputs of a cached step, in addition to those that it is seen to read."""
+    retry_on: tuple[str, ...] | None = None
+    """The exceptions that are retried, with their subclasses. Classes are replaced by their names. None: all."""
+    jitter: float = 0.0
+    """Each delay before a retry is longer by a random share, from 0 to this."""
+    limit: int | None = None
+    """The maximum number of attempts at once, of all steps with a limit and the same key. None: any number."""
+    limit_per_node: bool = False
+    """Whether the limit holds for each node instead of the cluster."""
+    limit_key: str | None = None
+    """Steps with the same key share their limit. None: the name of the function."""
+    rate: float | None = None
+    """The maximum number of starts in `rate_per_s`, of all steps with a rate and the same key. None: any number."""
+    rate_per_s: float = 1.0
+    """The period of the rate in seconds."""
+    rate_key: str | None = None
+    """Steps with the same key share their rate. None: the name of the function."""
+    on_error: Any = RAISE
+    """If the step fails: "raise" fails the run, "skip" leaves its result out, and any other value replaces it."""
+    max_failures: int | float | None = None
+    """How many steps of its fan-out may fail with `on_error`. Below 1: which share of them. None: all."""
 
     if TYPE_CHECKING:
 
@@ -130,6 +154,16 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
             cache_only: bool = False,
             always_run: bool = False,
             cache_files: str | PathLike[str] | Iterable[str | PathLike[str]] | None = None,
+            retry_on: type[BaseException] | str | Iterable[type[BaseException] | str] | None = None,
+            jitter: float = 0.0,
+            limit: int | None = None,
+            limit_per_node: bool = False,
+            limit_key: str | None = None,
+            rate: float | None = None,
+            rate_per_s: float = 1.0,
+            rate_key: str | None = None,
+            on_error: Any = RAISE,
+            max_failures: float | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -154,10 +188,14 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
             raise _wrong(name, "kwargs", "a dict with string keys", self.kwargs)
         if type(self.resources) is not frozenset:
             force_setattr(self, "resources", _resources(name, self.resources))
-        # `cache=0` equals the default, but nodes would reject it.
+        # `cache=0` equals the default, but nodes would reject it. An array as `on_error` cannot be compared.
+        options = _options_of(self)
         if (
-            options := _options_of(self)
-        ) != _NO_OPTIONS or not self.cache is self.always_run is self.cache_only is False:
+            self.on_error is not RAISE
+            or options != _NO_OPTIONS
+            or self.jitter is False
+            or not self.cache is self.always_run is self.cache_only is self.limit_per_node is False
+        ):
             self._check_options(options)
 
     def _check_options(self, options: tuple[Any, ...]) -> None:
@@ -169,6 +207,18 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
                 raise _wrong(self.name, field, f"given together with {switch}=True", given)
         if self.cache_files is not None:
             force_setattr(self, "cache_files", paths_in(self.cache_files))
+        if self.retry_on is not None:
+            force_setattr(self, "retry_on", exceptions_in(self.retry_on))
+        for field in ("jitter", "rate", "rate_per_s"):  # Messages accept neither True nor the numbers of NumPy.
+            if type(given := getattr(self, field)) not in (int, float, type(None)):
+                force_setattr(self, field, float(given))
+        for field, main in _ONLY_WITH.items():
+            if getattr(self, field) != OPTION_DEFAULTS[field] and getattr(self, main) == OPTION_DEFAULTS[main]:
+                raise _wrong(self.name, field, f"given together with {main}", getattr(self, field))
+        if self.function == SENT_FUNCTION and self.args:  # The entry node does not see the function.
+            for main, field in (("limit", "limit_key"), ("rate", "rate_key")):
+                if getattr(self, main) is not None and getattr(self, field) is None:
+                    force_setattr(self, field, callee_of(self.args[0]))
         if self.cache and self.always_run:
             raise InvalidStepError(f"step {self.name!r} has both cache and always_run. Remove one", step=self.name)
 
@@ -176,6 +226,13 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
 OPTION_DEFAULTS: dict[str, Any] = dict(zip(Step.__struct_fields__[5:], Step.__struct_defaults__[3:], strict=True))
 """The fields of `Step` after `resources`, and their defaults."""
 
+_ONLY_WITH = {
+    "limit_per_node": "limit",
+    "limit_key": "limit",
+    "rate_per_s": "rate",
+    "rate_key": "rate",
+    "max_failures": "on_error",
+}
 _options_of = attrgetter(*OPTION_DEFAULTS)
 _NO_OPTIONS = tuple(OPTION_DEFAULTS.values())
 _OPTION_VALUES = {

@@ -27,6 +27,7 @@ from mpreg_lab.types import FunctionName, NodeName, StepName
 
 from .attributes import attribute_of, signature_of
 from .limits import MAX_STEPS as MAX_STEPS
+from .model import SENT_FUNCTION as SENT_FUNCTION
 from .model import (
     Group,
     GrowingWorkflow,
@@ -50,8 +51,6 @@ W = TypeVar("W", bound=Workflow)
 
 EARLIER_RESULT = FunctionName("earlier result")
 """The function of a step that represents a result of an earlier run. It is only called if the result was lost."""
-SENT_FUNCTION = FunctionName("sent function")
-"""Calls its first argument, a function that was sent, with the other arguments."""
 INTERNAL_FUNCTIONS = frozenset((EARLIER_RESULT, SENT_FUNCTION))
 """Available on every node, but not listed."""
 
@@ -127,12 +126,19 @@ def with_sent_functions(plan: Plan, functions: Mapping[FunctionName, Callable[..
     for name, function in named.items():
         vars(function)["__name__"] = name
     steps = [
-        replace(step, function=SENT_FUNCTION, args=(named[step.function], *step.args))
+        replace(step, function=SENT_FUNCTION, args=(named[step.function], *step.args), **_keys_of_throttles(step))
         if step.function in named
         else step
         for step in plan.workflow.steps
     ]
     return replace(plan, workflow=replace(plan.workflow, steps=tuple(steps)))
+
+
+def _keys_of_throttles(step: Step) -> dict[str, str | None]:
+    return {
+        "limit_key": None if step.limit is None else step.limit_key or step.function,
+        "rate_key": None if step.rate is None else step.rate_key or step.function,
+    }
 
 
 def with_latest_functions(workflow: W) -> W:
@@ -443,8 +449,12 @@ class Reuse(msgspec.Struct, frozen=True):
 
 
 def kept_steps(plan: Plan, steps: Mapping[StepName, StepRecord], again: Collection[StepName]) -> tuple[StepName, ...]:
-    """Return the steps that succeeded in an earlier run, except those in `again` and all steps that depend on them."""
+    """Return the steps that succeeded in an earlier run, except those in `again` and all steps that depend on them.
+
+    Steps that have used the fallback of a failed step are not kept either.
+    """
     below = {plan.keys[name] for name in again}
+    below.update([key for name, key in plan.keys.items() if steps[name].fallback is not None])
     for key in plan.order:
         if not below.isdisjoint(plan.needs[key]):
             below.add(key)

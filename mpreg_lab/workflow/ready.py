@@ -18,9 +18,10 @@ from mpreg_lab.types import FunctionName, NodeName, Resource
 from .record import StepStatus
 from .results import Results
 from .rows import Rows
+from .throttles import Throttle, throttle_of
 
-Demand = tuple[FunctionName, frozenset[Resource], NodeName | None]
-"""What a step requires of a node: function, resources, and the name of the node if the step specifies one."""
+Demand = tuple[FunctionName, frozenset[Resource], NodeName | None, Throttle | None]
+"""What a step requires: function, resources, the name of the node if the step specifies one, and its limit and rate."""
 
 LARGE_BYTES = 1 << 20
 """Smaller inputs affect neither the order nor the nodes of steps."""
@@ -135,7 +136,7 @@ class ReadySteps:
 
     def _demand(self, key: int) -> Demand:
         step = self._rows.steps[key]
-        return step.function, step.resources, step.node
+        return step.function, step.resources, step.node, throttle_of(step)
 
     def _urgency(self, key: int) -> int:
         size_bytes, dependents = self._results.size_bytes, self._rows.dependents

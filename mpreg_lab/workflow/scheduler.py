@@ -8,6 +8,9 @@ again if it has retries left.
 A chain is a sequence of steps in which each one waits only for the one before, and is its only dependent. It is sent to
 a node as a whole (`Execute.then`), which runs it on one thread without further messages.
 
+A step with a limit or a rate waits in its queue until `throttles.py` allows it, and is never part of a chain. If a step
+with `on_error` fails, its dependents go on with its fallback: see `fallbacks.py`.
+
 An open run begins without steps. `Added` appends rows, and the run ends when it is `Closed` and all rows have ended.
 """
 
@@ -23,13 +26,29 @@ import msgspec
 from mpreg_lab.errors import MpregError, NodeLostError, StepTimeoutError
 from mpreg_lab.types import POOL, NodeName, StepName
 
+from .fallbacks import Batches, LeftOutError
 from .model import Step
 from .plan import EARLIER_RESULT, Earlier, Plan, Reuse, reusable
 from .ready import KEY_MASK, Queue, ReadySteps
 from .ready import Demand as Demand
-from .record import Attempt, Failure, FaultNote, Progress, RunRecord, RunStatus, StepStatus, StepTable, Usage
+from .record import (
+    LEFT_OUT,
+    Attempt,
+    Failure,
+    Fallback,
+    FaultNote,
+    Progress,
+    RunRecord,
+    RunStatus,
+    StepStatus,
+    StepTable,
+    Usage,
+)
 from .results import Results
+from .retries import delay_s, is_retried
 from .rows import GrowingRows, Rows
+from .step_options import RAISE
+from .throttles import RunPermits, Throttle, Throttles, throttle_of
 
 CHAIN_LIMIT = 1000
 """The maximum number of steps that are sent as one chain. It limits the size of frames."""
@@ -44,6 +63,7 @@ LOOK_AGAIN_S = 0.05
 _WAITING, _QUEUED, _RETRYING, _DONE = StepStatus.WAITING, StepStatus.QUEUED, StepStatus.RETRYING, StepStatus.DONE
 _READY = (_QUEUED, _RETRYING)
 _WITHOUT_RESULT = frozenset((StepStatus.FAILED, StepStatus.SKIPPED, StepStatus.CANCELLED))
+_MAY_STILL_RUN = frozenset((NodeLostError.__name__, StepTimeoutError.__name__))
 
 
 class Placer(Protocol):
@@ -60,6 +80,11 @@ class Placer(Protocol):
         Raises:
             RoutingError: If no node can run the step.
         """
+
+    def pin(
+        self, step: Step, near: Mapping[NodeName, int], avoid: Collection[NodeName], is_full: Callable[[NodeName], bool]
+    ) -> NodeName | None:
+        """Like `choose`, for a step with a limit per node. `choose` is then asked for the step on this node only."""
 
     def can_run(self, step: Step, node: NodeName) -> bool:
         """Return whether the node has the function and all resources."""
@@ -153,6 +178,10 @@ class Raised(_Event, frozen=True):
     failure: Failure
     printed: str = ""
     usage: Usage | None = None
+    kinds: Sequence[str] = ()
+    """The names of the class of the exception and of its bases. Empty: the function has not raised it."""
+    retry_after_s: float | None = None
+    """The delay that the exception asks for."""
 
 
 class Lost(_Event, frozen=True):
@@ -210,6 +239,8 @@ class Supplied(_Event, frozen=True):
     error: Any = None
     failure: Failure | None = None
     """None: it has not failed."""
+    fallback: Fallback | None = None
+    """What takes the place of its result, if it has failed with `on_error`."""
 
 
 class Dropped(_Event, frozen=True):
@@ -275,6 +306,8 @@ class RunScheduler:
         record: The record to write: that of the client, if it is in this process. None: a new one.
         values: The dict for `values`. None: a new one.
         is_open: Whether steps are added later. The plan must then have none, and the columns of `record` be lists.
+        permits: Counts the attempts with limits and rates, together with those of other runs. None: on their own.
+        random: Returns a random number from 0 to 1, for jitter.
 
     Attributes:
         rows: The steps and their dependencies.
@@ -298,6 +331,8 @@ class RunScheduler:
         values: dict[int, Any] | None = None,
         *,
         is_open: bool = False,
+        permits: RunPermits | None = None,
+        random: Callable[[], float] = lambda: 0.5,
     ) -> None:
         count = len(plan.needs)
         self.plan = plan
@@ -313,6 +348,9 @@ class RunScheduler:
         self.placed = 0
         self.errors: dict[int, Any] = {}
         self.late = 0
+        self.permits = permits or RunPermits(Throttles())
+        self._random = random
+        self._batches: Batches | None = None
         self._reuse = reuse
         self._placer = placer
         self._steps = self.rows.steps
@@ -421,6 +459,8 @@ class RunScheduler:
             return
         if event.worker is not None and self._node[key] == POOL:
             self._taken_from_pool(key, event.worker, event.started_s)
+        if self.permits.held and (node := self._node[key]) is not None:
+            self.permits.began(key, node, event.now_s)
         if self._missing[key]:
             self._begun_s[key] = event.started_s
             return
@@ -472,6 +512,7 @@ class RunScheduler:
     def _withdraw(self, key: int) -> None:
         """Reset a step that has not started, and the rest of its chain, as if they had not been sent."""
         self._release_slot(key)
+        self.permits.release(key, self.record.now_s, None)
         self._unchain(key)
         self._unsend(key)
         table = self._table
@@ -514,6 +555,8 @@ class RunScheduler:
         missing = self._missing
         follower = self._next[key]
         ran_s, results = event.ended_s - event.started_s, self.results
+        if self.permits.held:
+            self.permits.release(key, now_s, None if event.cached else ran_s)
         if results.counts:
             # Otherwise, many quick steps with large results would be sent ahead of those that consume them.
             ran_s += results.size_bytes(key) / BYTES_PER_S
@@ -553,7 +596,13 @@ class RunScheduler:
             return
         node, table = self._node[key], self._table
         assert node is not None
-        self._release_slot(key, None if event.started_s is None else event.ended_s - event.started_s)
+        ran_s = None if event.started_s is None else event.ended_s - event.started_s
+        is_left_out = event.failure.type_name == LeftOutError.__name__ and event.failure.message in self.rows.keys
+        self._release_slot(key, ran_s)
+        if event.failure.type_name in _MAY_STILL_RUN:
+            self.permits.abandon(key, event.now_s)
+        else:
+            self.permits.release(key, event.now_s, None if is_left_out else ran_s)
         self._unchain(key)
         self._is_sent[key] = False
         self._failed_on.setdefault(key, set()).add(node)
@@ -561,7 +610,10 @@ class RunScheduler:
         table.node[key], table.attempts[key] = node, event.attempt
         if self._missing[key]:
             table.ready_s[key] = table.sent_s[key] = event.started_s or event.ended_s
-        if event.attempt <= step.retries:
+        if is_left_out:
+            self._leave_out(key, self.rows.keys[StepName(event.failure.message)], event.now_s)
+            return
+        if event.attempt <= step.retries and is_retried(step, event.failure.type_name, event.kinds):
             self._tried[key] = event.error, event.failure
             self._retry(key, event, node)
             return
@@ -649,6 +701,8 @@ class RunScheduler:
                 if not event.chains or min(needs) < first:
                     self._unchained.add(key)
                 for need in needs:
+                    if need in table.fallback:
+                        continue
                     if table.status[need] in _WITHOUT_RESULT:
                         doomed.append((key, need))
                     elif not table.status[need].succeeded and need not in self.results.lost:
@@ -662,7 +716,7 @@ class RunScheduler:
             self._share_fate(key, need, now_s)
         for key, error in event.failed.items():
             if not table.status[key].ended:
-                self._fail(key, error, failure_of(error), now_s)
+                self._fail_with(None, key, error, failure_of(error), now_s)
         status, missing = table.status, self._missing
         for key in range(first, first + count):
             if not missing[key] and status[key] is _WAITING and key not in self._awaited:
@@ -674,7 +728,7 @@ class RunScheduler:
             return
         self._awaited.remove(key)
         if event.failure is not None:
-            self._fail(key, event.error, event.failure, now_s)
+            self._fail_with(event.fallback, key, event.error, event.failure, now_s)
         elif event.result is None:
             self._ready(key, now_s)  # Its function raises the exception that says so.
         else:
@@ -743,7 +797,8 @@ class RunScheduler:
             table.status[key] = _WAITING
             self.record.changed(key, now_s)
             for need in self.rows.needs[key]:
-                if table.status[need] in _WITHOUT_RESULT:  # That result was lost on its way.
+                # That result was lost on its way.
+                if table.status[need] in _WITHOUT_RESULT and need not in table.fallback:
                     self._share_fate(key, need, now_s)
             return
         if not self._patience or (key, self._attempt[key]) not in self._patience:
@@ -763,8 +818,12 @@ class RunScheduler:
                 near[holder] = 0
         if near and self.results.counts:
             self.results.near(key, near)
+        throttle = None if step.limit is None and step.rate is None else throttle_of(step)
         try:
-            node = self._placer.choose(step, near, self._failed_on.get(key, ()))
+            if throttle is None:
+                node = self._placer.choose(step, near, self._failed_on.get(key, ()))
+            else:
+                return self._place_throttled(key, throttle, near, now_s)
         except MpregError as error:
             if self._waits_for_node(key, now_s):
                 if self._table.status[key] is _QUEUED:
@@ -780,12 +839,34 @@ class RunScheduler:
             return False
         then = self._send_chain(key, node, now_s) if len(self.rows.dependents[key]) == 1 else ()
         self._todo.append(self._send(key, node, now_s, then))
+        self._record_sent(key, node, now_s)
+        return True
+
+    def _place_throttled(self, key: int, throttle: Throttle, near: Mapping[NodeName, int], now_s: float) -> bool:
+        """Like `_place`, for a step with a limit or a rate."""
+        step, avoid, pinned = self._steps[key], self._failed_on.get(key, ()), None
+        if not self.permits.allows(throttle, now_s):
+            return False
+        if throttle.per_node:
+            pinned = self._placer.pin(step, near, avoid, self.permits.throttles.full_nodes(throttle))
+            if pinned is None:
+                return False
+            step = step if pinned == POOL else msgspec.structs.replace(step, node=pinned)
+        if (node := self._placer.choose(step, near, avoid)) is None:
+            return False
+        self.permits.take(key, pinned or node, throttle, now_s)
+        self._todo.append(msgspec.structs.replace(self._send(key, node, now_s), step=step))
+        self._record_sent(key, node, now_s)
+        return True
+
+    def _record_sent(self, key: int, node: NodeName, now_s: float) -> None:
         table = self._table
+        if table.waits_for:
+            table.waits_for.pop(key, None)
         table.status[key], table.node[key], table.attempts[key] = _QUEUED, node, self._attempt[key]
         table.sent_s[key], table.started_s[key], table.ended_s[key] = now_s, None, None
         self.record.changed(key, now_s)
-        self._placer.began(node, step)
-        return True
+        self._placer.began(node, self._steps[key])
 
     def _compute_inputs_again(self, key: int, now_s: float) -> bool:
         """Compute the lost results that a step needs again. Return False if there are none, and the step can run."""
@@ -853,7 +934,10 @@ class RunScheduler:
             if status[key] not in _READY or (not queues and self._place(key, now_s)):
                 continue  # A later event has cancelled it, or it was placed.
             step = steps[key]
-            demand = step.function, step.resources, step.node
+            throttle = None if step.limit is None and step.rate is None else throttle_of(step)
+            if throttle is not None:
+                self._table.waits_for[key] = str(throttle)
+            demand = step.function, step.resources, step.node, throttle
             if (queue := queues.get(demand)) is None:
                 if queues:  # Otherwise, the placer has just refused it.
                     new_demands.add(demand)
@@ -917,15 +1001,17 @@ class RunScheduler:
         chain: list[Execute] = []
         step = self._steps[last]
         # A chain ends at a step with retries or a timeout. When such an attempt is given up, its node may already
-        # have continued with the chain, and a retry would run the following steps twice.
+        # have continued with the chain, and a retry would run the following steps twice. So would a fallback.
+        if step.on_error != RAISE:
+            return ()
         while len(chain) < CHAIN_LIMIT - 1 and not step.retries and step.timeout_s is None:
             dependents = self.rows.dependents[last]
             if len(dependents) != 1 or self._missing[follower := dependents[0]] != 1:
                 break
             step = self._steps[follower]
-            if self._table.status[follower] is not _WAITING or step.timeout_s is not None:
+            if self._table.status[follower] is not _WAITING or step.timeout_s is not None or step.on_error != RAISE:
                 break
-            if follower in self._unchained:
+            if follower in self._unchained or step.limit is not None or step.rate is not None:
                 break
             if not self._placer.can_run(step, node):
                 break
@@ -960,8 +1046,10 @@ class RunScheduler:
 
     def _retry(self, key: int, event: Raised, node: NodeName) -> None:
         step = self._steps[key]
-        due_s = event.now_s + step.backoff_s * 2.0 ** (event.attempt - 1)
-        table = self._table
+        pause_s = delay_s(step, event.attempt, event.retry_after_s, self._random() if step.jitter else 0.0)
+        due_s, table = event.now_s + pause_s, self._table
+        if event.retry_after_s:
+            table.waits_for[key] = f"a delay of {pause_s:,.1f} s that its exception asks for"
         attempt = Attempt(node, table.sent_s[key] or 0.0, event.started_s, event.now_s, event.failure)
         table.earlier[key] = (*table.earlier.get(key, ()), attempt)
         table.status[key] = _RETRYING
@@ -986,13 +1074,47 @@ class RunScheduler:
         self._raised(Raised(now_s, key, attempt, started_s, now_s, error, failure_of(error)))
 
     def _fail(self, key: int, error: object, failure: Failure, now_s: float) -> None:
-        """Record the final failure of a step, and skip all steps that depend on it."""
+        """Record the final failure of a step. If too many steps of its batch have failed, skip the rest."""
+        self._batches = self._batches or Batches(self._steps, self._table)
+        fallback, batch = self._batches.failed(key)
+        self._fail_with(fallback, key, error, failure, now_s)
+        status = self._table.status
+        unsent = [other for other in batch if not status[other].ended and not self._is_sent[other]]
+        for other in unsent:
+            status[other] = _WAITING
+            self._waiters.pop(other, None)
+        self._ready_steps.remove(unsent)
+        self._skip(unsent, key, now_s)
+
+    def _fail_with(self, fallback: Fallback | None, key: int, error: object, failure: Failure, now_s: float) -> None:
+        """Let a step fail. Without a fallback, skip all steps that depend on it."""
         self.errors[key] = error
-        self._waiters.pop(key, None)
         table = self._table
         table.failure[key], table.known_s[key] = failure, now_s
+        if fallback is not None:
+            self._end_with(fallback, key, StepStatus.FAILED, now_s)
+            return
+        self._waiters.pop(key, None)
         self._end(key, StepStatus.FAILED, now_s)
         self._skip(self.rows.dependents[key], key, now_s)
+
+    def _leave_out(self, key: int, need: int, now_s: float) -> None:
+        """End a step that its node has not called, because one of its arguments was left out."""
+        table = self._table
+        table.because[key] = table.because.get(need, table.names[need])
+        table.node[key] = table.sent_s[key] = table.started_s[key] = None
+        table.attempts[key] = 0
+        self._end_with(LEFT_OUT, key, StepStatus.SKIPPED, now_s)
+
+    def _end_with(self, fallback: Fallback, key: int, status: StepStatus, now_s: float) -> None:
+        """End a step without a result, and let its dependents go on."""
+        self._table.fallback[key] = fallback
+        self._end(key, status, now_s)
+        self.results.recovered(key)
+        for dependent in self._waiters.pop(key, self.rows.dependents[key]):
+            self._missing[dependent] -= 1
+            if not self._missing[dependent] and self._table.status[dependent] is _WAITING:
+                self._ready(dependent, now_s)
 
     def _skip(self, steps: Iterable[int], failed: int, now_s: float) -> None:
         """Skip steps and all that depend on them, because a step has failed."""
@@ -1015,6 +1137,7 @@ class RunScheduler:
             if self._is_sent[key] and node is not None:
                 self._todo.append(Abort(key, node, self._attempt[key]))
                 self._release_slot(key)
+                self.permits.abandon(key, now_s)
                 self._is_sent[key] = False
             if table.started_s[key] is not None:
                 table.ended_s[key] = table.known_s[key] = now_s
@@ -1026,6 +1149,7 @@ class RunScheduler:
 
     def _end(self, key: int, status: StepStatus, now_s: float) -> None:
         """Give a step its final status. The rest of its row must have been written."""
+        self._table.waits_for.pop(key, None)
         self._table.status[key] = status
         self.record.changed(key, now_s)
         self._left -= 1
@@ -1057,7 +1181,8 @@ class RunScheduler:
         if not self._left and not self.is_open and self.record.duration_s is None:
             # The owner of an open run can do other work between its last step and `Closed`.
             ended_s = now_s if self.ended is None else self.record.now_s
-            self.record.end(RunStatus.FAILED if self.errors else RunStatus.DONE, ended_s)
+            has_failed = not self.errors.keys() <= self._table.fallback.keys()
+            self.record.end(RunStatus.FAILED if has_failed else RunStatus.DONE, ended_s)
             self._tried.clear()
         todo, self._todo = self._todo, []
         return todo

@@ -1,14 +1,21 @@
 """The options of a step, such as `| retry(3)`: one table that the notation, exports, help and completion read.
 
 To add an option, add its fields to `Step`, and a row here. What the option does belongs elsewhere: for example, `retry`
-is in `scheduler.py`, `on` in `node/router.py`, and `cache` in `node/cached_call.py`.
+is in `retries.py`, `limit` in `throttles.py`, `on` in `node/router.py`, and `cache` in `node/cached_call.py`.
 """
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+
+RAISE, SKIP = "raise", "skip"
+"""The values of `on_error` that are not results."""
+_MISTAKEN = ("ignore", "continue", "drop")
+"""Other tools use these words for SKIP. They must not become results unnoticed."""
+_DEEPEST_DATA = 8
 
 
 @dataclass(frozen=True)
@@ -90,11 +97,52 @@ def _paths(field: str) -> OptionValue:
     return OptionValue(field, "paths", "a path or a list of paths", lambda value: paths_in(value) is not None)
 
 
-def _count(field: str) -> OptionValue:
-    def accepts(value: object) -> bool:
-        return isinstance(value, int) and not isinstance(value, bool) and value >= 0
+def class_name(kind: type) -> str:
+    """Return the name of a class with its module, unless it is built in or belongs to the main program."""
+    return kind.__name__ if kind.__module__ in ("builtins", "__main__") else f"{kind.__module__}.{kind.__name__}"
 
-    return OptionValue(field, "n", "a whole number, 0 or more", accepts)
+
+def exceptions_in(value: object) -> tuple[str, ...] | None:
+    """Return the names of one or several exception classes. None if the value is something else."""
+    names = []
+    for item in value if isinstance(value, (list, tuple, set, frozenset)) else [value]:
+        if isinstance(item, type) and issubclass(item, BaseException):
+            names.append(class_name(item))
+        elif isinstance(item, str) and all(map(str.isidentifier, item.split("."))):
+            names.append(item)
+        else:
+            return None
+    return tuple(sorted(names)) or None
+
+
+def _count(field: str, least: int = 0) -> OptionValue:
+    def accepts(value: object) -> bool:
+        return isinstance(value, int) and not isinstance(value, bool) and value >= least
+
+    return OptionValue(field, "n", f"a whole number, {least} or more", accepts)
+
+
+def _is_between(value: object, low: float, high: float) -> bool:
+    return isinstance(value, (int, float)) and not isinstance(value, bool) and low < value < high
+
+
+def _is_positive(value: object) -> bool:
+    return _is_between(value, 0, math.inf)
+
+
+def _is_data(value: object, depth: int = 0) -> bool:
+    """Whether a value arrives unchanged without pickle, which an entry node does not use for other programs."""
+    if type(value) is list:
+        return depth < _DEEPEST_DATA and all(_is_data(item, depth + 1) for item in value)
+    if type(value) is dict:
+        return all(type(key) is str for key in value) and _is_data(list(value.values()), depth)
+    if type(value) is int:
+        return abs(value) < 1 << 63
+    return value is None or type(value) in (bool, float, str)
+
+
+def _key(field: str) -> OptionValue:
+    return OptionValue(field, "name", "a name", lambda value: isinstance(value, str) and value != "")
 
 
 def _seconds(field: str, *, zero: bool = False) -> OptionValue:
@@ -115,9 +163,22 @@ def _switch(field: str) -> OptionValue:
 STEP_OPTIONS: dict[str, StepOption] = {
     "retry": StepOption(
         "Retry the step up to n times if it fails, on another node if possible. The first retry starts after `backoff` "
-        "seconds, and each further one after twice as long. Without `backoff`, retries start at once.",
+        "seconds, and each further one after twice as long. Without `backoff`, retries start at once. If the "
+        "exception asks for a longer delay, such as with Retry-After, that is used. `jitter=0.5` makes each delay up "
+        "to 50 % longer, at random. With `on`, only these exceptions and their subclasses are retried.",
         _count("retries"),
-        {"backoff": _seconds("backoff_s", zero=True)},
+        {
+            "backoff": _seconds("backoff_s", zero=True),
+            "jitter": OptionValue(
+                "jitter",
+                "share",
+                "a number, 0 or more",
+                lambda v: _is_bool(v) or (_is_number(v) and not v) or _is_positive(v),
+            ),
+            "on": OptionValue(
+                "retry_on", "errors", "an exception class or a tuple of them", lambda v: exceptions_in(v) is not None
+            ),
+        },
     ),
     "timeout": StepOption(
         "Limit each attempt to s seconds. The time counts from when the step is sent to a node. An attempt that takes "
@@ -128,6 +189,40 @@ STEP_OPTIONS: dict[str, StepOption] = {
         "Wait up to s seconds for a node that can run the step. Without this option, a run is refused if there "
         "is none.",
         _seconds("wait_for_s"),
+    ),
+    "limit": StepOption(
+        "Run at most n such steps at once. All steps of the function with this option count, in all runs. With "
+        "`per_node=True`, the limit holds for each node. Functions with the same `key` share a limit.",
+        _count("limit", 1),
+        {"per_node": OptionValue("limit_per_node", "True", "True or False", _is_bool), "key": _key("limit_key")},
+    ),
+    "rate": StepOption(
+        "Start at most n such steps per second. Retries count. `per=60` makes it n per minute. Functions with the "
+        "same `key` share a rate.",
+        OptionValue("rate", "n", "a number greater than 0", _is_positive),
+        {
+            "per": OptionValue("rate_per_s", "s", "a number of seconds greater than 0", _is_positive),
+            "key": _key("rate_key"),
+        },
+    ),
+    "on_error": StepOption(
+        'If the step fails, go on with this value as its result. With "skip", it is left out of its fan-out. The run '
+        "is then partial. If more than `max_failures` steps of the fan-out fail, the run fails. A number below 1 is a "
+        "share.",
+        OptionValue(
+            "on_error",
+            "value",
+            '"skip", or a value to use instead: None, a number, a string, or a list or dict of these',
+            lambda value: _is_data(value) and value not in _MISTAKEN,
+        ),
+        {
+            "max_failures": OptionValue(
+                "max_failures",
+                "n",
+                "a whole number, or a share between 0 and 1",
+                lambda value: (type(value) is int and value >= 0) or _is_between(value, 0, 1),
+            )
+        },
     ),
     "cache": StepOption(
         "Reuse the result of an equal step that ran before, and store this one. With `ttl`, a stored result is used "

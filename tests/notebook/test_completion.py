@@ -39,7 +39,7 @@ class Known(KnownNames):
 
 OFFERS = Known({"text": "", "chunks": []})
 
-OPTIONS = "retry timeout wait_for cache always_run on"
+OPTIONS = "retry timeout wait_for limit rate on_error cache always_run on"
 QUOTED = '"csv" "gpu" "gpu-large"'
 NODES = '"ingest" "work"'
 
@@ -90,7 +90,7 @@ CELLS: dict[str, str | None] = {
     "a = parse(text) | retry(3) | t‸": "timeout",
     "a = [score(c) | ‸ for c in chunks]": OPTIONS,
     "a = parse(text) | retry(‸": "text chunks",
-    "a = parse(text) | retry(3, ‸": "backoff=",
+    "a = parse(text) | retry(3, ‸": "backoff= jitter= on=",
     "a = parse(text) | retry(3, b‸)": "backoff=",
     "a = parse(text) | cache(‸": "ttl= only= files=",
     "a = parse(text) | cache(‸)": "ttl= only= files=",

@@ -7,6 +7,7 @@ import gc
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator
+from concurrent.futures import CancelledError
 from contextlib import ExitStack
 from functools import partial
 from typing import Any
@@ -18,7 +19,7 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.node import dispatcher
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import Beat, Hello
-from mpreg_lab.testing.faults import Action, Cut, Heal, Kill, Restart
+from mpreg_lab.testing.faults import Action, Cut, Drop, Heal, Kill, Reorder, Restart
 from tests import checked_scheduler
 
 from .computing import compute, compute_async, split
@@ -27,6 +28,7 @@ from .network import SimulatedConnection
 from .player import Player
 from .promises import FlakyError, Start, broken_promises, wrong_results
 from .scenario import FAULTS_END_S, NODES, Ambush, Drain, Job, Scenario, SingleCall, StopNode, make_result
+from .service import Batch, Observer, ask, ask_async
 from .simulation import Simulation
 from .virtual_time import DeadlockError
 
@@ -86,6 +88,11 @@ class History:
         self._moments: Counter[str] = Counter()
         self._ambush: Any = None
         """The thread of the latest ambush."""
+        self._observer: Observer | None = None
+        if scenario.service is not None:
+            is_lossy = any(isinstance(action, (Drop, Reorder)) for _, action in scenario.faults)
+            self._observer = Observer(scenario.service, lambda: self._simulation.now_s, self._note, not is_lossy)
+            self._simulation.loop.on_request = self._observer.on_request
 
     def happen(self) -> History:
         """Run the scenario. Call this only once."""
@@ -100,6 +107,7 @@ class History:
             self._break(f"hangs: {error}")
         finally:
             of_programs = [text for player in self._players for text in player.broken]
+            of_programs += self._observer.broken if self._observer else []
             self.broken[:0] = [*checked_scheduler.take_violations(), *of_programs]
             for context in self._simulation.errors:
                 self._break(
@@ -129,6 +137,7 @@ class History:
             for function in (*self._functions(), *((compute, compute_async, split) if self._players else ())):
                 cluster.register(function)
             threads = [
+                *self._start_batches(cluster),
                 self._start("the faults", self._do_faults, cluster),
                 self._start("the changes of nodes", self._change_nodes, cluster),
                 self._start("register()", self._register, cluster),
@@ -154,6 +163,7 @@ class History:
             self._end_ambushes()
             self._restore_nodes(cluster)
             self._check_healed(cluster)
+            self._check_permits(cluster)
             if self._players:
                 self._check_programs(cluster)
             cluster.stop()
@@ -247,6 +257,32 @@ class History:
         player.play(client)
         client.shutdown()
 
+    def _start_batches(self, cluster: LocalCluster) -> list[Any]:
+        if self._observer is None:
+            return []
+        cluster.register(ask)
+        cluster.register(ask_async)
+        return [self._start(each.name, self._run_batch, cluster, each) for each in self._observer.service.batches]
+
+    def _run_batch(self, cluster: LocalCluster, batch: Batch) -> None:
+        assert self._observer is not None
+        self._simulation.sleep(batch.begin_s)
+        try:
+            with Client(cluster.nodes[self._observer.service.entry].url, token=_TOKEN) as client:
+                self._observer.play(client, batch)
+        except (MpregError, KeyError, CancelledError) as error:
+            self._note(f"{batch.name} ends: {error!r:.100}")
+
+    def _note_end_of(self, node: str) -> None:
+        """A new entry node does not know the steps that its predecessor has left running."""
+        if self._observer is not None and node == self._observer.service.entry:
+            self._observer.is_strict = False
+
+    def _check_permits(self, cluster: LocalCluster) -> None:
+        if self._observer is not None:
+            with Client(cluster.nodes[self._observer.service.entry].url, token=_TOKEN) as client:
+                self.broken += self._observer.check_free(client, _PATIENCE_S)
+
     def _note_call(self, event: str, tag: str) -> None:
         here = current_step()
         if event == "starts":
@@ -322,6 +358,8 @@ class History:
 
     def _do(self, cluster: LocalCluster, action: Action | StopNode) -> None:
         self._note(str(action))
+        if isinstance(action, (Kill, StopNode)):
+            self._note_end_of(action.node)
         try:
             if isinstance(action, StopNode):
                 cluster.stop_node(action.node, timeout=0)
@@ -337,6 +375,7 @@ class History:
             self._note(str(change))
             try:
                 if isinstance(change, Drain):
+                    self._note_end_of(change.node)
                     cluster.stop_node(change.node)
                     self._note(f"{change.node} has stopped")
                     self._simulation.sleep(change.for_s)

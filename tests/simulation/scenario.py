@@ -14,6 +14,7 @@ from mpreg_lab.cluster.inprocess import TransportName
 from mpreg_lab.testing.faults import CLIENT, Action, Cut, Delay, Drop, Duplicate, Heal, Kill, Reorder, Restart
 
 from .programs import Program, draw_program
+from .service import Service, draw_service
 
 __all__ = [
     "NODES",
@@ -130,6 +131,7 @@ class Scenario:
     ambushes: tuple[Ambush, ...] = ()
     changes: tuple[tuple[float, Drain | Scale], ...] = ()
     """Pauses in seconds, and the changes of the nodes after them. They make no step fail that has another node."""
+    service: Service | None = None
 
     @property
     def calm(self) -> bool:
@@ -146,6 +148,11 @@ class Scenario:
             parts = getattr(self, field)
             for i in range(len(parts)):
                 yield replace(self, **{field: parts[:i] + parts[i + 1 :]})
+        if self.service is not None:
+            yield replace(self, service=None)
+            batches = self.service.batches
+            for i in range(len(batches)):
+                yield replace(self, service=replace(self.service, batches=batches[:i] + batches[i + 1 :]))
         for i, program in enumerate(self.programs):
             for shorter in program.shorter():
                 yield replace(self, programs=(*self.programs[:i], shorter, *self.programs[i + 1 :]))
@@ -174,6 +181,7 @@ def draw_scenario(seed: int) -> Scenario:
         faults=tuple(_faults(chance, every_s=0.12 if busy else 0.5, lossy=lossy)),
         registers_s=chance.uniform(0.0, FAULTS_END_S),
         brief_s=random.Random(f"brief {seed}").choice((0.0002, 0.1, 10.0)),
+        service=draw_service(seed, sorted(NODES), lossy=lossy),
     )
     scenario = replace(scenario, changes=tuple(_changes(random.Random(f"changes {seed}"))))
     # Like single calls, futures have no timeout.

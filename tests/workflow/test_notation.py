@@ -344,7 +344,9 @@ FUNCTION = "functions cannot be defined here. Use a separate cell"
 LOOP = "loops are not allowed here. To call a function repeatedly, write name = [function(x) for x in xs]"
 MAGIC = "magics, shell commands and ? are not allowed in a workflow. Use a separate cell"
 OPTIONS = (
-    'retry(n, backoff=s), timeout(s), wait_for(s), cache(ttl=s, only=True, files=paths), always_run() or on("node")'
+    "retry(n, backoff=s, jitter=share, on=errors), timeout(s), wait_for(s), limit(n, per_node=True, key=name), "
+    "rate(n, per=s, key=name), on_error(value, max_failures=n), "
+    'cache(ttl=s, only=True, files=paths), always_run() or on("node")'
 )
 BRACKETS = "@ and | belong to the call, inside the brackets: [function(x) @ ... for x in xs]"
 OPERATOR = "only @ and | can follow the call. Put expressions with other operators in parentheses"
@@ -435,11 +437,11 @@ REFUSED = [
     ("x = f() | «retyr»(2)", "there is no option 'retyr'. Did you mean 'retry'?"),
     ("x = f() | «nice»(2)", f"there is no option 'nice'. Write {OPTIONS}"),
     ("x = f() | retry(2) | «retry(3)»", "the option 'retry' is given twice"),
-    ("x = f() | «retry()»", "expected retry(n, backoff=s)"),
-    ("x = f() | «retry(2, 3)»", "expected retry(n, backoff=s)"),
-    ("x = f() | «retry(*ones)»", "expected retry(n, backoff=s)"),
-    ("x = f() | «retry(2, wait=3)»", "expected retry(n, backoff=s)"),
-    ("x = f() | «retry(2, backoff=3, backoff=4)»", "expected retry(n, backoff=s)"),
+    ("x = f() | «retry()»", "expected retry(n, backoff=s, jitter=share, on=errors)"),
+    ("x = f() | «retry(2, 3)»", "expected retry(n, backoff=s, jitter=share, on=errors)"),
+    ("x = f() | «retry(*ones)»", "expected retry(n, backoff=s, jitter=share, on=errors)"),
+    ("x = f() | «retry(2, wait=3)»", "expected retry(n, backoff=s, jitter=share, on=errors)"),
+    ("x = f() | «retry(2, backoff=3, backoff=4)»", "expected retry(n, backoff=s, jitter=share, on=errors)"),
     ("x = f() | «timeout(2, backoff=3)»", "expected timeout(s)"),
     ("x = f() | «on()»", 'expected on("node")'),
     ("x = f() | retry(«-1»)", "step 'x': retry(n) takes a whole number, 0 or more, not -1"),

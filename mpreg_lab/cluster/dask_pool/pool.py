@@ -210,6 +210,14 @@ class DaskPool:
             if not task.calls:
                 self._end(task)
 
+    async def await_end(self, node: NodeName, run: RunId, key: int) -> bool:
+        # A worker may have claimed the call just before it was cancelled.
+        workers = [each for each in self._members.all_workers.values() if node in (POOL, each.spec.name)]
+        if self._connection is None or not workers:
+            return False
+        asked = [self._connection.call(worker.address, "await_end", run, key) for worker in workers]
+        return not any(await asyncio.gather(*asked, return_exceptions=True))
+
     async def fetch(self, node: NodeName, run: RunId, step: StepName) -> Payload:
         value = self._values.get(run, {}).get(step)
         if value is None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractContextManager
 
 from mpreg_lab.errors import RoutingError
@@ -11,7 +11,6 @@ from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.types import POOL, FunctionName, NodeName, Resource
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import DEFINE
-from mpreg_lab.workflow.scheduler import Demand
 
 
 class PoolRouter(Router):
@@ -26,7 +25,8 @@ class PoolRouter(Router):
         self._functions: Mapping[FunctionName, FunctionInfo] = {}
         self._on_named: Collection[str] = ()
         self._present: tuple[NodeName, ...] = ()
-        self._first: Demand = FunctionName(""), frozenset(), None
+        self._turn = 0
+        self._first: tuple[FunctionName, frozenset[str], NodeName | None] = FunctionName(""), frozenset(), None
         """What the first step of the chain that is being placed needs."""
 
     def update(self, member: Member) -> None:
@@ -61,12 +61,26 @@ class PoolRouter(Router):
                 return (POOL,) if step.function in self._nodes[POOL].functions else ()
             return super().capable(step)
 
-    def choose(self, step: Step, near: Collection[NodeName] = (), avoid: Collection[NodeName] = ()) -> NodeName:
+    def choose(
+        self, step: Step, near: Collection[NodeName] = (), avoid: Collection[NodeName] = (), is_full: object = None
+    ) -> NodeName:
         # A step that was accepted waits for a worker. `wait_for` limits that time if there are other workers.
         if (step.wait_for_s is not None or step.function not in self._functions) and not self.capable(step):
             raise self.explain(step)
         self._first = step.function, step.resources, step.node
         return POOL
+
+    def pin(
+        self, step: Step, near: Mapping[NodeName, int], avoid: Collection[NodeName], is_full: Callable[[NodeName], bool]
+    ) -> NodeName | None:
+        """Choose the worker here, because Dask knows no limit per worker. Without a suitable one, return the pool."""
+        self.choose(step)
+        capable = [name for name in self.capable(step) if name in self._present] or [POOL]
+        if not (free := [name for name in capable if not is_full(name)]):
+            self._refused = True
+            return None
+        self._turn += 1
+        return free[self._turn % len(free)]
 
     def can_run(self, step: Step, node: NodeName) -> bool:
         """Whether each worker that can run the step that was chosen last can run this one, too."""

@@ -362,6 +362,9 @@ class WorkerSession:
             self._functions.register(function, name=name)
         return ""
 
+    async def _on_await_end(self, run: RunId, key: int) -> None:
+        await self._executor.ended_calls(run, frozenset((key,)))
+
     async def _on_unregister(self, name: str) -> None:
         self._functions.remove(name)
 

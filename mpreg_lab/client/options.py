@@ -1,0 +1,97 @@
+"""`cluster.options(...)`: the options of steps for `submit` and `map`, apart from the arguments of the function."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import Executor
+from typing import Any
+
+from mpreg_lab.workflow.model import OPTION_DEFAULTS, Step, Workflow
+from mpreg_lab.workflow.step_options import SKIP
+
+from .blocking import hide_internal_frames
+from .futures import CallFuture
+from .mapping import Mapping as MapCalls
+from .submitter import Submitter
+
+_FIELDS = ("resources", *OPTION_DEFAULTS)
+_SHORT = {"retry": "retries", "on": "node", "per_node": "limit_per_node"} | {
+    field.removesuffix("_s"): field for field in _FIELDS if field.endswith("_s")
+}
+"""The names that the notation uses for some fields."""
+
+
+class CallOptions(Executor):
+    """An executor whose calls have options, such as a limit or retries. `options` of a cluster or client returns it.
+
+    It has no resources of its own. `shutdown` and the end of a `with` block leave the cluster running.
+    """
+
+    def __init__(self, client: Submitter, options: Mapping[str, Any], check: Callable[[], object]) -> None:
+        self._client, self._check = client, check
+        self._options = _fields(options)
+        # `map` with `return_exceptions` needs no `on_error` for `max_failures`.
+        checked = Step("options()", "function", **{"on_error": SKIP, **self._options})
+        self._options = {field: getattr(checked, field) for field in self._options}
+
+    def options(self, **options: Any) -> CallOptions:
+        """Return an executor with these options in addition."""
+        return CallOptions(self._client, self._options | _fields(options), self._check)
+
+    @hide_internal_frames
+    def submit(self, fn: str | Callable[..., Any], /, *args: Any, **kwargs: Any) -> CallFuture:
+        """Call a function without waiting for it. All keyword arguments go to the function. See Client.submit."""
+        if isinstance(fn, Workflow):
+            raise TypeError("options() are for calls of functions. In a workflow, give them to the steps")
+        self._check()
+        self._client._check_accepts_calls()
+        return self._client._submit_call(fn, args, kwargs, self._options)
+
+    @hide_internal_frames
+    def map(
+        self,
+        fn: str | Callable[..., Any],
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int = 1,
+        buffersize: int | None = None,
+        return_exceptions: bool = False,
+    ) -> Iterator[Any]:
+        """Call a function for each item, and yield the results in order. The options hold for each item.
+
+        `timeout` is that of the whole `map`: see Client.map. `chunksize` has no effect with options that concern a
+        single call, such as a rate, retries or `on_error`.
+        """
+        self._check()
+        self._client._check_accepts_calls()
+        return MapCalls(
+            self._client,
+            fn,
+            iterables,
+            timeout=timeout,
+            chunksize=chunksize,
+            buffersize=buffersize,
+            return_exceptions=return_exceptions,
+            options=self._options,
+        ).start()
+
+    def __repr__(self) -> str:
+        return f"CallOptions({', '.join(f'{name}={value!r}' for name, value in self._options.items())})"
+
+
+def _fields(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return options by the names of the fields of Step."""
+    found: dict[str, Any] = {}
+    for name, value in options.items():
+        field = _SHORT.get(name, name)
+        if field not in _FIELDS:
+            near = difflib.get_close_matches(name, [*_FIELDS, *_SHORT], 1)
+            hint = f"Did you mean {near[0]!r}?" if near else f"Its options: {', '.join(_FIELDS)}."
+            raise TypeError(f"options() has no option {name!r}. {hint} Arguments of the function belong in submit()")
+        if field in found:
+            raise TypeError(f"options() has received {field!r} twice, also as {name!r}. Remove one")
+        found[field] = value
+    if found.get("cache") is False:
+        found.setdefault("always_run", True)
+    return found

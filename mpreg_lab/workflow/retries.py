@@ -1,0 +1,83 @@
+"""Whether a failed step is retried, and when: the kinds of its exception, and the delay that the exception asks for."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import UTC, timedelta
+from typing import Any
+
+from mpreg_lab import errors
+
+from .model import Step
+from .step_options import class_name
+
+_MOST_CAUSES = 4
+_MOST_DOUBLINGS = 60
+
+
+def kinds_of(kind: type) -> tuple[str, ...]:
+    """Return the names of an exception class and of its bases."""
+    return tuple([class_name(base) for base in kind.__mro__[:-1]])
+
+
+def is_retried(step: Step, type_name: str, kinds: Sequence[str]) -> bool:
+    """Return whether `retry_on` allows a retry after an exception.
+
+    Args:
+        kinds: See `kinds_of`. Empty: it was not raised by the function, but is one of this package.
+    """
+    if step.retry_on is None:
+        return True
+    if not kinds and isinstance(ours := getattr(errors, type_name, None), type):
+        kinds = kinds_of(ours)
+    return not {type_name, *kinds, *[kind.rpartition(".")[2] for kind in kinds]}.isdisjoint(step.retry_on)
+
+
+def delay_s(step: Step, attempt: int, asked_s: float | None, chance: float) -> float:
+    """Return the time from a failed attempt to the next one. Jitter only makes it longer.
+
+    Args:
+        asked_s: The delay that the exception asks for.
+        chance: A random number from 0 to 1.
+    """
+    backoff_s = step.backoff_s * 2.0 ** min(attempt - 1, _MOST_DOUBLINGS)
+    return max(backoff_s, asked_s or 0.0) * (1 + step.jitter * chance)
+
+
+def asked_delay_s(error: BaseException, now: float) -> float | None:
+    """Return the delay that an exception or its cause asks for, in `retry_after` or in the header Retry-After.
+
+    Args:
+        now: Seconds since 1970, as the header can be a date.
+    """
+    cause: Any = error
+    for _ in range(_MOST_CAUSES):
+        for find in (
+            lambda each: each.retry_after,
+            lambda each: _header(each.headers),  # urllib, aiohttp
+            lambda each: _header(each.response.headers),  # requests, httpx, and clients that use them
+        ):
+            with suppress(Exception):  # attributes of a user's exception
+                if math.isfinite(found_s := _seconds(find(cause), now)):
+                    return max(0.0, found_s)
+        if (cause := cause.__cause__) is None:
+            break
+    return None
+
+
+def _header(headers: Any) -> Any:
+    return next(value for name, value in headers.items() if name.lower() == "retry-after")
+
+
+def _seconds(value: Any, now: float) -> float:
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    try:
+        return float(value)
+    except ValueError:
+        from email.utils import parsedate_to_datetime  # It takes milliseconds to import.
+
+        date = parsedate_to_datetime(value)
+        return (date if date.tzinfo else date.replace(tzinfo=UTC)).timestamp() - now
