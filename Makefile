@@ -146,13 +146,14 @@ lite: $(READY) $(NODE_READY)
 # Measures mpreg_lab and other projects for about 40 minutes and writes the figures into docs/measurements.md and the README.
 # `make bench LONG=1` adds workflows of 100,000 steps. Nothing else should run on the machine.
 # `make bench LOADS="shuffle pairs"` only measures these loads with large data, and prints their figures.
-# `make bench ONLY=unchanged` only runs one part: speed, memory or unchanged.
-ONLY ?= $(if $(LOADS),memory,speed memory unchanged)
+# `make bench ONLY=unchanged` only runs one part: speed, memory, unchanged or limits.
+ONLY ?= $(if $(LOADS),memory,speed memory unchanged limits)
 bench: $(READY)
-	$(if $(filter-out speed memory unchanged,$(ONLY)),$(error ONLY must be speed, memory or unchanged))
+	$(if $(filter-out speed memory unchanged limits,$(ONLY)),$(error ONLY must be speed, memory, unchanged or limits))
 	$(if $(filter speed,$(ONLY)),$(RUN) benchmarks.speed $(if $(LONG),--long))
 	$(if $(filter memory,$(ONLY)),$(RUN) benchmarks.memory $(LOADS))
 	$(if $(filter unchanged,$(ONLY)),$(RUN) benchmarks.unchanged)
+	$(if $(filter limits,$(ONLY)),$(RUN) benchmarks.limits)
 
 demo: $(READY)
 	$(VENV)/bin/mpreg-lab demo

@@ -34,6 +34,7 @@ UNSUITABLE = {
     "08_four_real_workflows",
     "10_testing_your_own_workflows",
     "11_speaking_mpreg_from_anywhere",
+    "12_batches",
 }
 """Tutorials that need processes or sockets, which do not exist in a browser."""
 FIRST = "lab/index.html?path=notebooks/00_five_nodes.ipynb"

@@ -273,6 +273,9 @@ class RunOfRows(Run):
             self._read_rows()
             self._version = None
         whole, record = self._whole, self._record
+        for position, status in enumerate(record.table.status):
+            if not status.ended:  # An input that this run no longer waits for.
+                record.table.status[position] = StepStatus.CANCELLED
         stopped = [key for key in self._own_keys if whole.record.table.status[key] is StepStatus.CANCELLED]
         self._refused = self._refused or next(filter(None, map(whole._error_of, stopped)), None)
         if stopped and self._refused is None:

@@ -43,6 +43,8 @@ def headline(record: RunRecord) -> str:
     counts = {status: record.count(status) for status in StepStatus}
     shown = (StepStatus.RUNNING, StepStatus.RETRYING, StepStatus.FAILED, StepStatus.SKIPPED, StepStatus.CANCELLED)
     rest = "".join(f", {counts[status]:,} {status}" for status in shown if counts[status])
+    for reason, count in Counter(record.table.waits_for.copy().values()).most_common(2):
+        rest += f", {count:,} waiting for {line(reason, 60)}"
     done = sum(n for status, n in counts.items() if status.succeeded)
     return f"{name}{done:,} of {len(record.steps):,} done{rest}" + ", waiting for workers" * record.waits_for_workers
 
@@ -147,6 +149,10 @@ class StepDetail(msgspec.Struct, frozen=True, omit_defaults=True):
     """The title and the text of each fact about its use of the cache."""
     changes: str = ""
     """The lines of code that have changed since it last ran."""
+    waits_for: str = ""
+    """The limit, rate or delay that the step waits for."""
+    instead: str = ""
+    """What later steps receive in place of its result."""
 
 
 class Result(msgspec.Struct, frozen=True):
@@ -255,7 +261,8 @@ def _pictures(record: RunRecord, name: str, results: Mapping[str, object]) -> li
 
 def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, object], limit: int) -> StepDetail | None:
     has_result, usage = step.name in results, usage_texts(step)
-    if not (step.failure or step.because or step.printed or step.earlier or usage or has_result or step.cache):
+    facts = step.failure, step.because, step.printed, step.earlier, usage, has_result, step.cache, step.waits_for
+    if not any(facts):
         return None
     text, failure = plain(step.printed), None
     if step.failure is not None:
@@ -272,11 +279,19 @@ def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, obje
         printed_chars=len(text) if len(text) > limit else 0,
         attempts=tuple(_attempt(record, *each) for each in attempts(step)) if step.earlier else (),
         usage=usage,
+        waits_for=line(step.waits_for),
+        instead=_instead(step),
         why=reason_of(step),
         cache=tuple([(title, clip(text, limit)) for title, text in cache_texts(step)]),
         changes=clip(changed_lines(step), limit),
         result=result_preview(results[step.name], limit) if has_result else None,
     )
+
+
+def _instead(step: StepRecord) -> str:
+    if step.fallback is None:
+        return ""
+    return "left out" if step.fallback.is_left_out else f"replaced by {line(repr(step.fallback.value), 80)}"
 
 
 def _attempt(record: RunRecord, number: int, attempt: Attempt | StepRecord) -> AttemptDetail:

@@ -30,12 +30,12 @@ def shape_of(step: Step) -> tuple[int, tuple[str, ...]]:
 
 
 def for_each_call(
-    function: Callable[..., Any], caught: Callable[[Exception], Caught], shared: int = 0
+    function: Callable[..., Any], caught: Callable[[Exception], Caught] | None = None, shared: int = 0
 ) -> Callable[..., list[Any]]:
     """Return a function that takes the arguments of a chunk, and returns the list of its results.
 
     Args:
-        caught: Converts an exception, if the chunk returns them.
+        caught: Converts an exception, if the chunk returns them. None: it is raised in any case.
         shared: The number of arguments at the beginning that each call receives.
     """
 
@@ -45,7 +45,7 @@ def for_each_call(
             try:
                 results.append(function(*first, *own))
             except Exception as error:
-                if CATCH not in kwargs:
+                if caught is None or CATCH not in kwargs:
                     raise
                 results.append(caught(error))
         return results

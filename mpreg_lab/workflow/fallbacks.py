@@ -162,7 +162,7 @@ def _check_alignment(shortened: Sequence[GoodItems], values: Sequence[Any], warn
         for other in values:
             gaps = other.gaps if type(other) is GoodItems else frozenset()
             is_list = isinstance(other, (list, tuple, range)) or (
-                isinstance(other, Sized) and getattr(other, "ndim", 0)
+                isinstance(other, Sized) and getattr(other, "shape", ()) != () and hasattr(other, "ndim")
             )
             if is_list and gaps != items.gaps and len(other) + len(gaps) == length:
                 warn(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, timedelta
 from typing import Any
@@ -15,6 +15,11 @@ from .step_options import class_name
 
 _MOST_CAUSES = 4
 _MOST_DOUBLINGS = 60
+_PLACES: tuple[Callable[[Any], Any], ...] = (
+    lambda error: error.retry_after,
+    lambda error: _header(error.headers),  # urllib, aiohttp
+    lambda error: _header(error.response.headers),  # requests, httpx, and clients that use them
+)
 
 
 def kinds_of(kind: type) -> tuple[str, ...]:
@@ -54,11 +59,7 @@ def asked_delay_s(error: BaseException, now: float) -> float | None:
     """
     cause: Any = error
     for _ in range(_MOST_CAUSES):
-        for find in (
-            lambda each: each.retry_after,
-            lambda each: _header(each.headers),  # urllib, aiohttp
-            lambda each: _header(each.response.headers),  # requests, httpx, and clients that use them
-        ):
+        for find in _PLACES:
             with suppress(Exception):  # attributes of a user's exception
                 if math.isfinite(found_s := _seconds(find(cause), now)):
                     return max(0.0, found_s)

@@ -10,6 +10,7 @@ import math
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 RAISE, SKIP = "raise", "skip"
 """The values of `on_error` that are not results."""
@@ -87,7 +88,7 @@ def _is_bool(value: object) -> bool:
 def paths_in(value: object) -> tuple[str, ...] | None:
     """Return one path or a collection of paths as strings. None if the value is something else."""
     items = value if isinstance(value, (list, tuple, set, frozenset)) else [value]
-    paths = [os.fspath(item) if isinstance(item, os.PathLike) else item for item in items]
+    paths: list[Any] = [os.fspath(item) if isinstance(item, os.PathLike) else item for item in items]
     if not all(isinstance(path, str) and path and path.isprintable() for path in paths):
         return None
     return tuple(sorted(paths))

@@ -32,10 +32,11 @@ NOT_BLOCKING: dict[type, set[str]] = {
         "map",
         "shutdown",
         "open_run",
+        "options",
         "has_run",
     },
-    DaskCluster: {"function", "per_node", "view", "submit", "map", "shutdown", "open_run", "has_run"},
-    Client: {"on", "view", "submit", "map", "shutdown", "open_run", "has_run"},
+    DaskCluster: {"function", "per_node", "view", "options", "submit", "map", "shutdown", "open_run", "has_run"},
+    Client: {"on", "view", "options", "submit", "map", "shutdown", "open_run", "has_run"},
     Run: {
         "apply",
         "cancel",

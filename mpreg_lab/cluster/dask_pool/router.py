@@ -26,7 +26,7 @@ class PoolRouter(Router):
         self._on_named: Collection[str] = ()
         self._present: tuple[NodeName, ...] = ()
         self._turn = 0
-        self._first: tuple[FunctionName, frozenset[str], NodeName | None] = FunctionName(""), frozenset(), None
+        self._first: tuple[FunctionName, frozenset[Resource], NodeName | None] = FunctionName(""), frozenset(), None
         """What the first step of the chain that is being placed needs."""
 
     def update(self, member: Member) -> None:

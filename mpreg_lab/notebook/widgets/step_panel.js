@@ -146,7 +146,7 @@ export class StepPanel {
     }
     sections.push({
       name: "facts",
-      facts: [row, detail.because, detail.fault, detail.usage, state.progress[step]],
+      facts: [row, detail.because, detail.waits_for, detail.instead, detail.fault, detail.usage, state.progress[step]],
       create: () => this.createFacts(step, detail),
     });
     if (attempts) {
@@ -169,7 +169,7 @@ export class StepPanel {
    * @param {number} index
    * @param {StepDetail} detail
    */
-  createFacts(index, { because, fault, usage }) {
+  createFacts(index, { because, fault, usage, waits_for: waitsFor, instead }) {
     const { index: relations, scene, state } = this.run;
     const step = scene.steps[index];
     const { status, node, attempts, ran_s } = state.steps;
@@ -181,6 +181,8 @@ export class StepPanel {
     };
     return createFacts([
       ["Status", because ? `${status[index]}: ${because} failed` : status[index]],
+      ["Waits for", waitsFor],
+      ["Its result", instead],
       ["Function", step.function],
       ["Needs", links(step.needs)],
       ["Needed by", links(relations.dependents[index])],
