@@ -35,8 +35,9 @@ UNSUITABLE = {
     "10_testing_your_own_workflows",
     "11_speaking_mpreg_from_anywhere",
     "12_batches",
+    "13_only_what_is_outdated",
 }
-"""Tutorials that need processes or sockets, which do not exist in a browser."""
+"""Tutorials that need processes, sockets or a store, which do not exist in a browser."""
 FIRST = "lab/index.html?path=notebooks/00_five_nodes.ipynb"
 """What the website shows first."""
 _PYTHON, _ABI = "3.14", "pyemscripten_2026_0"  # of PYODIDE
