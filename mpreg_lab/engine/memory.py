@@ -25,7 +25,7 @@ from .disk import Disk, has_disk
 from .machine import private_bytes, return_freed_memory
 
 IDLE_BYTES = 128_000_000
-"""How much of the newest idle results stays in memory."""
+"""How much of the newest idle results stays in memory. Needed results take up to three quarters of this room."""
 SMALL_BYTES = 16 << 10
 """Smaller results always stay in memory, and are not counted."""
 _BACKLOG_BYTES = 16_000_000
@@ -258,7 +258,8 @@ class Memory:
     def _update(self) -> _Entry | None:
         """Decide whether steps wait. Return the next result to write, and start the thread if there is one."""
         self._forget_released()
-        due_bytes, over_bytes = self._idle_bytes - IDLE_BYTES, 0.0
+        needed_bytes = self._held_bytes - self._idle_bytes
+        due_bytes, over_bytes = self._idle_bytes - max(IDLE_BYTES - needed_bytes, IDLE_BYTES // 4), 0.0
         if self.limit_bytes is not None:
             used_bytes = self._used_bytes()
             over_bytes = used_bytes - _SPILL_SHARE * self.limit_bytes

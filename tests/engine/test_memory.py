@@ -54,7 +54,7 @@ def open_files(folder: Path) -> int:
 
 
 def test_the_newest_idle_results_stay_in_memory(monkeypatch, tmp_path):
-    monkeypatch.setattr(module, "IDLE_BYTES", 2 * MB)
+    monkeypatch.setattr(module, "IDLE_BYTES", 3 * MB)  # The needed result takes a third of this room.
     memory, needed = Memory(folder=str(tmp_path)), Payload(block(9))
     memory.add(needed, "run")
 
