@@ -259,10 +259,10 @@ class CallFuture(Future[Any]):
         # The callbacks can refer to this future, which would then only be freed by the garbage collector.
         callbacks, self._on_end = self._on_end, []
         context, self._context = self._context, None  # It refers to the open run, if any.
+        if self._done is not None:
+            self._done.set()  # First, because a cell that a callback wakes reads this event.
         for callback in callbacks:
             callback()
-        if self._done is not None:
-            self._done.set()
         if self._done_callbacks and context is not None:  # type: ignore[attr-defined]
             # The current thread may be passing messages of a node, and a callback of the user may block.
             callback = partial(context.run, super()._invoke_callbacks)  # type: ignore[misc]
