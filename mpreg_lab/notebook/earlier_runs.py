@@ -46,7 +46,8 @@ class UsedResults:
         self, client: Client, variables: Mapping[str, object]
     ) -> tuple[list[str], dict[tuple[Run, StepName], CacheNote]]:
         """Return a line for each outdated result, and why each of their steps is outdated."""
-        texts, notes = [], {}
+        texts: list[str] = []
+        notes: dict[tuple[Run, StepName], CacheNote] = {}
         for run, keys in self._keys.items():
             steps = {key: run.record.members(run.record.known(key)) for key in keys}
             found = outdated_results(client, run, [step for members in steps.values() for step in members])

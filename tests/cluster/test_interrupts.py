@@ -11,8 +11,7 @@ from typing import Any
 
 import pytest
 
-from mpreg_lab import LocalCluster, Step, Workflow
-from mpreg_lab.client.futures import CallFuture
+from mpreg_lab import LocalCluster
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.workers import WorkerThreads
 
@@ -75,15 +74,16 @@ def test_calls_and_open_runs_end_after_an_interrupt():
 
 def test_a_call_that_has_ended_says_so_after_an_interrupt():
     with LocalCluster(1) as cluster:
-        run, calls = cluster.run(Workflow([Step("a", "echo", (1,))])), []
+        calls = []
 
         def work() -> None:
-            calls.append(CallFuture())
-            calls[-1].start(lambda: run, [])
+            calls.append(cluster.submit(abs, -1))
+            calls[-1]._ended()
+            calls[-1].cancel()
 
         interrupt_everywhere(work)
 
-        assert [call for call in calls if call.done() and not call._done.is_set()] == []
+        assert all(call._ended().wait(PATIENCE_S) for call in calls)
 
 
 def test_functions_can_be_registered_after_an_interrupt():

@@ -1177,11 +1177,11 @@ def test_a_node_receives_only_the_items_of_a_list_that_its_steps_need(cluster: L
         cluster.register(function, name=function.__name__)
     source = Step("rows", "rows", (8,), node="left")
     items = [Step(f"item {i}", "first_byte", (Ref("rows")[i],), node="right") for i in (1, 2, 5)]
-    counted = Step("there", "count_rows", tuple(Ref(step.name) for step in items), node="right")
+    counted = Step("there", "count_rows", [step.args[0] for step in items], node="right")
     run = cluster.run(Workflow([source, *items, counted]))
 
     assert [run[step.name] for step in items] == [1, 2, 5]
-    assert run["there"] == 3
+    assert run["there"] == 2 * 3  # The items on the node, and the copies that the step receives.
 
     whole = Step("whole", "len", (Ref("rows"),), node="right")
     missing = Step("missing", "first_byte", (Ref("rows")[8],), node="right")

@@ -325,7 +325,7 @@ FIRST, SECOND = DESCRIBE[:HALF], DESCRIBE[HALF:]
         ([chunk(FIRST, size_bytes=len(DESCRIBE)), chunk(SECOND, stream=8, size_bytes=len(DESCRIBE), at=HALF)], [1]),
         ([chunk(SECOND, size_bytes=len(DESCRIBE), at=HALF), chunk(FIRST, size_bytes=len(DESCRIBE))], [0]),
         ([chunk(b"x", stream=n, size_bytes=2) for n in range(66)], [64, 65]),
-        ([chunk(b"x", stream=n, size_bytes=2**30) for n in range(3)], [1, 2]),
+        ([chunk(b"x", stream=n, size_bytes=2**40) for n in range(3)], [1, 2]),
     ],
     ids=[
         "overlapping", "with a gap", "another length", "too long", "begun twice", "of another stream",

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import LocalCluster, Run, Step, Store, Workflow
 from mpreg_lab.client import stored_runs
-from mpreg_lab.cluster import local
+from mpreg_lab.cluster import base_cluster
 from mpreg_lab.errors import StoreError
 from mpreg_lab.protocol.codec import CHUNK_BYTES
 from mpreg_lab.protocol.payload import Payload
@@ -289,7 +289,7 @@ def test_flush_does_not_confirm_a_run_that_was_discarded(store, warned, monkeypa
 
 
 def test_stopping_says_that_runs_are_not_saved_yet(store, warned, monkeypatch, caplog):
-    monkeypatch.setattr(local, "_SAVE_S", 0.05)
+    monkeypatch.setattr(base_cluster, "_SAVE_S", 0.05)
     with locked(store), LocalCluster(1, store=store) as cluster:
         run = cluster.run(ECHO)
     assert "the last changes of 1 run are not in the store" in caplog.text

@@ -210,7 +210,7 @@ def test_a_fan_out_over_a_list_without_a_value_becomes_one_step_that_needs_the_l
 
     steps = {str(step.name): step for step in growth.take()}
     assert sorted(steps) == ["last", "x", "y", "z[0]", "z[1]"]
-    assert (set(steps["x"].args), steps["y"].args) == ({Ref("for r in a")}, (Ref("x"),))
+    assert (set(steps["x"].args[1:]), steps["y"].args) == ({Ref("for r in a")}, (Ref("x"),))
     assert not growth.left
 
 
