@@ -543,6 +543,10 @@ class RowRun(Run):
         table, unfinished = self._record.table, self._unfinished
         for key, payload in outcomes.items():
             if key not in unfinished:
+                # A step can fail after it has succeeded, if its result was lost and could not be computed again.
+                has_failed = table.status[key] is StepStatus.FAILED
+                if has_failed and payload is not None and table.names[key] not in self._loaded_errors:
+                    self._error_payloads.setdefault(key, payload)
                 continue
             status, row = table.status[key], self._rows.get(key)
             if status is StepStatus.FAILED:
@@ -584,9 +588,8 @@ class RowRun(Run):
     def finish(self, done: RunDone) -> None:
         """End the run with the exceptions that the entry node has sent."""
         self._stop_growing()
-        errors = {self._names[failed.step]: failed.error for failed in done.errors}
         status = self._record.table.status
-        self._take_outcomes({key: errors[key] for key in tuple(self._unfinished) if key in errors})
+        self._take_outcomes({self._names[failed.step]: failed.error for failed in done.errors})
         for key in tuple(self._unfinished):
             if not status[key].ended:  # The entry node has never received it.
                 status[key] = StepStatus.CANCELLED

@@ -565,3 +565,22 @@ def test_the_run_of_a_killed_entry_node_starts_no_more_steps(options: dict[str, 
             assert started == [1]
 
     simulate(scenario)
+
+
+def test_a_future_names_the_lost_result_that_an_earlier_call_of_its_open_run_could_still_use():
+    def scenario(simulation: Simulation) -> None:
+        with LocalCluster({"a": [], "b": []}, transport="ws", token=TOKEN) as cluster:
+            on_b = cluster.options(node="b")
+            text = on_b.submit(large)
+            assert text.exception() is None
+
+            with cluster.open_run("block"):
+                assert on_b.submit(len, text).result() == 70_000
+                cluster.kill("b")
+                simulation.sleep(10.0)
+                error = cluster.submit(len, text).exception()
+
+            assert isinstance(error, NodeLostError)
+            assert "was lost" in str(error)
+
+    simulate(scenario)
