@@ -422,7 +422,9 @@ class Session:
             active.appends[message.number] = message, held
             contact = self._contact
             if contact is not None and contact.peer.deliver(message) and not contact.peer.closed:
-                active.appends.pop(message.number, None)
+                # The node sets it aside while the run or an earlier message is on its way. It then confirms it later.
+                if active.submit is None and message.number - 1 not in active.appends:
+                    active.appends.pop(message.number, None)
             elif self._on_loop:
                 self._post_append(active, message)
             else:

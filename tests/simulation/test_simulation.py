@@ -27,3 +27,9 @@ def test_a_seed_gives_the_same_history_in_every_process():
     assert one.stdout == other.stdout
     assert "w0 is submitted" in one.stdout, one.stderr
     assert "p0 does Submit" in one.stdout
+
+
+def test_a_deleted_future_keeps_its_result_for_a_workflow_whose_steps_overtake_the_start_of_their_run():
+    found = hunt("--seed", "5064")
+
+    assert found.returncode == 0, found.stdout + found.stderr
