@@ -70,8 +70,6 @@ class MapResults(Iterator[Any]):
     def __init__(self, mapping: Mapping) -> None:
         self._mapping = mapping
         self._results = mapping.results()
-        # If it is never used, its calls continue. The garbage collector can run on any thread, and must not wait.
-        weakref.finalize(self, mapping.owner.call_soon, mapping.close).atexit = False
 
     def __iter__(self) -> Self:
         return self
@@ -127,6 +125,7 @@ class Mapping:
         self._unread: Iterator[tuple[Any, ...]] | None = None
         self._error: Exception | None = None
         """Why no more calls could be added. It is raised after the results before it."""
+        self._finalizer: weakref.finalize[..., MapResults] | None = None
         self._iterables = steady(iterables)
 
     def start(self) -> MapResults:
@@ -144,7 +143,12 @@ class Mapping:
         except BaseException:
             self.cancel()
             raise
-        return MapResults(self)
+        results = MapResults(self)
+        if self._unread is not None:
+            # If it is never used, its calls continue. The garbage collector can run on any thread, and must not wait.
+            self._finalizer = weakref.finalize(results, self.owner.call_soon, self.close)
+            self._finalizer.atexit = False
+        return results
 
     def results(self) -> Generator[Any, None, None]:
         """Yield the results in order, and print the output of their calls. At the end, cancel the remaining calls."""
@@ -175,6 +179,9 @@ class Mapping:
     def close(self) -> None:
         """Add no more calls."""
         run, self._run, self._unread = self._run, None, None
+        if self._finalizer is not None:
+            # It keeps the runs alive, and the traceback of one of their exceptions can refer to the iterator.
+            self._finalizer.detach()
         if isinstance(run, MapRun):
             run.close()
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
+import weakref
 from collections import Counter
 from collections.abc import Callable
 from typing import Any
@@ -582,5 +584,24 @@ def test_a_future_names_the_lost_result_that_an_earlier_call_of_its_open_run_cou
 
             assert isinstance(error, NodeLostError)
             assert "was lost" in str(error)
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("buffersize", [None, 1])
+def test_an_open_run_is_released_after_a_map_in_it_has_raised_an_exception(buffersize: int | None):
+    def failing_map(cluster: LocalCluster) -> weakref.ref[Any]:
+        with cluster.open_run("block") as run, pytest.raises(ValueError, match="invalid literal"):
+            list(cluster.map(int, ["x", "1", "2", "3"], buffersize=buffersize))
+        return weakref.ref(run)
+
+    def scenario(simulation: Simulation) -> None:
+        with LocalCluster({"a": []}, token=TOKEN) as cluster:
+            run = failing_map(cluster)
+            cluster.runs.clear()
+            simulation.sleep(10.0)
+            gc.collect()
+
+            assert run() is None
 
     simulate(scenario)
