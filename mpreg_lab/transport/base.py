@@ -44,7 +44,8 @@ class Connection(ABC):
     """The maximum size of a frame that is sent at once."""
 
     max_stream_bytes: int = 1 << 40
-    """The maximum size of the frames that are being sent in chunks or through shared memory."""
+    """The maximum size of the frames that are being sent in chunks or through shared memory. Clients without the token
+    may only send `max_frame_bytes`."""
 
     is_clear: Callable[[], bool] | None = None
     """Returns whether messages can be passed directly at the moment. None: always."""

@@ -110,7 +110,7 @@ class Peer:
         self._incoming: IncomingFrame | None = None
         self._outside: dict[int, tuple[IncomingFrame, int]] = {}
         """The memory and the offset of each buffer that the incoming frame leaves out."""
-        self._assembly = Assembly(connection.max_stream_bytes)
+        self._assembly = Assembly(connection.max_stream_bytes if connection.trusted else connection.max_frame_bytes)
         self._stall_check: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         self.heard_s = self._loop.time()
