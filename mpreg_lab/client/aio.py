@@ -381,6 +381,8 @@ class AsyncClient:
     async def check_accepted(self, run: Run) -> None:
         """Raise the exception of a run that has just been submitted, if the entry node has refused it."""
         try:
+            while self._session.is_unsent(run.id):  # noqa: ASYNC110  # a worker thread is about to send it
+                await asyncio.sleep(0.001)
             self._session.send_changes(run.id)
             # The node replies in order, so a refusal arrives before this reply.
             with contextlib.suppress(MpregError, TimeoutError):

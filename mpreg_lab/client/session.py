@@ -262,6 +262,10 @@ class Session:
         known = self._runs.get(run.id)
         return known is not None and known() is run
 
+    def is_unsent(self, run_id: RunId) -> bool:
+        """Whether the message that starts a run has yet to be sent."""
+        return (active := self._active.get(run_id)) is not None and active.unsent
+
     def has_id(self, run_id: RunId) -> bool:
         return run_id in self._runs
 

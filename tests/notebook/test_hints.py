@@ -63,7 +63,10 @@ def shift_tab(kernel: BlockingKernelClient, marked: str) -> str:
         ("%%mpreg_workflow\nrows = parse(text)\nb = echo(ro‸", ["rows", "rows_of"]),
         ('%%mpreg_workflow -o run\na = parse(text) @ "‸', ['csv"', 'gpu"']),
         ('%%mpreg_workflow -o run\na = parse(text) @ "csv" | on("w‸")', ["work"]),
-        ("%%mpreg_workflow\na = parse(text) | ‸", ["retry", "timeout", "wait_for", "cache", "on"]),
+        (
+            "%%mpreg_workflow\na = parse(text) | ‸",
+            ["retry", "timeout", "wait_for", "limit", "rate", "on_error", "cache", "always_run", "on"],
+        ),
         ("%%mpreg_workflow\n# pa‸", []),
         ('%%mpreg_workflow\na = parse("te‸")', []),
         ("%%mpreg_workflow --d‸\na = echo(1)", ["--detach", "--dry-run"]),
