@@ -656,7 +656,7 @@ def test_cancelling_ends_the_process_of_a_stuck_step_and_the_node_restarts(other
 
 @pytest.mark.slow
 def test_a_stopped_step_that_held_the_gil_loses_no_results_of_other_runs(other_cluster, tmp_path, monkeypatch):
-    monkeypatch.setattr(processes, "_SILENT_S", 30.0)  # The machine may be busy.
+    monkeypatch.setattr("mpreg_lab.cluster.draining._SILENT_S", 30.0)  # The machine may be busy.
     cluster = other_cluster
     cluster.register(bytes, name="make")
     cluster.register(stuck.hold_the_gil_and_sleep, name="stuck")
