@@ -853,7 +853,8 @@ def test_nodes_that_restart_are_listed(monkeypatch):
         assert "restarting" not in repr(cluster)
 
 
-def test_the_restart_of_a_node_after_a_cancelled_step_is_not_shown_as_a_fault(cluster, tmp_path):
+def test_the_restart_of_a_node_after_a_cancelled_step_is_not_shown_as_a_fault(other_cluster, tmp_path):
+    cluster = other_cluster
     cluster.register(partial(stuck.spin, tmp_path / "called"), name="stuck")
     run = cluster.submit(on("left", "stuck"))
     until((tmp_path / "called").exists)
