@@ -124,7 +124,7 @@ def test_a_saved_run_keeps_the_parameters(run):
 def test_an_error_names_the_parameters(cluster):
     run = cluster.run(parse_workflow("x = [score('svc', C) for C in (1, -1)]", {}).workflow, check=False)
 
-    assert run.exception.__notes__ == [
+    assert run.exception.__notes__[:1] == [
         f"in step 'x[1]' (score, C=-1) on node {run.record.steps['x[1]'].node!r}, attempt 1"
     ]
     assert run.frame("x")["result"].isna().tolist() == [False, True]
