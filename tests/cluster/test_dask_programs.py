@@ -122,7 +122,7 @@ def test_a_run_survives_workers_that_are_killed_retired_and_added(programs, tmp_
         programs.kill("a")
         programs.start_worker("c")
         until(lambda: "c" in cluster.nodes)
-        assert client.retire_workers(names=["b"])
+        until(lambda: client.retire_workers(names=["b"]))  # Dask refuses until the new worker has said that it runs.
         ledger.gate.touch()
 
         assert run.wait()["total"] == sum(range(16))
