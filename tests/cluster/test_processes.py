@@ -6,6 +6,7 @@ import asyncio
 import ctypes
 import gc
 import importlib
+import mmap
 import os
 import signal
 import subprocess
@@ -598,22 +599,30 @@ def test_a_node_whose_step_holds_the_gil_for_seconds_is_not_lost(cluster):
     assert run.record.faults == ()
 
 
-def hold_until_opened(fifo):
-    """A step that holds the GIL until another process opens this file."""
-    Path(fifo).with_suffix(".called").touch()
-    ctypes.PyDLL(None).open(fifo.encode(), os.O_RDONLY)
+def spin_lock(path):
+    with Path(path).open("r+b") as file:
+        return ctypes.byref(ctypes.c_int.from_buffer(mmap.mmap(file.fileno(), 0)))
+
+
+def hold_until_unlocked(path):
+    """Hold the GIL until another process releases the lock in this file. It spins: a node that sleeps would be lost."""
+    library, lock = ctypes.PyDLL(None), spin_lock(path)
+    library.pthread_spin_init(lock, 1)
+    library.pthread_spin_lock(lock)
+    Path(path).with_suffix(".called").touch()
+    library.pthread_spin_lock(lock)
 
 
 @pytest.mark.slow
 def test_a_step_that_holds_the_gil_delays_neither_new_functions_nor_the_restart_of_other_nodes(tmp_path):
-    fifo = str(tmp_path / "held")
-    os.mkfifo(fifo)
+    held = tmp_path / "held"
+    held.write_bytes(bytes(8))
     with LocalCluster(2, processes=True) as cluster:
         cluster.register(lambda: 1, name="version")
         cluster.register(time.sleep)
-        cluster.register(hold_until_opened)
+        cluster.register(hold_until_unlocked)
         first = pid(cluster, "node-2")
-        holding = cluster.submit(on("node-1", "hold_until_opened", fifo))
+        holding = cluster.submit(on("node-1", "hold_until_unlocked", held))
         until((tmp_path / "held.called").exists)
 
         cluster.register(lambda: 2, name="version")
@@ -624,7 +633,7 @@ def test_a_step_that_holds_the_gil_delays_neither_new_functions_nor_the_restart_
         assert pid(cluster, "node-2") != first
 
         assert holding.record.count(StepStatus.RUNNING) == 1
-        Path(fifo).write_text("")
+        ctypes.CDLL(None).pthread_spin_unlock(spin_lock(held))
         assert cluster.run(on("node-1", "version"))["step"] == 2
 
 
