@@ -250,7 +250,7 @@ def broken_chunk(rng: random.Random) -> Case:
         (
             Case(chunk(piece, stream=stream, size_bytes=1000, at=rng.choice((1, 500, 999, 2**40, 2**64 - 1))), ""),
             Case(chunk(piece, stream=stream, size_bytes=len(piece) - 1), ""),
-            Case(chunk(piece, stream=stream, size_bytes=rng.choice((2**40, 2**63, 2**64 - 1))), ""),
+            Case(chunk(piece, stream=stream, size_bytes=rng.choice((2**40 + 1, 2**63, 2**64 - 1))), ""),
             Case(chunk(b"", stream=stream), ""),
             Case(chunk(b"", stream=stream)[: rng.randrange(4, 24)], ""),
             Case(chunk(chunk(piece), stream=stream), ""),
