@@ -178,8 +178,10 @@ class _ShellChannel:
             self._stream.on_recv(self._usual, copy=False)
             while self._arrived:
                 self._deliver_next()
+            # At once, because the loop may already have a callback that receives the next message. The kernel only
+            # queues them here.
             for context, frames in self._held:
-                self._loop.call_soon(self._stream._run_callback, self._usual, frames, context=context)
+                context.run(self._stream._run_callback, self._usual, frames)
 
     def _receive(self, frames: Any) -> None:
         if self._type_of(frames) in _OF_WIDGETS:

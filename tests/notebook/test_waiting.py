@@ -247,6 +247,24 @@ def test_widgets_and_tasks_continue_and_queued_cells_run_afterwards_in_order(not
     assert notebook.run("print(order)") == "['click', 'cell', 0, 1, 2, 3, 4, 5]\n"
 
 
+def test_cells_keep_their_order_if_the_wait_ends_while_they_arrive(notebook: Notebook):
+    notebook.run("arrived, run = threading.Event(), cluster.submit(endless)")
+    waits = notebook.send(
+        """
+        arrived.wait(30)
+        asyncio.get_running_loop().call_soon(lambda: (run.cancel(), run._done.wait(30)))
+        run.join()
+        """
+    )
+    queued = [notebook.send(f"order.append({n})") for n in range(30)]
+
+    notebook.send("arrived.set()", notebook.subshell())
+
+    for _ in range(len([waits, *queued]) + 1):
+        assert notebook.client.get_shell_msg(timeout=WAIT_S)["content"]["status"] == "ok"
+    assert notebook.run("print(order)") == f"{list(range(30))}\n"
+
+
 @pytest.mark.parametrize("how", ["signal", "message"])
 @pytest.mark.parametrize("code", BLOCKING.values(), ids=BLOCKING)
 def test_an_interrupt_cancels_the_run_and_the_cluster_keeps_running(notebook: Notebook, code: str, how: str):
