@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import fcntl
-import os
+import getpass
 import random
 import socket
 import tempfile
 from pathlib import Path
+
+from filelock import FileLock
 
 __all__ = ["free_port"]
 
@@ -26,9 +27,8 @@ def free_port() -> int:
 
 def _next() -> int:
     """Return the next port number. All processes of the user share a file with the last one."""
-    path = Path(tempfile.gettempdir(), f"mpreg-test-port-{os.getuid()}")
-    with path.open("a+") as note:
-        fcntl.flock(note, fcntl.LOCK_EX)
+    path = Path(tempfile.gettempdir(), f"mpreg-test-port-{getpass.getuser()}")
+    with FileLock(f"{path}.lock"), path.open("a+") as note:
         note.seek(0)
         last = int(note.read() or random.SystemRandom().randrange(_FIRST, _END))
         port = last + 1 if _FIRST <= last < _END - 1 else _FIRST
