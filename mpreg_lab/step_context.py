@@ -17,7 +17,7 @@ class Reports(Protocol):
     """Receives the progress of a step.
 
     Attributes:
-        place: The NodeValues of the node, `Call.key` and `Call.submitted`. None: the step runs on no node.
+        place: The PerNodeValues of the node, `Call.key` and `Call.submitted`. None: the step runs on no node.
     """
 
     place: Any

@@ -95,21 +95,21 @@ class Entry:
 class _Held:
     """What a running step has used. `SetUp.after_s` is a time of the clock here."""
 
-    owner: NodeValues
+    owner: PerNodeValues
     entries: dict[Hashable, Entry] = field(default_factory=dict)
     set_ups: list[SetUp] = field(default_factory=list)
 
 
 holding: dict[Attempt, _Held] = {}
 """The running steps that have asked for values. Call `end_step` for each."""
-nodes_here: WeakSet[NodeValues] = WeakSet()
+nodes_here: WeakSet[PerNodeValues] = WeakSet()
 """The values of the running nodes of this process."""
 _lock = runtime.RLock()
 _readings: defaultdict[str, deque[tuple[Definition, _Submissions]]] = defaultdict(lambda: deque(maxlen=_MOST_READINGS))
 """The latest readings by the name of the function. Nodes on threads share them, as they share the variables."""
 
 
-class NodeValues:
+class PerNodeValues:
     """The values of one node. Thread-safe."""
 
     def __init__(self, *, of_node: bool = True) -> None:

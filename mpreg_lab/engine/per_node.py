@@ -21,8 +21,9 @@ from mpreg_lab.workflow.text import whole
 
 from .caller_context import awaited_in
 from .definitions import family_of
-from .node_values import POLL_S, Entry, NodeValues, Use, nodes_here
+from .node_values import POLL_S, Entry, PerNodeValues, Use, nodes_here
 from .program import program
+from .set_up_arguments import ArgumentsKey
 from .tracking import FileWatch, KeptFiles
 
 P = ParamSpec("P")
@@ -129,10 +130,10 @@ class _Request:
     ) -> None:
         self._function, self._args, self._kwargs, self._loop = function, args, kwargs, loop
         self._values, self._use = _place()
-        self._arguments: Hashable = (args, tuple(map(type, args)), tuple(sorted(kwargs.items())))
-        self._call = function if inspect.isfunction(function) else id(function), self._arguments, loop
+        given: Hashable = (args, tuple(map(type, args)), tuple(sorted(kwargs.items())))
+        self._call = function if inspect.isfunction(function) else id(function), given, loop
         try:
-            hash(self._arguments)
+            hash(given)
         except TypeError as error:
             raise FunctionError(
                 f"the arguments of {self._name}() must be hashable, as it is per_node: {error}"
@@ -147,6 +148,7 @@ class _Request:
     def claim(self) -> Iterator[tuple[Entry, bool]]:
         """Yield the entry, and whether to build its value. The block ends when the set-up has ended."""
         began_s = runtime.monotonic()
+        self._arguments = ArgumentsKey(self._function, self._args, self._kwargs)
         entry, builds = self._values.claim(self._function, self._arguments, self._use, self._loop)
         takes_time = builds or not entry.ready.is_set()
         try:
@@ -164,6 +166,7 @@ class _Request:
     def set_up(self, entry: Entry) -> Iterator[Context]:
         """Yield the context variables for a set-up. Its files and its failure are kept in the entry."""
         try:
+            self._arguments.read()
             variables = copy_context()
             variables.run(_building.set, (*_building.get(), entry))
             watch = FileWatch(entry.definition.parts, self._args, self._kwargs)
@@ -235,7 +238,7 @@ def _own_frames(frames: Any) -> Any:
     return frames
 
 
-def _place() -> tuple[NodeValues, Use | None]:
+def _place() -> tuple[PerNodeValues, Use | None]:
     """Return the values of the node that runs this code, or those of the program, and the current step."""
     if (found := place_of_step()) is not None:
         attempt, (values, key, submitted) = found
@@ -247,7 +250,7 @@ def _place() -> tuple[NodeValues, Use | None]:
 
 
 @functools.cache
-def _of_program() -> NodeValues:
-    values = NodeValues(of_node=False)
+def _of_program() -> PerNodeValues:
+    values = PerNodeValues(of_node=False)
     atexit.register(values.clear)
     return values

@@ -17,7 +17,7 @@ from msgspec.structs import force_setattr
 from mpreg_lab import runtime
 from mpreg_lab.engine.interrupt import interrupt
 from mpreg_lab.engine.memory import Memory
-from mpreg_lab.engine.node_values import NodeValues, end_step, holding, set_ups_of
+from mpreg_lab.engine.node_values import PerNodeValues, end_step, holding, set_ups_of
 from mpreg_lab.engine.output import Printed, capture, install, uninstall
 from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.protocol.messages import (
@@ -108,7 +108,7 @@ class Executor:
         self._dispatcher.workers.open()
         self._lock = self._dispatcher.lock
         self._memory = memory = memory or Memory()
-        self.node_values = NodeValues()
+        self.node_values = PerNodeValues()
         """The values of functions with `per_node`."""
         self.caller = Caller(node, self._lock, self._was_alone, cache=cache, share_values=share_values, memory=memory)
         self._jobs: dict[Job, None] = {}  # jobs that have a thread

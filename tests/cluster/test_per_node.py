@@ -144,6 +144,22 @@ def test_each_set_of_arguments_and_each_function_of_a_factory_has_its_own_value(
     assert notebook.taken() == ["load"] * 6
 
 
+def test_copies_of_an_object_as_argument_share_a_value(cluster, notebook):
+    notebook.run("""
+class Scorer:
+    def __init__(self, factor): self.factor = factor
+    @cluster.per_node
+    def model(self, size="small"):
+        note("load")
+        return self.factor
+def score(scorer): return scorer.model() + scorer.model("small") + scorer.model(size="small")
+""")
+
+    for factor in (1, 2):
+        assert values(notebook.on_each("score", notebook["Scorer"](factor))) == {3 * factor}
+        assert notebook.taken() == ["load"] * 2
+
+
 def test_a_failing_set_up_runs_once_per_node_and_again_for_later_steps(cluster, notebook, tmp_path):
     notebook.names["WEIGHTS"] = weights = tmp_path / "weights"
     notebook.run("@cluster.per_node\ndef model():\n    note('load')\n    return WEIGHTS.read_text()")
