@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections import deque
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence, Sized
 from concurrent.futures import CancelledError
 from copy import deepcopy
 from functools import partial
@@ -19,6 +19,7 @@ from mpreg_lab.protocol.payload import Payload, add_note, loaded_error
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.attributes import name_of
 from mpreg_lab.workflow.chunks import CATCH, CHUNK, Caught
+from mpreg_lab.workflow.fallbacks import FEWEST_FOR_SHARE, are_too_many
 from mpreg_lab.workflow.limits import MAX_STEPS, mapped_arguments
 from mpreg_lab.workflow.model import Group, Step, Workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION, validate
@@ -116,6 +117,13 @@ class Mapping:
             # The result of a chunk can contain exceptions, and must not be cached.
             self._options |= {"on_error": SKIP} if self._chunksize == 1 else {"on_error": SKIP, "always_run": True}
         self._buffered = None if buffersize is None else buffersize * chunksize
+        self._max_failures: float | None = None
+        """With a buffer, failures are counted here, because no run has all calls."""
+        if buffersize is not None and self._options.get("on_error", RAISE) != RAISE:
+            self._max_failures = self._options.pop("max_failures", None)
+        self._failures = 0
+        sized = [items for items in iterables if isinstance(items, Sized)] if self._max_failures else []
+        self._size = min(map(len, sized), default=None)
         self._open_run = client._open_run()
         self._run: RowRun | None = None
         self._group = StepName(self._name)
@@ -299,6 +307,12 @@ class Mapping:
         if error is None:
             error = CancelledError(f"step {table.names[key]!r} was cancelled, or a call whose result it needs")
         run._received(error)
+        if fallback is not None and table.status[key] is StepStatus.FAILED:
+            self._failures += 1
+            if are_too_many(self._failures, self._size or max(self._count, FEWEST_FOR_SHARE), self._max_failures):
+                add_note(error, f"more calls have failed than max_failures={self._max_failures:g} allows")
+                self.cancel_and_wait()
+                raise run._as_it_came(error)
         if self._returns_exceptions and (
             fallback is not None or (table.status[key] is StepStatus.SKIPPED and step.max_failures is None)
         ):

@@ -8,7 +8,7 @@ from concurrent.futures import Executor
 from typing import Any
 
 from mpreg_lab.workflow.model import OPTION_DEFAULTS, Step, Workflow
-from mpreg_lab.workflow.step_options import SKIP
+from mpreg_lab.workflow.step_options import SKIP, exceptions_in
 
 from .blocking import hide_internal_frames
 from .futures import CallFuture
@@ -85,6 +85,8 @@ def _fields(options: Mapping[str, Any]) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for name, value in options.items():
         field = _SHORT.get(name, name)
+        if name == "on" and not isinstance(value, str) and exceptions_in(value):
+            raise TypeError("in options(), `on` names a node. For the exceptions to retry, write retry_on=...")
         if field not in _FIELDS:
             near = difflib.get_close_matches(name, [*_FIELDS, *_SHORT], 1)
             hint = f"Did you mean {near[0]!r}?" if near else f"Its options: {', '.join(_FIELDS)}."

@@ -18,7 +18,7 @@ from mpreg_lab import runtime
 from mpreg_lab.errors import UnknownFunctionError
 from mpreg_lab.step_context import enter_step, leave_step
 from mpreg_lab.types import NodeName, RunId, StepName
-from mpreg_lab.workflow.fallbacks import fallbacks_for, with_fallbacks
+from mpreg_lab.workflow.fallbacks import ShortenedLists, fallbacks_for, with_fallbacks
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION, did_you_mean, validate
 from mpreg_lab.workflow.record import RunRecord
@@ -78,6 +78,7 @@ class InlineRun:
         self.record = scheduler.record
         self._id = RunId(runtime.token_hex(8))
         self._scheduler = scheduler
+        self._shortened = ShortenedLists(scheduler.record.table)
         self._functions = functions
         self._todo: deque[Execute] = deque()
         self._aborted: set[tuple[int, int]] = set()
@@ -132,9 +133,10 @@ class InlineRun:
         enter_step(self._id, step.name, piece.attempt, HERE)
         try:
             function = self._functions[step.function]
-            if fallbacks := fallbacks_for(self.record.table, self._scheduler.plan.needs[piece.key]):
+            shortened = self._shortened.before(piece.key) if self.record.table.fallback else ()
+            if (fallbacks := fallbacks_for(self.record.table, self._scheduler.plan.needs[piece.key])) or shortened:
                 given = None if step.function == SENT_FUNCTION else function
-                called, args, kwargs = with_fallbacks(given, step.args, step.kwargs, fallbacks)
+                called, args, kwargs = with_fallbacks(given, step.args, step.kwargs, fallbacks, shortened=shortened)
                 function = function if called is None else called
                 piece = replace(piece, step=replace(step, args=args, kwargs=kwargs))
             wait = None if step.timeout_s is None else partial(self._until_aborted, piece)

@@ -27,7 +27,8 @@ from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_seriali
 from mpreg_lab.protocol.sizes import SCALARS
 from mpreg_lab.step_context import enter_step
 from mpreg_lab.types import NodeName, RunId, StepName
-from mpreg_lab.workflow.fallbacks import with_fallbacks
+from mpreg_lab.workflow.chunks import WithCaught
+from mpreg_lab.workflow.fallbacks import aligns, check_lengths, with_fallbacks
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 from mpreg_lab.workflow.retries import asked_delay_s, kinds_of
@@ -116,14 +117,16 @@ class Caller:
                 raise _missing_function(call)
             enter_step(job.run, call.step, call.attempt, self._node, printed)
             variables = self._enter(job, call, printed)
-            if call.fallbacks:
+            if call.fallbacks or call.shortened:
                 function, call = _with_fallbacks(function, call, printed)
             cached = None if call.caching is None else self._cached_call(job, call, function)
             if cached is not None and (found := cached.find_now()) is not None:
                 return self._cached(job, call, found, began_s, cached)
             value = invoke(
                 function,
-                self._arguments(job, call) if cached is None else cached.watch(self._arguments(job, call), variables),
+                self._arguments(job, call, printed)
+                if cached is None
+                else cached.watch(self._arguments(job, call, printed), variables),
                 job.run,
                 call.step,
                 variables,
@@ -150,14 +153,16 @@ class Caller:
         cached = None
         try:
             variables = self._enter(job, call, printed)
-            if call.fallbacks:
+            if call.fallbacks or call.shortened:
                 function, call = _with_fallbacks(function, call, printed)
             cached = None if call.caching is None else self._cached_call(job, call, function)
             if cached is not None and (found := await cached.find()) is not None:
                 return self._cached(job, call, found, began_s, cached)
             value = await invoke_async(
                 function,
-                self._arguments(job, call) if cached is None else cached.watch(self._arguments(job, call), variables),
+                self._arguments(job, call, printed)
+                if cached is None
+                else cached.watch(self._arguments(job, call, printed), variables),
                 job.run,
                 call.step,
                 variables=variables,
@@ -215,7 +220,7 @@ class Caller:
             call.key, call.attempt, waited_s, found_s, 0.0, value, cached=True, usage=usage, lookup=cached.lookup()
         )
 
-    def _arguments(self, job: Job, call: Call) -> Arguments:
+    def _arguments(self, job: Job, call: Call, printed: Printed) -> Arguments:
         results: Mapping[StepName, Payload] | None = job.values if call.refers else None
         if self._memory.has_large and results is not None:
             results = Inputs(
@@ -224,6 +229,8 @@ class Caller:
         arguments = call.arguments.arguments(results, self._share_values)
         if call.discards:
             self._discard_inputs(job, call)
+        if call.shortened:
+            check_lengths((*arguments[0], *arguments[1].values()), call.shortened, printed.write)
         return arguments
 
     def _discard_inputs(self, job: Job, call: Call) -> None:
@@ -239,6 +246,9 @@ class Caller:
             end_child(None)
         ran_s = runtime.monotonic() - began_s
         usage = None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s)
+        if type(value) is WithCaught:
+            usage = usage or Usage()
+            usage.failed_calls, value = value.failed_calls, list(value)
         payload: Payload | None
         payload = result = Payload(value)
         try:
@@ -305,8 +315,9 @@ def _with_fallbacks(function: Function, call: Call, printed: Printed) -> tuple[F
     """Return a call whose arguments no longer refer to steps that have failed."""
     args, kwargs = call.arguments.value()
     given = None if call.function == SENT_FUNCTION else function
-    called, args, kwargs = with_fallbacks(given, args, kwargs, call.fallbacks or {}, printed.write)
-    return function if called is None else called, replace(call, arguments=Payload((args, kwargs)))
+    called, args, kwargs = with_fallbacks(given, args, kwargs, call.fallbacks or {}, printed.write, call.shortened)
+    shortened = () if aligns(called, args) else call.shortened
+    return function if called is None else called, replace(call, arguments=Payload((args, kwargs)), shortened=shortened)
 
 
 def attempt_of(run: RunId, call: Call) -> tuple[RunId, int, int]:

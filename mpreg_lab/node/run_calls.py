@@ -29,7 +29,7 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
-from mpreg_lab.workflow.fallbacks import fallbacks_for
+from mpreg_lab.workflow.fallbacks import Shortened, ShortenedLists, fallbacks_for
 from mpreg_lab.workflow.model import Step, references
 from mpreg_lab.workflow.scheduler import (
     Abort,
@@ -75,6 +75,7 @@ class RunCalls:
         self.id = submit.u
         self._scheduler, self._rows, self._results = scheduler, scheduler.rows, scheduler.results
         self._fallbacks = scheduler.record.table.fallback
+        self._shortened: ShortenedLists | None = None
         self._values = values
         self._sender = sender
         self._history = history
@@ -195,7 +196,12 @@ class RunCalls:
             fetches,
             len(self._arguments) if self._is_open else 0,
             (self._fallbacks and fallbacks_for(self._scheduler.record.table, self._rows.needs[key])) or None,
+            self._shortened_before(key) if self._fallbacks else (),
         )
+
+    def _shortened_before(self, key: int) -> Shortened:
+        self._shortened = self._shortened or ShortenedLists(self._scheduler.record.table)
+        return self._shortened.before(key)
 
     def _caching(self, key: int, step: Step) -> Caching | None:
         scheduler = self._scheduler

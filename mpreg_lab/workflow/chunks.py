@@ -22,6 +22,15 @@ class Caught:
     buffers: tuple[bytes, ...]
 
 
+class WithCaught(list[Any]):
+    """The results of a chunk in which calls have failed."""
+
+    @property
+    def failed_calls(self) -> int:
+        """The number of these calls."""
+        return sum(type(result) is Caught for result in self)
+
+
 def shape_of(step: Step) -> tuple[int, tuple[str, ...]]:
     """Return the number of positional arguments that the function of a step receives, and the keywords."""
     if not step.kwargs:
@@ -40,14 +49,15 @@ def for_each_call(
     """
 
     def chunk(*args: Any, **kwargs: int) -> list[Any]:
-        results, first = [], args[:shared]
+        results: list[Any] = []
+        first = args[:shared]
         for own in _calls(args[shared:], kwargs[CHUNK]):
             try:
                 results.append(function(*first, *own))
             except Exception as error:
                 if caught is None or CATCH not in kwargs:
                     raise
-                results.append(caught(error))
+                results = _with(results, caught(error))
         return results
 
     return chunk
@@ -57,15 +67,20 @@ async def await_each_call(
     function: Callable[..., Any], caught: Callable[[Exception], Caught], *args: Any, **kwargs: int
 ) -> list[Any]:
     """Return the results of a chunk of an async function."""
-    results = []
+    results: list[Any] = []
     for own in _calls(args, kwargs[CHUNK]):
         try:
             results.append(await function(*own))
         except Exception as error:
             if CATCH not in kwargs:
                 raise
-            results.append(caught(error))
+            results = _with(results, caught(error))
     return results
+
+
+def _with(results: list[Any], caught: Caught) -> list[Any]:
+    results.append(caught)
+    return results if type(results) is WithCaught else WithCaught(results)
 
 
 def _calls(args: Sequence[Any], width: int) -> Iterator[tuple[Any, ...]]:

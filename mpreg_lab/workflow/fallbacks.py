@@ -5,10 +5,11 @@ A tolerated step counts as failed and has no result. Its row has a `Fallback`, w
 
 from __future__ import annotations
 
+import operator
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from functools import partial
-from itertools import count
+from itertools import count, islice
 from types import FunctionType
 from typing import Any
 
@@ -21,6 +22,11 @@ from .record import LEFT_OUT, Fallback, StepTable
 from .step_options import RAISE, SKIP
 
 _GAP: Any = object()
+FEWEST_FOR_SHARE = 100
+"""While a batch can grow, a share in `max_failures` is taken of at least this many steps."""
+
+Shortened = tuple[tuple[int, int], ...]
+"""For each list from which results were left out: its whole length, and the number of results that remain."""
 
 
 class LeftOutError(Exception):
@@ -40,7 +46,7 @@ class Batches:
         self._failures = Counter[tuple[bool, str]]()
         self._stopped: set[tuple[bool, str]] = set()
 
-    def failed(self, key: int) -> tuple[Fallback | None, Sequence[int]]:
+    def failed(self, key: int, *, is_open: bool) -> tuple[Fallback | None, Sequence[int]]:
         """Count the failure of a step. Return its fallback if it is tolerated, and the steps that must not start."""
         step = self._steps[key]
         if step.on_error == RAISE:
@@ -48,22 +54,24 @@ class Batches:
         if step.max_failures is not None:
             for other in range(self._known, len(self._steps)):
                 if self._steps[other].max_failures is not None:
-                    self._members.setdefault(self._batch(other), []).append(other)
-            self._known, batch = len(self._steps), self._batch(key)
+                    self._members.setdefault(_batch_of(self._table, other), []).append(other)
+            self._known, batch = len(self._steps), _batch_of(self._table, key)
             self._failures[batch] += 1
-            if batch in self._stopped or are_too_many(self._failures[batch], len(self._members[batch]), step):
+            size = max(len(self._members[batch]), FEWEST_FOR_SHARE if is_open and not batch[0] else 0)
+            if batch in self._stopped or are_too_many(self._failures[batch], size, step.max_failures):
                 self._stopped.add(batch)
                 return None, self._members[batch]
         return LEFT_OUT if step.on_error == SKIP else Fallback(step.on_error), ()
 
-    def _batch(self, key: int) -> tuple[bool, str]:
-        name = self._steps[key].name
-        return (True, name.rpartition("[")[0]) if name.endswith("]") else (False, self._table.functions[key])
+
+def _batch_of(table: StepTable, key: int) -> tuple[bool, str]:
+    """Return whether a step is in a fan-out, and the name of that or of its function."""
+    name = table.names[key]
+    return (True, name.rpartition("[")[0]) if name.endswith("]") else (False, table.functions[key])
 
 
-def are_too_many(failures: int, size: int, step: Step) -> bool:
+def are_too_many(failures: int, size: int, most: float | None) -> bool:
     """Return whether so many failures exceed `max_failures` in a batch of this size."""
-    most = step.max_failures
     return most is not None and failures > (most if most >= 1 else most * size + 1e-9)
 
 
@@ -72,12 +80,34 @@ def fallbacks_for(table: StepTable, needs: Iterable[int]) -> dict[StepName, Fall
     return {table.names[need]: table.fallback[need] for need in needs if need in table.fallback}
 
 
+class ShortenedLists:
+    """Knows which steps of a run depend, through other steps, on lists from which results were left out."""
+
+    def __init__(self, table: StepTable) -> None:
+        self._table = table
+        self._known: dict[int, Shortened] = {}
+
+    def before(self, key: int) -> Shortened:
+        """Return the lists that the inputs of a step were computed from. Call it for each step that is sent."""
+        table, known = self._table, self._known
+        needs = table.needs[key]
+        inherited = {each for need in needs if need not in table.fallback for each in known.get(need, ())}
+        own = set()
+        if gone := [need for need in needs if need in table.fallback and table.fallback[need].is_left_out]:
+            sizes, gaps = (Counter(_batch_of(table, need) for need in keys) for keys in (needs, gone))
+            own = {(sizes[batch], sizes[batch] - n) for batch, n in gaps.items() if n < sizes[batch]}
+        if inherited or own:
+            known[key] = tuple(sorted(inherited | own))
+        return tuple(sorted(inherited))
+
+
 def with_fallbacks(
     function: Any,
     args: Sequence[Any],
     kwargs: Mapping[str, Any],
     fallbacks: Mapping[StepName, Fallback],
     warn: Callable[[str], object] = lambda _: None,
+    shortened: Shortened = (),
 ) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
     """Return the function and the arguments of a step without references to tolerated steps.
 
@@ -87,6 +117,7 @@ def with_fallbacks(
     Args:
         function: None: it is the first argument.
         warn: Receives a text if the positions in a list no longer match those in another argument.
+        shortened: See `ShortenedLists.before`.
 
     Raises:
         LeftOutError: If such a result is an argument itself.
@@ -110,11 +141,17 @@ def with_fallbacks(
             raise LeftOutError(left_out[-1])
         values.append(value)
     callee = values[0] if function is None else function
-    if _aligning(callee) is not callee or (isinstance(callee, FunctionType) and is_expression(callee.__code__)):
-        # An expression has a parameter for each name in it.
-        function, values = _aligning(function), list(map(_aligning, values))
-    elif shortened := [value for value in values if type(value) is GoodItems]:
-        _check_alignment(shortened, values, warn)
+    lists = [value for value in values if type(value) is GoodItems]
+    aligning = partial(_aligning, tuple(sorted({*shortened, *(each.lengths for each in lists)})))
+    if aligning(callee) is not callee:
+        function, values = aligning(function), list(map(aligning, values))
+    elif isinstance(callee, FunctionType) and is_expression(callee.__code__):
+        # An expression has a parameter for each name in it. Its name is its text.
+        given, values = values, list(map(aligning, values))
+        if "[" in callee.__name__ and all(map(operator.is_, given, values)):
+            _check_alignment(lists, values, warn)
+    elif lists:
+        _check_alignment(lists, values, warn)
         values = [list(value) if type(value) is GoodItems else value for value in values]
     return function, tuple(values[: len(args)]), dict(zip(kwargs, values[len(args) :], strict=True))
 
@@ -127,6 +164,11 @@ class GoodItems(list[Any]):
     """
 
     gaps: frozenset[int] = frozenset()
+
+    @property
+    def lengths(self) -> tuple[int, int]:
+        """Its length with the gaps, and without them."""
+        return len(self) + len(self.gaps), len(self)
 
 
 def _without_gaps(value: Any, *, is_argument: bool = False) -> Any:
@@ -156,40 +198,82 @@ def _without_gaps(value: Any, *, is_argument: bool = False) -> Any:
     return items if isinstance(value, list) else getattr(value, "_make", type(value))(items)
 
 
-def _check_alignment(shortened: Sequence[GoodItems], values: Sequence[Any], warn: Callable[[str], object]) -> None:
-    for items in shortened:
-        length = len(items) + len(items.gaps)
-        for other in values:
+def _check_alignment(lists: Sequence[GoodItems], values: Sequence[Any], warn: Callable[[str], object]) -> None:
+    for items in lists:
+        for other in filter(_has_positions, values):
             gaps = other.gaps if type(other) is GoodItems else frozenset()
-            is_list = isinstance(other, (list, tuple, range)) or (
-                isinstance(other, Sized) and getattr(other, "shape", ()) != () and hasattr(other, "ndim")
-            )
-            if is_list and gaps != items.gaps and len(other) + len(gaps) == length:
-                warn(
-                    f"{len(items.gaps):,} of {length:,} results were left out of a list, so its positions differ from "
-                    "those of another argument. Pass pairs, such as list(zip(items, results)), or use on_error(None)\n"
-                )
+            if gaps != items.gaps and len(other) + len(gaps) == items.lengths[0]:
+                warn(f"{_misaligned(*items.lengths)}\n")
                 return
 
 
-def _aligning(value: Any) -> Any:
+def aligns(function: Any, args: Sequence[Any]) -> bool:
+    """Return whether a call from `with_fallbacks` pairs its lists itself."""
+    return any(type(each) is partial and each.func is _aligned_zip for each in (function, *args))
+
+
+def check_lengths(values: Iterable[Any], shortened: Shortened, warn: Callable[[str], object]) -> None:
+    """Warn if one argument of a step has an item for each step of a fan-out, and another one for each good result."""
+    found = {len(value) for value in values if _has_positions(value)}
+    if lengths := next((each for each in shortened if found.issuperset(each)), None):
+        warn(f"{_misaligned(*lengths)}\n")
+
+
+def _has_positions(value: Any) -> bool:
+    return isinstance(value, (list, tuple, range)) or (
+        isinstance(value, Sized) and hasattr(value, "ndim") and bool(getattr(value, "shape", ()))
+    )
+
+
+def _misaligned(whole: int, good: int) -> str:
+    return (
+        f"{whole - good:,} of {whole:,} results were left out of a list, so its positions differ from those of another "
+        "argument. Pair the results first, with list(zip(items, results)), or use on_error(None)"
+    )
+
+
+def _aligning(shortened: Shortened, value: Any) -> Any:
     """Return the replacement for `zip` or `enumerate`, and any other value as it is."""
     function = value
     while type(function) is partial and not function.args and not function.keywords:
         function = function.func
-    return _aligned_zip if function is zip else _aligned_enumerate if function is enumerate else value
+    if function is zip:
+        return partial(_aligned_zip, shortened)
+    return _aligned_enumerate if function is enumerate else value
 
 
-def _with_gaps(items: Iterable[Any]) -> Iterable[Any]:
-    if type(items) is not GoodItems:
+def _with_gaps(items: Iterable[Any], like: Any = None) -> Iterable[Any]:
+    """Return the items with their gaps, or with those of another list of the same length."""
+    like = items if type(items) is GoodItems else like
+    if like is None:
         return items
     good = iter(items)
-    return [_GAP if position in items.gaps else next(good) for position in range(len(items) + len(items.gaps))]
+    return [_GAP if position in like.gaps else next(good) for position in range(like.lengths[0])]
 
 
-def _aligned_zip(*iterables: Iterable[Any], strict: bool = False) -> Iterator[tuple[Any, ...]]:
-    """Like `zip`, but leave out the partners of the results that were left out."""
-    return _aligned(zip(*map(_with_gaps, iterables), strict=strict))
+def _aligned_zip(shortened: Shortened, /, *iterables: Any, strict: bool = False) -> Iterator[tuple[Any, ...]]:
+    """Like `zip`, but leave out the partners of the results that were left out.
+
+    Raises:
+        ValueError: If it is unknown which items belong together.
+    """
+    lists = [each for each in iterables if type(each) is GoodItems]
+    if not lists:
+        found = {len(each) for each in iterables if isinstance(each, Sized)}
+        if lengths := next((each for each in shortened if found.issuperset(each)), None):
+            raise ValueError(f"zip(): {_misaligned(*lengths)}")
+        return zip(*iterables, strict=strict)
+    first, columns = lists[0], []
+    whole, good = first.lengths
+    for items in iterables:
+        column = items if isinstance(items, Sized) else list(islice(items, whole + 1))
+        if type(column) is GoodItems or len(column) >= whole:
+            columns.append(_with_gaps(column))
+        elif len(column) == good and all(each.gaps == first.gaps for each in lists):
+            columns.append(_with_gaps(column, first))  # It was computed from the good results.
+        else:
+            raise ValueError(f"zip(): {_misaligned(whole, good)}")
+    return _aligned(zip(*columns, strict=strict))
 
 
 def _aligned_enumerate(iterable: Iterable[Any], start: int = 0) -> Iterator[tuple[Any, ...]]:

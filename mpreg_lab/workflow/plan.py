@@ -451,10 +451,10 @@ class Reuse(msgspec.Struct, frozen=True):
 def kept_steps(plan: Plan, steps: Mapping[StepName, StepRecord], again: Collection[StepName]) -> tuple[StepName, ...]:
     """Return the steps that succeeded in an earlier run, except those in `again` and all steps that depend on them.
 
-    Steps that have used the fallback of a failed step are not kept either.
+    Steps that have used the fallback of a failed step are not kept either, nor are chunks with failed calls.
     """
     below = {plan.keys[name] for name in again}
-    below.update([key for name, key in plan.keys.items() if steps[name].fallback is not None])
+    below.update([key for name, key in plan.keys.items() if steps[name].fallback or steps[name].usage.failed_calls])
     for key in plan.order:
         if not below.isdisjoint(plan.needs[key]):
             below.add(key)

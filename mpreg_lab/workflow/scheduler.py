@@ -1076,7 +1076,7 @@ class RunScheduler:
     def _fail(self, key: int, error: object, failure: Failure, now_s: float) -> None:
         """Record the final failure of a step. If too many steps of its batch have failed, skip the rest."""
         self._batches = self._batches or Batches(self._steps, self._table)
-        fallback, batch = self._batches.failed(key)
+        fallback, batch = self._batches.failed(key, is_open=self.is_open)
         self._fail_with(fallback, key, error, failure, now_s)
         status = self._table.status
         unsent = [other for other in batch if not status[other].ended and not self._is_sent[other]]

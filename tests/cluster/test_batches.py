@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import itertools
+import textwrap
 import threading
 import urllib.request
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -43,7 +46,11 @@ def same(value):
     return value
 
 
-FUNCTIONS = (fetch, tenfold, tenfold_async, fail_at_first, same)
+def together(items, results):
+    return len(items), len(results)
+
+
+FUNCTIONS = (fetch, tenfold, tenfold_async, fail_at_first, same, together)
 
 
 @pytest.fixture(scope="module", params=["threads", "processes", pytest.param("dask", marks=pytest.mark.dask)])
@@ -192,6 +199,30 @@ total = sum(ys) + 1
     assert run.frame("ys").dropna(subset="result").set_index("x")["result"].to_dict() == good
 
 
+def test_lists_made_from_the_good_items_are_never_paired_wrongly_without_a_message(cluster):
+    text = """
+        ys = [tenfold(x) | on_error("skip") for x in xs]
+        copy = same(ys)
+        triples = list(zip(xs, ys, copy))
+        mirrored = list(zip(ys, reversed(ys)))
+        share = len(ys) / len(xs)
+        best = xs[ys.index(max(ys))]
+        both = together(xs, copy)
+        through_a_step = zip(xs, copy)
+        in_an_expression = {x: y for x, y in zip(xs, [y + 1 for y in ys])}
+        neighbours = zip(ys, ys[1:])
+    """
+    run = cluster.run(cell(textwrap.dedent(text)), check=False)
+
+    good = [x for x in range(7) if x not in BAD]
+    assert run["triples"] == [(x, 10 * x, 10 * x) for x in good]
+    assert run["mirrored"] == [(10 * x, 10 * y) for x, y in zip(good, reversed(good), strict=True)]
+    warned = {name for name, step in run.record.steps.items() if "2 of 7 results were left out" in step.printed}
+    assert warned == {"best", "both"}
+    refused = {name for name, error in run.errors.items() if "2 of 7 results were left out" in str(error)}
+    assert refused == {"through_a_step", "in_an_expression", "neighbours"}
+
+
 def test_a_fan_out_over_a_result_skips_items_too(cluster):
     run = cluster.run(
         cell('items = same(xs)\nys = [tenfold(x) | on_error("skip") for x in items]\nall = same(ys)\nall, ys')
@@ -247,6 +278,37 @@ def test_map_returns_exceptions_in_place_of_results(cluster):
 
         assert [repr(each) for each in found[1:3]] == ["10", "ValueError('bad 2')"], sizes
         assert [x for x, each in enumerate(found) if each != 10 * x] == list(BAD), sizes
+        assert cluster.runs[-1].wait().partial, sizes
+    assert list(cluster.map(tenfold, range(2), return_exceptions=True, chunksize=2)) == [0, 10]
+    assert not cluster.runs[-1].wait().partial
+
+
+def test_chunks_with_exceptions_run_again_as_failed_items(cluster, tmp_path):
+    paths = [tmp_path / name for name in "abcd"]
+    for path in paths[:3]:
+        path.write_text(path.name)
+    results = cluster.map(Path.read_text, paths, chunksize=2, return_exceptions=True)
+    run = cluster.runs[-1].wait()
+    paths[3].write_text("d")
+    again = run.rerun(from_failed=True)
+
+    assert [step.status for step in again.record.steps.values()] == [StepStatus.REUSED, StepStatus.DONE]
+    assert (run.partial, again.partial, again["read_text[1]"]) == (True, False, ["c", "d"])
+    results.close()
+
+
+def test_a_share_of_failures_is_not_taken_of_the_few_calls_that_have_been_submitted(cluster):
+    tolerant = cluster.options(on_error=None, max_failures=0.05)
+    first_is_bad = ["bad", *["1"] * 19]
+
+    assert tolerant.submit(int, "bad").result() is None
+    for items in (first_is_bad, iter(first_is_bad)):
+        assert list(tolerant.map(int, items, buffersize=2)) == [None, *[1] * 19]
+    for items, allowed in ((["bad"] * 40, 2), (itertools.repeat("bad"), 5)):
+        results = tolerant.map(int, items, buffersize=2)
+        assert list(itertools.islice(results, allowed)) == [None] * allowed
+        with pytest.raises(ValueError, match=r"max_failures=0\.05"):
+            next(results)
 
 
 def test_map_and_futures_replace_or_skip_failed_items(cluster):
