@@ -193,12 +193,15 @@ def _check_regularly(connection: socket.socket) -> None:
     TCP_USER_TIMEOUT also ends a connection whose peer does not read, as a busy node. This machine cannot disappear, so
     its own connections have no such limit.
     """
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    options = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)]
     for name, value in _CHECKS.items():
         if name == "TCP_USER_TIMEOUT" and _is_local(connection):
             continue
         if (option := getattr(socket, name, None)) is not None:  # Each system has only some of them.
-            connection.setsockopt(socket.IPPROTO_TCP, option, value)
+            options.append((socket.IPPROTO_TCP, option, value))
+    for level, option, value in options:
+        with contextlib.suppress(OSError):  # The system does not support it, or the connection has ended.
+            connection.setsockopt(level, option, value)
 
 
 class Listener:

@@ -305,6 +305,22 @@ async def test_the_operating_system_checks_quiet_connections():
     await listener.close()
 
 
+async def test_a_connection_works_if_the_system_rejects_an_option_for_these_checks(monkeypatch):
+    monkeypatch.setattr(socket, "TCP_KEEPINTVL", 9999, raising=False)
+    accepted: asyncio.Queue[Connection] = asyncio.Queue()
+    listener = transport.listen("ws://127.0.0.1:0", accepted.put_nowait)
+    ends = await transport.connect(listener.url), await accepted.get()
+    frames: asyncio.Queue[object] = asyncio.Queue()
+    ends[1].receive(frames.put_nowait, lambda _: None)
+
+    ends[0].send(b"hello")
+
+    assert await frames.get() == b"hello"
+    for end in ends:
+        await end.close()
+    await listener.close()
+
+
 async def test_frames_for_a_broken_socket_are_dropped_without_warnings(caplog):
     accepted: asyncio.Queue[Connection] = asyncio.Queue()
     listener = transport.listen("ws://127.0.0.1:0", accepted.put_nowait, token=TOKEN)
