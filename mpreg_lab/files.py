@@ -109,8 +109,8 @@ def decode(data: str | bytes) -> str:
 
 
 def write_text(path: AnyPath, text: str) -> None:
-    """Write a text as UTF-8. Lone surrogates are written as their codes."""
-    user_path(path).write_text(text, encoding="utf-8", errors="backslashreplace")
+    """Write a text as UTF-8, with the same line ends on all systems. Lone surrogates are written as their codes."""
+    user_path(path).write_text(text, encoding="utf-8", errors="backslashreplace", newline="")
 
 
 def _too_large(limit_bytes: int, path: AnyPath) -> OSError:

@@ -19,9 +19,11 @@ _DRAWN = {
     **dict.fromkeys("▍▎▏│‖", "|"),
     **dict.fromkeys("▁▂▃▄", "_"),
     **dict(zip("○◔▶↻✓≡◆✕⇥⊘─←→…\N{MULTIPLICATION SIGN}", "oo>r+=*x-/-<>~x", strict=True)),
+    **dict(zip("≠◷↯⇄△²", "!t!~^2", strict=True)),
     "\N{MICRO SIGN}": "u",
 }
 """Replacements for the symbols of text views. Each is one character, so that columns stay aligned."""
+_SYMBOLS = re.compile("[\u2016\u2190-\u27ff]|(?<=\\d )\N{MICRO SIGN}(?=s\\b)")
 _NOT_ASCII = re.compile("[^ -~]")
 
 
@@ -40,6 +42,17 @@ def write(text: str, stream: TextIO | None = None) -> None:
     if stream is not None:  # Programs without a console have none.
         encoding = _encoding(stream)
         stream.write(text if text.isascii() else text.encode(encoding, _ERRORS).decode(encoding))
+
+
+def readable(view: str) -> str:
+    """Return a text view for standard output. Unless that has a Unicode encoding, its symbols become ASCII.
+
+    This includes symbols that the encoding has. On Windows, the reader of a pipe often assumes another code page.
+    """
+    encoding = _encoding(sys.stdout)
+    if view.isascii() or codecs.lookup(encoding).name.startswith("utf"):
+        return view
+    return _SYMBOLS.sub(lambda found: _DRAWN.get(found[0], found[0]), view).encode(encoding, _ERRORS).decode(encoding)
 
 
 def write_json(value: object) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from statistics import fmean
 from typing import TYPE_CHECKING
 
+from mpreg_lab import terminal
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.view.html import run_html
 from mpreg_lab.view.layout import topological
@@ -101,7 +102,7 @@ class Prediction:
         rows = reason_rows(self.record, self._outlook().reasons)
         texts = [f"  {row.steps}: {row.reason}" for row in rows[:_MOST_REASONS]]
         more = [f"  and {counted(len(rows) - _MOST_REASONS, 'other reason')}"] if len(rows) > _MOST_REASONS else []
-        return "\n".join([self._outlook().headline, *texts, *more])
+        return terminal.readable("\n".join([self._outlook().headline, *texts, *more]))
 
     def _repr_html_(self) -> str:
         return run_html(self.record, {}, begun=False, outlook=self._outlook())

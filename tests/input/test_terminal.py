@@ -4,8 +4,11 @@ import io
 import json
 import sys
 
-from mpreg_lab import LocalCluster, terminal
+from mpreg_lab import LocalCluster, Step, Workflow, terminal
 from mpreg_lab.cli import main
+from mpreg_lab.view.charts import FAULT_MARK
+from mpreg_lab.view.outlook import FRESHNESS_MARK
+from mpreg_lab.view.style import MARK, duration
 from tests.each import each
 
 TEXT = "é 日本 \U0001f427 \x1b[2J \x9b \u202e \udce9"
@@ -35,6 +38,31 @@ def test_a_run_is_shown_on_an_ascii_terminal(monkeypatch, tmp_path):
     assert main(["run", str(tmp_path / "flow")]) == 0
     assert b"+  a" in written()
     assert b"\\u65e5" in written()
+
+
+@each("encoding", ["ascii", "cp437", "cp932", "cp1252"])
+def test_each_symbol_of_a_view_is_one_ascii_character_in_a_code_page(monkeypatch, encoding):
+    output(monkeypatch, encoding)
+    symbols = "".join([*MARK.values(), *FAULT_MARK.values(), *FRESHNESS_MARK.values(), "├─┤█", duration(5e-6)])
+
+    shown = terminal.readable(symbols)
+
+    assert (shown.isascii(), len(shown)) == (True, len(symbols)), shown
+
+
+def test_a_view_keeps_the_text_of_users_if_the_code_page_has_it(monkeypatch):
+    output(monkeypatch, "cp1252")
+
+    assert terminal.readable("✓ 5 µg, 3 m², café… in 840 µs") == "+ 5 µg, 3 m², café… in 840 us"
+
+
+def test_a_program_can_print_its_runs_in_a_code_page(monkeypatch):
+    written = output(monkeypatch, "cp1252")
+    with LocalCluster(1) as cluster:
+        cluster.run(Workflow([Step("a", "echo", (1,))]))
+
+        sys.stdout.write(str(cluster.runs))
+    assert b"+ done" in written()
 
 
 def test_a_message_shows_control_codes_and_what_the_encoding_lacks(monkeypatch):
