@@ -5,11 +5,12 @@ Each public name is imported on first use, so importing the package takes only a
 
 from __future__ import annotations
 
-import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-if sys.platform == "emscripten":
+from mpreg_lab.system import IN_BROWSER as _IN_BROWSER
+
+if _IN_BROWSER:
     from mpreg_lab import browser
 
     browser.install()  # before other modules import threads

@@ -10,7 +10,6 @@ import linecache
 import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -28,13 +27,15 @@ from mpreg_lab.cluster.base_cluster import status_text
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.cluster.spec import default_slots, memory_limit_bytes, resource_names
 from mpreg_lab.cluster.standalone import StandaloneNode, read_token, run_node
-from mpreg_lab.engine.machine import return_large_blocks_at_once
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.usage import measure_process
 from mpreg_lab.errors import MpregError, NotationError, require
 from mpreg_lab.examples import EXAMPLES, Functions, load, offer
 from mpreg_lab.protocol.messages import Described
 from mpreg_lab.protocol.mpreg import plain
+from mpreg_lab.system import loops
+from mpreg_lab.system.machine import return_large_blocks_at_once
+from mpreg_lab.system.processes import is_root
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.transport.tokens import trimmed, without_tokens
 from mpreg_lab.transport.websocket import url_of
@@ -136,8 +137,6 @@ def _run(options: argparse.Namespace) -> int:
 
 
 def _node(options: argparse.Namespace) -> int:
-    if sys.platform == "win32":
-        raise UsageError("the command `node` needs Linux or macOS. LocalCluster(...) works on Windows, too")
     token, token_file = _node_token(options)
     tls = Tls(options.cert, options.key, options.ca) if options.cert or options.ca else None
     wanted = StandaloneNode(
@@ -154,14 +153,13 @@ def _node(options: argparse.Namespace) -> int:
     )
     measure_process()
     return_large_blocks_at_once()
-    asyncio.run(_until_interrupted(wanted))
+    loops.run(_until_interrupted(wanted))
     return 0
 
 
 async def _until_interrupted(wanted: StandaloneNode) -> None:
     leave = asyncio.Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, leave.set)
+    loops.on_request_to_end(leave.set)
     program.is_here = False
     try:
         await run_node(wanted, lambda line: print(plain_text(line), flush=True), leave)
@@ -183,7 +181,7 @@ def _status(options: argparse.Namespace) -> int:
 def _lab(options: argparse.Namespace) -> int:
     require("lab", "jupyterlab", what="mpreg-lab lab")
     name, jupyter = _lab_arguments(options.directory, options.words)
-    if os.name == "posix" and os.geteuid() == 0 and "--allow-root" not in jupyter:
+    if is_root() and "--allow-root" not in jupyter:
         raise UsageError("JupyterLab should not run as root. In a container of your own: mpreg-lab lab --allow-root")
     if name is None:
         name = "." if tutorials.first_tutorial(Path()) else tutorials.DEFAULT_FOLDER

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-import sys
 import traceback
 from importlib.util import find_spec
 from pathlib import Path
 from pickle import PicklingError
 from typing import Any
+
+from mpreg_lab.system import IN_BROWSER
 
 _NOT_THEIRS = str(Path(__file__).parent)
 _CELL = re.compile(r"[\\/]ipykernel_\d+[\\/]\d+\.py$|^<ipython-input-")
@@ -286,6 +287,6 @@ def require(extra: str, *libraries: str, what: str = "this") -> None:
     for library in libraries:
         if find_spec(library) is None:
             reason = f"is not installed. Install it: pip install 'mpreg-lab[{extra}]'"
-            if sys.platform == "emscripten":
+            if IN_BROWSER:
                 reason = "this browser tab cannot load. Check the internet connection"
             raise MissingLibraryError(f"{what} needs {library}, which {reason}")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import sys
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from functools import wraps
@@ -15,6 +14,7 @@ from weakref import WeakSet
 from mpreg_lab import runtime
 from mpreg_lab.errors import ClusterStoppedError, WrongThreadError
 from mpreg_lab.step_context import release_slot
+from mpreg_lab.system.loops import new_loop
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -69,8 +69,7 @@ class LoopThread:
         if runtime.loop is not None:
             self.loop = runtime.loop
             return
-        # The default loop of Windows cannot watch the socket of a listener.
-        self.loop = asyncio.SelectorEventLoop() if sys.platform == "win32" else asyncio.new_event_loop()
+        self.loop = new_loop()
         self._thread = runtime.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 

@@ -24,6 +24,7 @@ from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.protocol.module_state import Place
 from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.system.environment import variables
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.faulty import Network, NetworkFaults
@@ -58,8 +59,7 @@ class Location(msgspec.Struct, frozen=True, tag="location"):
             directory = os.getcwd()  # noqa: PTH109  # `Path.cwd` takes five times as long
         except FileNotFoundError:
             directory = "/"  # It was deleted.
-        # Reading `os.environ` takes 60 µs, which is too long for each call.
-        environment = dict(os.environ._data)  # type: ignore[attr-defined]  # typeshed does not have it
+        environment: dict[bytes, bytes | None] = {**variables()}
         environment.pop(b"MPREG_TOKEN", None)
         import_path = tuple([entry or directory for entry in sys.path])
         return cls(directory, import_path, environment, _read_umask(), _authkey())

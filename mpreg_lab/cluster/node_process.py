@@ -6,8 +6,6 @@ import asyncio
 import importlib
 import json
 import os
-import select
-import signal
 import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -16,7 +14,6 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.engine import pools
-from mpreg_lab.engine.machine import return_large_blocks_at_once
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.usage import measure_process
 from mpreg_lab.errors import MpregError
@@ -26,6 +23,8 @@ from mpreg_lab.protocol.libraries import is_library
 from mpreg_lab.protocol.main_module import stand_in_for_main
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.protocol.module_state import Place
+from mpreg_lab.system import children, loops
+from mpreg_lab.system.machine import return_large_blocks_at_once
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.faulty import Network, NetworkFaults
 from mpreg_lab.transport.tls import Tls
@@ -35,44 +34,14 @@ from .inprocess import InProcessHandle, InProcessLauncher
 from .launcher import ListenConfig, Location
 from .spec import NodeSpec
 
-_PARENT_CHECK_S = 0.5
-_STDIN, _STDOUT, _STDERR = 0, 1, 2
-
 
 def main() -> None:
     """Read orders from stdin and write answers to stdout until the process is told to end."""
-    orders, answers = _take_pipes()
-    _end_with(int(sys.argv[-1]))
+    orders, answers = children.take_pipes()
+    children.end_with_parent()
     stand_in_for_main()
     return_large_blocks_at_once()
-    asyncio.run(_live(orders, answers))
-
-
-def _take_pipes() -> tuple[int, int]:
-    """Reserve stdin and stdout for orders. Steps print to stderr, and their stdin is empty."""
-    orders, answers = os.dup(_STDIN), os.dup(_STDOUT)
-    nothing = os.open(os.devnull, os.O_RDONLY)
-    os.dup2(nothing, _STDIN)
-    os.close(nothing)
-    os.dup2(_STDERR, _STDOUT)
-    for stream in (sys.stdout, sys.stderr):
-        # The log is read as UTF-8, whatever the locale is. The stream is a pipe, hence a TextIOWrapper.
-        stream.reconfigure(encoding="utf-8", errors="backslashreplace", line_buffering=True)  # type: ignore[union-attr]
-    return orders, answers
-
-
-def _end_with(pipe: int) -> None:
-    """Let the system end this process and its subprocesses when the other end of a pipe closes.
-
-    `_watch` does this too, but not while a step holds the GIL.
-    """
-    if sys.platform == "linux":
-        import fcntl  # Windows does not have it.
-
-        os.set_inheritable(pipe, False)
-        fcntl.fcntl(pipe, fcntl.F_SETOWN, -os.getpgrp())
-        fcntl.fcntl(pipe, fcntl.F_SETSIG, signal.SIGKILL)
-        fcntl.fcntl(pipe, fcntl.F_SETFL, fcntl.fcntl(pipe, fcntl.F_GETFL) | os.O_ASYNC)
+    loops.run(_live(orders, answers))
 
 
 async def _live(orders: int, answers: int) -> None:
@@ -156,24 +125,13 @@ async def _answer(answers: int, done: asyncio.Task[Answer], before: asyncio.Futu
 
 
 def _watch(orders: int, take: Callable[[bytes], object]) -> None:
-    """Pass on each line. When the input ends, end this process and its subprocesses.
-
-    The pipe closes when the parent process ends for any reason. A fork of the parent can keep the pipe open, so the
-    parent process id is checked as well.
-    """
-    parent = os.getppid()
+    """Pass on each line. When the input or the parent ends, end this process and its subprocesses."""
     rest = b""
-    while os.getppid() == parent:
-        if not select.select([orders], [], [], _PARENT_CHECK_S)[0]:
-            continue
-        chunk = os.read(orders, 65536)
-        if not chunk:
-            break
+    for chunk in children.from_parent(orders):
         *lines, rest = (rest + chunk).split(b"\n")
         for line in lines:
             take(line)
-    # Only use system calls here, because the loop may be busy or a step may hang.
-    os.killpg(os.getpgrp(), signal.SIGKILL)
+    children.end_at_once()
 
 
 BOOT = (

@@ -5,10 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import signal
 import ssl
 import subprocess
-import sys
 import warnings
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -37,6 +35,7 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.protocol.module_state import Place
 from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.system.children import describe_end, start_python
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.faulty import NetworkFaults
 from mpreg_lab.transport.peer import Peer
@@ -102,9 +101,8 @@ _LOG_END_S = 0.2
 class ProcessHandle(Handle):
     """A node in its own process.
 
-    The process runs in its own session, so that Ctrl-C in the terminal does not reach it. It ends when this process
-    ends: see node_process. By default, numerical libraries start one thread per processor. Here, each slot gets its
-    share of the processors.
+    Ctrl-C does not reach the process, and it ends when this process ends: see `system.children`. By default, numerical
+    libraries start one thread per processor. Here, each slot gets its share of the processors.
 
     Args:
         dial: Opens a connection to the node.
@@ -137,39 +135,24 @@ class ProcessHandle(Handle):
         self._ended = self._loop.create_future()
         self._asked: deque[asyncio.Future[Answer]] = deque()
         self._log = _Tail(LOG_BYTES)
-        self._pipes: list[asyncio.ReadTransport] = []
         self._registering = asyncio.Lock()
-        self._orders: asyncio.WriteTransport | None = None
+        self._is_open = False
         limits = dict.fromkeys(_THREAD_LIMITS, spec.threads)
         limits |= dict.fromkeys(_PROCESSOR_LIMITS, spec.threads * spec.slots)
         environment = {name: str(limit) for name, limit in limits.items()} | os.environ | MATPLOTLIB_BACKEND
         environment.pop("MPREG_TOKEN", None)
         environment["PYTHONHASHSEED"] = hash_seed
-        life, held = os.pipe()
-        self._life = os.fdopen(held, "wb")  # open as long as this process lives
         try:
-            self._popen = subprocess.Popen(
-                [sys.executable, "-c", BOOT, "mpreg node", spec.name, str(life)],
-                pass_fds=(life,),
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.PIPE,
-                bufsize=0,
-                start_new_session=True,
-                env=environment,
-            )
+            self._popen = start_python(["-c", BOOT, "mpreg node", spec.name], environment)
         except OSError as exc:
-            self._life.close()
             raise ClusterError(f"cannot start a process for node {spec.name!r}: {exc}") from exc
-        finally:
-            os.close(life)
         self.pid = self._popen.pid
         self._waiter = runtime.Thread(target=self._wait, name=f"mpreg-waits-{spec.name}", daemon=True)
         self._waiter.start()
 
     async def launch(self, order: SetUp) -> None:
         """Start the node. Raises ClusterError if the process ends instead. The message contains its last output."""
-        if self._orders is None:
+        if not self._is_open:
             await self.open()
         self.spec = order.spec
         self._member = (await self._execute(order)).member
@@ -186,16 +169,10 @@ class ProcessHandle(Handle):
 
     async def open(self) -> None:
         """Start reading the answers and the output of the process, and send the import path."""
-        lines = _Lines(self._take)
-        for pipe, protocol in ((self._popen.stdout, lines), (self._popen.stderr, self._log)):
-            assert pipe is not None
-            # mypy does not support lambdas with the loop variable as a default.
-            transport, _ = await self._loop.connect_read_pipe(lambda p=protocol: p, pipe)  # type: ignore[misc]
-            self._pipes.append(transport)
-        assert self._popen.stdin is not None
-        self._orders, _ = await self._loop.connect_write_pipe(asyncio.BaseProtocol, self._popen.stdin)
+        await self._popen.connect(_Lines(self._take), self._log)
+        self._is_open = True
         if self.killed:
-            self._close()  # `kill` did not know these pipes yet.
+            self._popen.close()  # `kill` did not know these pipes yet.
         self._write(encode(self._location.import_path))
 
     @property
@@ -222,10 +199,7 @@ class ProcessHandle(Handle):
             code = self._popen.wait(_REPORT_S)
         except subprocess.TimeoutExpired:
             return ""
-        if code >= 0:
-            return f"its process has exited with code {code}"
-        name = signal.Signals(-code).name
-        return f"its process was ended by {name}" + (", possibly for lack of memory" if name == "SIGKILL" else "")
+        return f"its process {describe_end(code)}"
 
     async def register(self, sent: SentFunctions) -> None:
         failed: FunctionError | None = None
@@ -289,52 +263,47 @@ class ProcessHandle(Handle):
             await asyncio.wait((answer,), timeout=_APPLY_FAULTS_S)
 
     def pause(self) -> None:
-        self._signal(signal.SIGSTOP)
+        if self._popen.poll() is None:
+            self._popen.pause()
+            self.paused = True
 
     def resume(self) -> None:
-        self._signal(signal.SIGCONT)
+        if self._popen.poll() is None:
+            self._popen.resume()
+            self.paused = False
 
     async def stop(self) -> None:
-        """End the process with an order, then with SIGTERM, then with SIGKILL. May be called twice."""
+        """End the process with an order, then with a request of the system, then by force. May be called twice."""
         self.stopping = True
         await self._disconnect()
         if self.alive and not self.paused:
             self._write(encode(Leave()))
             if not await self._ends(POLITE_S):
-                self._signal(signal.SIGTERM)
+                self._end(by_force=False)
                 await self._ends(TERMINATE_S)
         await self.kill()
 
     async def kill(self) -> None:
-        """End the process and its subprocesses with SIGKILL. May be called twice."""
+        """End the process and its subprocesses by force. May be called twice."""
         self.killed = True
-        self._signal(signal.SIGKILL)
+        self._end(by_force=True)
         try:
             await asyncio.shield(self._ended)
             # The process has announced its end and has no work left.
             self._waiter.join()
         finally:
             # Also do this if the caller has stopped waiting, for example when a launch is interrupted.
-            self._close()
+            self._popen.close()
         await self._disconnect()
 
     # --- the process ---
 
-    def _signal(self, number: signal.Signals) -> None:
-        """Send a signal to the process and its subprocesses, unless it has ended."""
+    def _end(self, *, by_force: bool) -> None:
         if self._popen.poll() is None:
-            self.paused = number is signal.SIGSTOP or (self.paused and number is not signal.SIGCONT)
-            self._signal_group(number)
-
-    def _signal_group(self, number: signal.Signals) -> None:
-        # macOS raises a PermissionError if only zombies are left in the process group.
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(self.pid, number)
+            self._popen.end(by_force=by_force)
 
     def _wait(self) -> None:
-        self._popen.wait()
-        self._life.close()
-        self._signal_group(signal.SIGKILL)  # Its subprocesses continue otherwise, for example after a crash.
+        self._popen.wait_and_clean_up()
         with contextlib.suppress(RuntimeError):  # The loop is closed, so no caller is waiting.
             self._loop.call_soon_threadsafe(self._set_ended)
 
@@ -345,15 +314,6 @@ class ProcessHandle(Handle):
 
     async def _ends(self, timeout_s: float) -> bool:
         return bool((await asyncio.wait((self._ended,), timeout=timeout_s))[0])
-
-    def _close(self) -> None:
-        if self._orders is not None and not self._orders.is_closing():
-            self._orders.abort()
-        for transport in self._pipes:
-            transport.close()
-        for pipe in (self._popen.stdin, self._popen.stdout, self._popen.stderr, self._life):
-            assert pipe is not None
-            pipe.close()  # It has no transport if the launch was interrupted.
 
     # --- orders over its pipes ---
 
@@ -381,8 +341,8 @@ class ProcessHandle(Handle):
         return said
 
     def _write(self, line: bytes) -> None:
-        if self._orders is not None and self.alive:
-            self._orders.write(line)
+        if self.alive:
+            self._popen.write(line)
 
     def _take(self, line: bytes) -> None:
         if line.startswith(b"{") and self._asked:

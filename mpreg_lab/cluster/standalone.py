@@ -6,8 +6,6 @@ import asyncio
 import os
 import socket
 import ssl
-import stat
-import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
@@ -26,6 +24,7 @@ from mpreg_lab.node.node import Node
 from mpreg_lab.node.router import JOINED_NODES
 from mpreg_lab.protocol.messages import Described, Member, Reach
 from mpreg_lab.protocol.version import PROTOCOL
+from mpreg_lab.system import permissions
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.auth import LOOPBACK, TokenFile, token_for
 from mpreg_lab.transport.base import Connection
@@ -229,13 +228,14 @@ def _own_name() -> str:
 def read_token(path: Path) -> Secret:
     """Read a token from a file. Raises ClusterSpecError if the file has no token, or other users can read it."""
     try:
-        mode = stat.S_IMODE(files.user_path(path).stat().st_mode)
+        is_open = permissions.others_can_use(files.user_path(path))
         lines = [line.strip() for line in files.read_text(path, _TOKEN_FILE_BYTES).split("\n") if line.strip()]
     except (OSError, files.NotTextError) as exc:
         reason = exc.strerror if isinstance(exc, OSError) else exc
         raise ClusterSpecError(f"cannot read a token from {path}: {reason}") from exc
-    if mode & 0o077 and sys.platform != "win32":  # Windows has no such file modes.
-        raise ClusterSpecError(f"other users can read the token in {path}. Restrict the access: chmod 600 {path}")
+    if is_open:
+        command = permissions.command_to_restrict(files.user_path(path), is_folder=False)
+        raise ClusterSpecError(f"other users can read the token in {path}. Restrict the access: {command}")
     if not lines:
         raise ClusterSpecError(f"the token file {path} is empty")
     # A token can begin with #, but contains no space.
@@ -251,9 +251,8 @@ def write_token(path: Path, token: Secret) -> None:
     """Write a token to a new file that only its owner can read. Raises ClusterSpecError if the file exists or cannot be
     written.
     """
-    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
     try:
-        with os.fdopen(os.open(files.user_path(path), flags, 0o600), "w", encoding="utf-8") as file:
-            file.write(f"{token}\n")
+        with permissions.create_file(files.user_path(path), exclusive=True) as file:
+            file.write(f"{token}\n".encode())
     except OSError as exc:
         raise ClusterSpecError(f"cannot write the token to {path}: {exc.strerror}") from exc

@@ -1,26 +1,23 @@
 """The files for results that have left memory.
 
-They have no names. Other users therefore cannot open them, and the system removes them when the last result in them is
-released or the process ends in any way.
+Other users cannot open them, and the system removes them when the last result in them is released or the process ends
+in any way.
 """
 
 from __future__ import annotations
 
 import errno
 import mmap
-import os
 import shutil
-import sys
-import tempfile
 import weakref
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from mpreg_lab import runtime
 from mpreg_lab.protocol.mappings import Region
-
-from .machine import is_in_memory
+from mpreg_lab.system.files import TemporaryFile, temporary_folders
+from mpreg_lab.system.machine import is_in_memory
+from mpreg_lab.system.permissions import make_folder
 
 _RESERVE_BYTES = 200_000_000
 """This much of a disk always stays free."""
@@ -89,29 +86,19 @@ class Disk:
         raise error
 
     def _folders(self) -> list[Path]:
-        folders = []
-        if self._preferred is not None:
-            folders.append(Path(self._preferred))
-            with suppress(OSError):
-                folders[0].mkdir(mode=0o700, parents=True, exist_ok=True)
-        with suppress(OSError, RuntimeError):  # There may be no such folders.
-            folders += [Path(tempfile.gettempdir()), Path("/var/tmp")]
-            folders.append(Path.home())
-        return folders
-
-
-def has_disk() -> bool:
-    """Whether files can be outside of memory on this system. In a browser tab, they cannot."""
-    return sys.platform != "emscripten"
+        if self._preferred is None:
+            return temporary_folders()
+        with suppress(OSError):
+            make_folder(Path(self._preferred), parents=True)
+        return [Path(self._preferred), *temporary_folders()]
 
 
 class _File:
     def __init__(self, folder: Path, run: str) -> None:
         self.folder, self.run = folder, run
         self.size_bytes = 0
-        self.file = tempfile.TemporaryFile(buffering=0, prefix="mpreg-", dir=folder)  # noqa: SIM115 - see below
+        self.file = TemporaryFile(folder)
         weakref.finalize(self, self.file.close).atexit = False
-        self._lock = runtime.Lock()
 
     def append(self, parts: Sequence[bytes | memoryview]) -> Region:
         begin = at = self.size_bytes + -self.size_bytes % mmap.ALLOCATIONGRANULARITY
@@ -119,28 +106,13 @@ class _File:
             for part in parts:
                 view = memoryview(part)
                 while len(view):
-                    count = self._write(view, at)
+                    count = self.file.write_at(view, at)
                     view, at = view[count:], at + count
         except OSError:
-            with suppress(OSError):
-                self.file.truncate(self.size_bytes)
+            self.file.shorten(self.size_bytes)
             raise
         self.size_bytes = at
         return DiskRegion(self, at - begin, begin)
-
-    def _write(self, view: memoryview, offset: int) -> int:
-        if hasattr(os, "pwrite"):  # Forks share the position in the file.
-            return os.pwrite(self.file.fileno(), view[: 1 << 30], offset)
-        with self._lock:
-            self.file.seek(offset)
-            return self.file.write(view)
-
-    def read_into(self, buffer: memoryview, offset: int) -> int:
-        if hasattr(os, "preadv"):
-            return os.preadv(self.file.fileno(), [buffer[: 1 << 30]], offset)
-        with self._lock:
-            self.file.seek(offset)
-            return self.file.readinto(buffer) or 0
 
 
 class DiskRegion(Region):
@@ -149,8 +121,8 @@ class DiskRegion(Region):
     in_memory = False
 
     def __init__(self, file: _File, size_bytes: int, offset: int) -> None:
-        super().__init__(file.file.fileno(), size_bytes, offset)
+        super().__init__(file.file.descriptor, size_bytes, offset)
         self._file = file
 
     def read_into(self, buffer: memoryview, offset: int) -> int:
-        return self._file.read_into(buffer, offset)
+        return self._file.file.read_into(buffer, offset)

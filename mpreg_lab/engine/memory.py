@@ -20,9 +20,10 @@ from mpreg_lab.protocol import shared_memory
 from mpreg_lab.protocol.moved_values import NoRoomError
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.protocol.shared_memory import SHARED_BYTES
+from mpreg_lab.system import IN_BROWSER
+from mpreg_lab.system.machine import private_bytes, return_freed_memory
 
-from .disk import Disk, has_disk
-from .machine import private_bytes, return_freed_memory
+from .disk import Disk
 
 IDLE_BYTES = 128_000_000
 """How much of the newest idle results stays in memory. Needed results take up to three quarters of this room."""
@@ -97,7 +98,7 @@ class Memory:
         self.is_tight = False
         self.on_notice: Callable[[str], object] = lambda _: None
         self._owns_process = owns_process
-        self._spills = spills and has_disk()
+        self._spills = spills and not IN_BROWSER
         self._disk = Disk(folder)
         self._lock = runtime.Lock()
         self._entries: dict[int, _Entry] = {}

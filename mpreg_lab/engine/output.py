@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import logging
-import os
 import re
 import sys
 import traceback
@@ -19,6 +18,7 @@ from weakref import WeakSet
 
 from mpreg_lab import runtime
 from mpreg_lab.import_hook import after_import
+from mpreg_lab.system import after_fork
 from mpreg_lab.workflow.record import Failure, Progress
 from mpreg_lab.workflow.text import whole
 
@@ -173,9 +173,8 @@ class _Screen:
 
 
 _PRINTED: ContextVar[Printed | None] = ContextVar("mpreg_printed", default=None)
-if hasattr(os, "register_at_fork"):
-    # A child process cannot report the output of its step, so it prints to the streams of the process.
-    os.register_at_fork(after_in_child=partial(_PRINTED.set, None))
+# A child process cannot report the output of its step, so it prints to the streams of the process.
+after_fork(partial(_PRINTED.set, None))
 
 
 _REDIRECTED: ContextVar[Mapping[str, Any]] = ContextVar("mpreg_redirected", default=MappingProxyType({}))

@@ -6,11 +6,8 @@ the counters are read at most once per millisecond before a step.
 
 from __future__ import annotations
 
-import mmap
-import os
-from contextlib import suppress
-
 from mpreg_lab import runtime
+from mpreg_lab.system.machine import PeakMemory
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 
 
@@ -58,27 +55,17 @@ class _Process:
 
     def __init__(self) -> None:
         self._cpu_s = 0.0
-        self._size_bytes = 0
-        self._files: tuple[int, ...] = ()
-        """Files of Linux, which stay open, because opening them takes longer than reading them."""
-        with suppress(OSError):
-            modes = {"clear_refs": os.O_WRONLY, "statm": os.O_RDONLY, "status": os.O_RDONLY}
-            self._files = tuple([os.open(f"/proc/self/{name}", mode) for name, mode in modes.items()])
+        self._memory = PeakMemory()
 
     def read(self) -> None:
         """Measure the usage from now on."""
         self._cpu_s = runtime.process_time()
-        if self._files:
-            clear, size, _ = self._files
-            os.write(clear, b"5")  # Resets the maximum size to the current one.
-            self._size_bytes = int(os.pread(size, 100, 0).split()[1]) * mmap.PAGESIZE
+        self._memory.begin()
 
     def usage(self) -> Usage:
         """Return the usage since the last call of `read`."""
         usage = Usage(runtime.process_time() - self._cpu_s)
-        if self._files:
-            most_kb = os.pread(self._files[2], 4096, 0).partition(b"VmHWM:")[2].split(maxsplit=1)[0]
-            usage.memory_bytes = max(0, int(most_kb) * 1024 - self._size_bytes)
+        usage.memory_bytes = self._memory.growth_bytes()
         return usage
 
 

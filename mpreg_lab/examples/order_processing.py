@@ -17,7 +17,6 @@ from __future__ import annotations
 import csv
 import json
 import os
-import signal
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -294,7 +293,7 @@ class PowerCut:
             return
         if os.getpid() == self.spared:
             raise RuntimeError("a power cut requires nodes in separate processes: LocalCluster(..., processes=True)")
-        os.kill(os.getpid(), signal.SIGKILL)
+        os._exit(1)
 
 
 # --- The functions that run on the nodes --------------------------------------------------------------------------

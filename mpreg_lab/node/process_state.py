@@ -22,6 +22,7 @@ from mpreg_lab.engine.seeds import Attempt
 from mpreg_lab.errors import NoStepError
 from mpreg_lab.import_hook import after_import
 from mpreg_lab.step_context import current_step
+from mpreg_lab.system.environment import DIRECTORY_SETTERS, key_of, set_variable, variables
 
 from .module_copies import modules
 
@@ -46,8 +47,7 @@ class ProcessState:
         self._import_path = list(sys.path)
         self._added: list[tuple[str, bool]] = []
         """What imports have added to the import path, and whether it is at the start."""
-        self._variables: dict[bytes, bytes] = os.environ._data  # type: ignore[attr-defined]  # `os.environ` is slow
-        self._environment = dict(self._variables)
+        self._environment = dict(variables())
         self._pandas: Options = {}
         self._has_pandas = False
         self._running: dict[Attempt, None] = {}
@@ -86,7 +86,7 @@ class ProcessState:
         with self._lock:
             if not self._running:
                 self._directory = _directory() or "/"
-                self._import_path, self._environment = list(sys.path), dict(self._variables)
+                self._import_path, self._environment = list(sys.path), dict(variables())
 
     def begin(self, step: Attempt, pandas: Options) -> None:
         """Prepare the process for a step."""
@@ -126,12 +126,10 @@ class ProcessState:
             if _IMPORT_PATH not in changed and (sys.path is not self._path or self._path != self._import_path):
                 self._path[:] = self._import_path
                 sys.path = self._path
-            if self._variables != self._environment:
-                for name in {*self._variables, *self._environment} - changed.keys():
-                    if (value := self._environment.get(name)) is None:
-                        os.environb.pop(name, None)
-                    elif value != self._variables.get(name):
-                        os.environb[name] = value
+            if (found := variables()) != self._environment:
+                for name in {*found, *self._environment} - changed.keys():
+                    if (value := self._environment.get(name)) != found.get(name):
+                        set_variable(name, value)
         finally:
             self._restoring = False
 
@@ -145,7 +143,7 @@ class ProcessState:
     def _observe(self) -> None:
         """Replace the functions that change the process. An audit hook would slow down all code."""
         self._set_umask = os.umask
-        for name in ("chdir", "fchdir"):
+        for name in DIRECTORY_SETTERS:
             _replace(name, self._observed(getattr(os, name), self._note_directory))
         _replace("umask", self._observed(os.umask, self._note_umask))
         for name in ("putenv", "unsetenv"):  # `os.environ` calls them.
@@ -173,7 +171,7 @@ class ProcessState:
         return self._unless_restored(_UMASK, is_restored=mask == self._umask)
 
     def _note_variable(self, name: str | bytes, value: str | bytes | None = None) -> Part | None:
-        name, value = os.fsencode(name), None if value is None else os.fsencode(value)
+        name, value = key_of(name), None if value is None else os.fsencode(value)
         if _is_importing():
             if _current_attempt() is None:
                 return None  # The notebook has imported the module too, and may have changed the variable since.

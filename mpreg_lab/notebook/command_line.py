@@ -11,13 +11,13 @@ import inspect
 import keyword
 import re
 import shlex
-import sys
 import textwrap
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple, NoReturn
 
 from mpreg_lab.errors import MagicError
+from mpreg_lab.system.paths import ESCAPE
 from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.typed import pasted_character, without_comment
 
@@ -222,9 +222,7 @@ class Command:
     def words(self, line: str) -> list[str]:
         """Split a line like a shell. Raises MagicError if the words would not be what they look like."""
         splitter = shlex.shlex(typed_line(self.magic, line), posix=True, punctuation_chars=";" if self.commands else "")
-        splitter.whitespace_split, splitter.commenters = True, ""
-        if sys.platform == "win32":
-            splitter.escape = ""  # Backslashes separate folders.
+        splitter.whitespace_split, splitter.commenters, splitter.escape = True, "", ESCAPE
         try:
             words = list(splitter)
         except ValueError as exc:

@@ -6,7 +6,6 @@ A command without a method of its own is described here, the others by the docst
 from __future__ import annotations
 
 import argparse
-import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -25,6 +24,7 @@ from mpreg_lab.cluster.faults import Action, Faults, Playing
 from mpreg_lab.cluster.local import Launched, LocalCluster, running_clusters
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, require
+from mpreg_lab.system import children
 from mpreg_lab.view.compare import Comparison
 from mpreg_lab.view.html import without_math
 from mpreg_lab.view.style import counted
@@ -592,7 +592,7 @@ def _demo(notebook: Notebook, example: str | None = None, *, as_: str = "demo", 
 
 def _run_process(notebook: Notebook, name: str) -> None:
     """Run an example in a process of its own, because the kernel has a running event loop, and show what it prints."""
-    # In a session of its own: the Stop button interrupts all processes of the kernel's session, and _interrupt waits.
+    # The Stop button must not reach it, because `_interrupt` interrupts it and waits.
     with (
         subprocess.Popen(
             [sys.executable, "-u", "-X", "utf8", "-m", "mpreg_lab", "demo", name],
@@ -600,7 +600,7 @@ def _run_process(notebook: Notebook, name: str) -> None:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             encoding="utf-8",
-            start_new_session=True,
+            **children.without_interrupts(),
         ) as process,
         ExitStack() as cleanup,
     ):
@@ -614,7 +614,7 @@ def _run_process(notebook: Notebook, name: str) -> None:
 
 
 def _interrupt(process: subprocess.Popen[str]) -> None:
-    process.send_signal(signal.SIGINT)
+    children.interrupt(process)
     try:
         process.wait(_EXIT_S)
     except subprocess.TimeoutExpired:

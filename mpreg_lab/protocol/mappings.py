@@ -1,19 +1,16 @@
-"""Map parts of files into memory, copy-on-write. All users of a value then share its arrays until they modify them.
-
-`mmap.mmap` would keep a file open for each mapping before Python 3.13, and macOS allows 256 open files.
-"""
+"""Map parts of files into memory, copy-on-write. All users of a value share its arrays until they modify them."""
 
 from __future__ import annotations
 
 import ctypes
-import functools
-import mmap
-import os
 import sys
 import weakref
+from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any, NamedTuple
+
+from mpreg_lab.system.mappings import map_file, unmap
 
 _MOST_MAPPINGS = 20_000
 """Linux allows a process 65,530 mappings, and needs them to allocate memory too."""
@@ -21,7 +18,7 @@ _SMALL = 8
 """Buffers that are this many times smaller than their region are copied, so that they do not keep it alive."""
 
 
-class Region:
+class Region(ABC):
     """A part of an open file that no longer changes. Its mappings keep this object alive.
 
     Args:
@@ -46,9 +43,13 @@ class Region:
             at += count
         return content
 
+    @abstractmethod
     def read_into(self, buffer: memoryview, offset: int) -> int:
         """Read from the file, and return the number of bytes."""
-        return os.preadv(self.descriptor, [buffer], offset)
+
+    def map(self) -> int | None:
+        """Map the region copy-on-write, and return its address. None if the system refuses."""
+        return map_file(self.descriptor, self.size_bytes, self.offset, copy_on_write=True)
 
 
 class _Mapping(NamedTuple):
@@ -101,11 +102,7 @@ def writable(buffers: Sequence[bytes | memoryview]) -> list[bytearray | memoryvi
 
 def _mapped(region: Region, *, is_original: bool = False) -> memoryview | None:
     """Map a region. None if the system refuses."""
-    if len(_mappings) >= _MOST_MAPPINGS or (libc := c_library()) is None:
-        return None
-    access = mmap.PROT_READ | mmap.PROT_WRITE
-    address = libc.mmap(None, region.size_bytes, access, mmap.MAP_PRIVATE, region.descriptor, region.offset)
-    if address == ctypes.c_void_p(-1).value:
+    if len(_mappings) >= _MOST_MAPPINGS or (address := region.map()) is None:
         return None
     memory = (ctypes.c_ubyte * region.size_bytes).from_address(address)
     _mappings[id(memory)] = _Mapping(region, address, is_original)
@@ -116,16 +113,4 @@ def _mapped(region: Region, *, is_original: bool = False) -> memoryview | None:
 
 def _unmap(memory_id: int) -> None:
     mapping = _mappings.pop(memory_id)
-    c_library().munmap(mapping.address, mapping.region.size_bytes)
-
-
-@functools.cache
-def c_library() -> Any:
-    """Return the C library. None on Windows and on 32-bit systems such as a browser tab, where offsets vary in type."""
-    if sys.platform == "win32" or ctypes.sizeof(ctypes.c_long) != 8:
-        return None
-    libc = ctypes.CDLL(None)
-    libc.mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long)
-    libc.mmap.restype = ctypes.c_void_p
-    libc.munmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t)
-    return libc
+    unmap(mapping.address, mapping.region.size_bytes)

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 from contextlib import suppress
 from pathlib import Path
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import MpregError, StoreError
 from mpreg_lab.protocol.payload import Packed, Payload
+from mpreg_lab.system.files import remove, remove_folder
+from mpreg_lab.system.permissions import make_folder
 
 from .files import check_private, content_of, make_private, split, write
 from .foreign_code import PYTHON, without_foreign_code
@@ -73,11 +74,11 @@ class CacheFolder:
         lengths = [len(parts).to_bytes(4), *(len(part).to_bytes(8) for part in parts)]
         with suppress(OSError, StoreError):
             make_private(self.folder.parent)
-            self.folder.mkdir(mode=0o700, exist_ok=True)
+            make_folder(self.folder)
             try:
                 write(self.folder / key, (_TITLE, b"".join(lengths), *parts))
             except OSError:
-                (self.folder / key).unlink(missing_ok=True)  # It has the result that this one replaces.
+                remove(self.folder / key)  # It has the result that this one replaces.
                 raise
             self._unchecked_bytes += sum(map(len, parts))
             if self._unchecked_bytes > self.max_bytes // 20:
@@ -86,7 +87,7 @@ class CacheFolder:
         return False
 
     def clear(self) -> None:
-        shutil.rmtree(self.folder, ignore_errors=True)
+        remove_folder(self.folder)
 
     def _remove_oldest(self) -> None:
         self._unchecked_bytes = 0
@@ -95,7 +96,8 @@ class CacheFolder:
         for path, state in files:
             if total_bytes <= self.max_bytes:
                 break
-            path.unlink(missing_ok=True)
+            with suppress(PermissionError):  # Another program has it open.
+                remove(path)
             total_bytes -= state.st_size
 
     def _files(self) -> list[tuple[Path, os.stat_result]]:

@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 
 from mpreg_lab.errors import StoreError
+from mpreg_lab.system.permissions import create_file
 
 from .files import make_private
 from .locks import exclusive
@@ -69,7 +70,7 @@ def connect(folder: Path, timeout_s: float) -> sqlite3.Connection:
     # and other programs then delete the write-ahead log that is in use.
     if not path.exists():
         with exclusive(folder, timeout_s), suppress(FileExistsError):
-            os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
+            create_file(path, exclusive=True).close()
     db = sqlite3.connect(path, timeout=timeout_s, isolation_level=None)
     try:
         db.execute("PRAGMA foreign_keys = ON")

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import ctypes
-import mmap
 import os
-import stat
 import weakref
 from collections.abc import Sequence
 from itertools import accumulate
@@ -13,8 +11,8 @@ from pathlib import Path
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import StoreError
-from mpreg_lab.protocol.mappings import c_library
 from mpreg_lab.protocol.payload import Packed
+from mpreg_lab.system import files, mappings, permissions
 
 LARGE_BYTES = 64 << 10
 """Values of at least this size have their own file, which is read when they are used."""
@@ -31,17 +29,17 @@ def make_private(folder: Path) -> None:
     Raises:
         StoreError: If they can.
     """
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    permissions.make_folder(folder, parents=True)
     check_private(folder)
 
 
 def check_private(folder: Path) -> None:
     """Like `make_private`, for a folder that exists."""
-    state = folder.stat()
-    if state.st_uid != os.getuid() or stat.S_IMODE(state.st_mode) & 0o022:
+    if permissions.others_can_write(folder):
         raise StoreError(
             f"the store {str(folder)!r} is not used, because other users can write to it, and loading a run executes "
-            "code. Use a folder that only you can write to: chmod 700"
+            "code. Use a new folder, or one that only you can write to: "
+            + permissions.command_to_restrict(folder, is_folder=True)
         )
 
 
@@ -57,12 +55,12 @@ def write(path: Path, parts: Sequence[bytes | memoryview]) -> None:
     """Write a file under another name, and then rename it. Another program may be reading the previous one."""
     new = path.with_suffix(f".{runtime.token_hex(4)}")
     try:
-        with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        with permissions.create_file(new) as file:
             for part in parts:
                 file.write(part)
-        new.replace(path)
+        files.replace(new, path)
     except OSError:
-        new.unlink(missing_ok=True)
+        files.remove(new)
         raise
 
 
@@ -81,11 +79,11 @@ def linked(path: Path, head: bytes | memoryview, size_bytes: int) -> bool:
 def content_of(path: Path) -> memoryview:
     """Return the content of a file, or nothing if it is missing. It remains readable if the file is removed."""
     try:
-        with path.open("rb") as file:
+        with files.open_to_read(path) as file:
             size_bytes = os.fstat(file.fileno()).st_size
             if size_bytes >= LARGE_BYTES and len(_paths) < _MOST_MAPPINGS:
-                return _mapped(path, file.fileno(), size_bytes) or memoryview(file.read())
-            return memoryview(file.read())
+                return _mapped(path, file.fileno(), size_bytes) or memoryview(file.readall())
+            return memoryview(file.readall())
     except FileNotFoundError:
         return memoryview(b"")
 
@@ -99,14 +97,8 @@ def split(content: memoryview, lengths: Sequence[int]) -> Packed | None:
 
 
 def _mapped(path: Path, descriptor: int, size_bytes: int) -> memoryview | None:
-    """Map a file into memory. None if the system refuses.
-
-    Before Python 3.13, each `mmap.mmap` keeps its file open, and macOS allows 256 open files.
-    """
-    if (libc := c_library()) is None:
-        return None
-    address = libc.mmap(None, size_bytes, mmap.PROT_READ, mmap.MAP_SHARED, descriptor, 0)
-    if address == ctypes.c_void_p(-1).value:
+    """Map a file into memory. None if the system refuses."""
+    if (address := mappings.map_file(descriptor, size_bytes, copy_on_write=False)) is None:
         return None
     memory = (ctypes.c_ubyte * size_bytes).from_address(address)
     _paths[id(memory)] = path
@@ -117,4 +109,4 @@ def _mapped(path: Path, descriptor: int, size_bytes: int) -> memoryview | None:
 
 def _unmap(memory_id: int, address: int, size_bytes: int) -> None:
     del _paths[memory_id]
-    c_library().munmap(address, size_bytes)
+    mappings.unmap(address, size_bytes)

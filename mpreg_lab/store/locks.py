@@ -6,21 +6,15 @@ Unlike the locks of SQLite, they belong to an open file, not to a process. So th
 from __future__ import annotations
 
 import errno
-import os
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from mpreg_lab import runtime
-from mpreg_lab.errors import MissingLibraryError
+from mpreg_lab.system.locks import LockFile
 
 from .files import files_in
-
-try:
-    import fcntl
-except ImportError:
-    raise MissingLibraryError("a store needs Linux or macOS, because it uses file locks") from None
 
 _POLL_S = 0.002
 _WRITER_LOCK = re.compile(r"[0-9a-f]{16}\.lock")
@@ -35,16 +29,12 @@ def exclusive(folder: Path, timeout_s: float) -> Iterator[None]:
         BlockingIOError: If it is still locked after the timeout.
     """
     until_s = runtime.monotonic() + timeout_s
-    descriptor = os.open(folder / "lock", os.O_WRONLY | os.O_CREAT, 0o600)
-    try:
-        while not _acquired(descriptor, fcntl.LOCK_EX):
+    with closing(LockFile(folder / "lock")) as file:
+        while not file.acquire():
             if runtime.monotonic() > until_s:
                 raise BlockingIOError(errno.EWOULDBLOCK, "the store is locked")
             runtime.sleep(_POLL_S)
         yield
-    finally:
-        fcntl.flock(descriptor, fcntl.LOCK_UN)  # A fork may have the file open too.
-        os.close(descriptor)
 
 
 class WriterLock:
@@ -53,13 +43,13 @@ class WriterLock:
     def __init__(self, folder: Path, writer: str, timeout_s: float) -> None:
         self._path = folder / f"{writer}.lock"
         with exclusive(folder, timeout_s):
-            self._descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
-            fcntl.flock(self._descriptor, fcntl.LOCK_EX)
+            self._file = LockFile(self._path)
+            self._file.acquire(wait=True)
 
     def release(self) -> None:
         with suppress(OSError):
             self._path.unlink()
-        os.close(self._descriptor)
+        self._file.close()
 
 
 def writers(folder: Path) -> list[str]:
@@ -70,8 +60,8 @@ def writers(folder: Path) -> list[str]:
 def is_alive(folder: Path, writer: str) -> bool:
     """Return whether a writer holds its lock."""
     try:
-        with (folder / f"{writer}.lock").open("rb") as file:
-            return not _acquired(file.fileno(), fcntl.LOCK_SH)
+        with closing(LockFile(folder / f"{writer}.lock", create=False)) as file:
+            return not file.acquire(shared=True)
     except FileNotFoundError:
         return False
 
@@ -82,11 +72,3 @@ def remove_dead_writers(folder: Path, timeout_s: float) -> None:
         for writer in writers(folder):
             if not is_alive(folder, writer):
                 (folder / f"{writer}.lock").unlink(missing_ok=True)
-
-
-def _acquired(descriptor: int, kind: int) -> bool:
-    try:
-        fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True

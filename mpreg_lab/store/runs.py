@@ -16,6 +16,7 @@ import msgspec
 
 from mpreg_lab.errors import StoreError
 from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.system.files import remove
 from mpreg_lab.types import FunctionName, Resource, RunId, StepName
 from mpreg_lab.view.style import counted
 from mpreg_lab.view.tables import data_frame
@@ -338,7 +339,7 @@ class Store:
             for run in self._interrupted(db):
                 saved = {self._file(run, key) for (key,) in db.execute(query, (run,))}
                 for file in set(files_in(self.folder / "values" / run)) - saved:
-                    file.unlink(missing_ok=True)
+                    remove(file)
             remove_dead_writers(self.folder, _WAIT_S)
 
     # --- runs that have not ended ---

@@ -12,6 +12,7 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.protocol.payload import Packed
+from mpreg_lab.system.permissions import make_folder
 from mpreg_lab.types import RunId
 from mpreg_lab.view.values import encodable
 from mpreg_lab.workflow.record import RecordChanges
@@ -104,7 +105,7 @@ class StoreWriter:
             else:
                 path = self._store._file(run.id, key)
                 for folder in (path.parents[1], path.parent):
-                    folder.mkdir(mode=0o700, exist_ok=True)
+                    make_folder(folder)
                 if not linked(path, head, size_bytes):
                     write(path, parts)
                 yield key, lengths, None, size_bytes

@@ -7,18 +7,17 @@ import contextlib
 import functools
 import os
 import re
-import socket
 import sys
 import sysconfig
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager
-from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 from mpreg_lab.cluster.local import running_clusters
+from mpreg_lab.system.sockets import open_sockets
 
 from .clients import connected_clients
 from .clock import awaited_at
@@ -49,7 +48,7 @@ class Watch:
         self._clients = connected_clients()
         self._clusters = running_clusters()
         self._threads = set(threading.enumerate())
-        self._sockets = _sockets().keys()
+        self._sockets = open_sockets().keys()
         urls = [server.url for server in self._actors]
         urls += [member.url for cluster in self._clusters for member in cluster.nodes.values()]
         self._ports = {str(urlsplit(url).port) for url in urls if url}
@@ -104,7 +103,7 @@ class Watch:
         while True:
             new = [
                 told
-                for number, told in _sockets().items()
+                for number, told in open_sockets().items()
                 # Servers that outlive the test can open connections to each other at any time.
                 if number not in self._sockets and not self._ports.intersection(re.findall(r":(\d+)\b", told))
             ]
@@ -159,24 +158,3 @@ def _where(thread: threading.Thread) -> str:
         frame = frame.f_back
     frame = frame or innermost
     return "it has just ended" if frame is None else f"{frame.f_code.co_filename}:{frame.f_lineno}"
-
-
-def _sockets() -> dict[str, str]:
-    """Return the network sockets of this process by their identity. Only supported on Linux."""
-    found = {}
-    for entry in Path("/proc/self/fd").iterdir() if sys.platform == "linux" else ():
-        with contextlib.suppress(OSError):  # It was closed in the meantime.
-            identity = str(entry.readlink())
-            if identity.startswith("socket:"):
-                with socket.socket(fileno=os.dup(int(entry.name))) as own:
-                    if own.family in (socket.AF_INET, socket.AF_INET6):
-                        found[identity] = _told_socket(own)
-    return found
-
-
-def _told_socket(own: socket.socket) -> str:
-    kind = "udp" if own.type == socket.SOCK_DGRAM else "tcp"
-    told = "{} {}:{}".format(kind, *own.getsockname())
-    with contextlib.suppress(OSError):  # It is not connected.
-        told += " -> {}:{}".format(*own.getpeername())
-    return told

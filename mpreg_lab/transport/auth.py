@@ -9,9 +9,6 @@ import ipaddress
 import logging
 import os
 import socket
-import stat
-import sys
-import tempfile
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -24,6 +21,9 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import ClusterSpecError, ConnectError
+from mpreg_lab.system import files
+from mpreg_lab.system.permissions import create_file, runtime_folder
+from mpreg_lab.system.processes import may_exist
 from mpreg_lab.types import ClusterId, Secret
 
 from .base import OPEN_TIMEOUT_S
@@ -285,10 +285,9 @@ class TokenFile:
             folder = runtime_folder(create=True)
             _remove_orphans(folder)
             new, path = folder / f"{self._name}.new", folder / self._name
-            flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | getattr(os, "O_NOFOLLOW", 0)
-            with os.fdopen(os.open(new, flags, 0o600), "wb") as file:
+            with create_file(new) as file:
                 file.write(kept)
-            new.replace(path)
+            files.replace(new, path)
         except OSError as exc:
             _logger.warning("cannot store the token, so pass it to other programs yourself: %s", exc)
         else:
@@ -299,7 +298,7 @@ class TokenFile:
         path, self._path = self._path, None
         if path is not None and os.getpid() == self._pid:
             with contextlib.suppress(OSError):  # The file or its directory has already been removed.
-                path.unlink(missing_ok=True)
+                files.remove(path)
 
 
 def token_for(url: str) -> Secret | None:
@@ -312,7 +311,8 @@ def token_for(url: str) -> Secret | None:
     found: list[tuple[int, str]] = []
     for path in paths:
         try:
-            kept = msgspec.json.decode(path.read_bytes(), type=_Kept)
+            with files.open_to_read(path) as file:
+                kept = msgspec.json.decode(file.readall(), type=_Kept)
             written_ns = path.stat().st_mtime_ns
         except (OSError, msgspec.MsgspecError):
             # The file was removed because its cluster ended, or it belongs to another program.
@@ -323,49 +323,12 @@ def token_for(url: str) -> Secret | None:
     return Secret(max(found)[1]) if found else None
 
 
-def runtime_folder(*, create: bool = False) -> Path:
-    """Return the directory of the token files.
-
-    This is XDG_RUNTIME_DIR, or a directory with the user id in the temporary directory. On Windows, each user has a
-    temporary directory, which is private.
-
-    Raises:
-        OSError: If the directory does not exist, or other users could have written to it.
-    """
-    if sys.platform == "win32":
-        folder = Path(tempfile.gettempdir()) / "mpreg_lab"
-        if create:
-            folder.mkdir(exist_ok=True)
-        return folder
-    given = os.environ.get("XDG_RUNTIME_DIR", "")
-    if given and os.access(given, os.W_OK | os.X_OK):
-        folder = Path(given) / "mpreg_lab"
-    else:
-        folder = Path(tempfile.gettempdir()) / f"mpreg_lab-{os.getuid()}"
-    if create:
-        folder.mkdir(mode=0o700, exist_ok=True)
-    state = folder.lstat()
-    if not stat.S_ISDIR(state.st_mode) or state.st_uid != os.getuid() or state.st_mode & 0o077:
-        raise PermissionError(f"{folder} is not a private directory of this user (mode 0700)")
-    return folder
-
-
 def _remove_orphans(folder: Path) -> None:
     """Remove the files of killed processes."""
     for path in folder.glob("*.json"):
         pid = path.name.split(".")[-2]
-        if pid.isdecimal() and not _lives(int(pid)):
-            path.unlink(missing_ok=True)
-
-
-def _lives(pid: int) -> bool:
-    if sys.platform == "win32":
-        return True  # Unknown: os.kill(pid, 0) sends Ctrl-C there.
-    try:
-        os.kill(pid, 0)
-    except OSError as exc:
-        return not isinstance(exc, ProcessLookupError)
-    return True
+        if pid.isdecimal() and not may_exist(int(pid)):
+            files.remove(path)
 
 
 def _plain(url: str) -> str:

@@ -18,6 +18,7 @@ LEVELS = {
     "files": 0,
     "import_hook": 0,
     "runtime": 0,
+    "system": 0,
     "types": 0,
     "step_context": 0,
     "loop_thread": 0,
@@ -42,7 +43,7 @@ LEVELS = {
 }
 """The level of each module and package directly in `mpreg_lab`. These units may import units of lower levels."""
 
-BASE = {"errors", "runtime", "step_context", "types"}
+BASE = {"errors", "runtime", "step_context", "system", "types"}
 """All units may import these, even those of level 0: loop_thread uses the exceptions in errors."""
 
 ALSO = {
@@ -79,7 +80,7 @@ LIBRARIES = {
     "pickle": ("errors", "protocol"),
     "pyodide": ("browser",),
     "pyodide_js": ("browser",),
-    "psutil": ("examples.monitoring",),
+    "psutil": ("examples.monitoring", "system.library"),
     "pytest": ("testing",),
     "pytest_asyncio": ("testing",),
     "shelve": (),
@@ -119,7 +120,7 @@ PRIVATE_EXCEPTIONS = {"_threading_local"}
 RUNTIME = {"queue", "random", "secrets", "threading", "time"}
 RUNTIME_USERS = (
     *("client", "cluster", "engine", "node", "protocol", "transport", "workflow"),
-    *("loop_thread", "step_context"),
+    *("loop_thread", "step_context", "system"),
 )
 """These parts must use `mpreg_lab.runtime` instead of the libraries in RUNTIME, so that tests can replace it."""
 
@@ -131,6 +132,7 @@ SEES_ONLY = {
     "notebook.widgets": (
         "notebook.widgets",
         "browser",
+        "system",
         "view",
         "workflow.record",
         "workflow.text",

@@ -7,8 +7,8 @@ import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
 from mpreg_lab.cluster.spec import memory_limit_bytes
-from mpreg_lab.engine.machine import usable_memory_bytes
 from mpreg_lab.errors import ClusterSpecError
+from mpreg_lab.system.machine import usable_memory_bytes
 
 MB = 1_000_000
 

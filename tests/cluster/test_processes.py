@@ -1142,7 +1142,8 @@ async def test_cancelling_the_end_of_a_process_leaves_no_open_pipes():
     ending.cancel()
     await asyncio.wait((ending,))
 
-    assert [pipe.is_closing() for pipe in node._pipes] == [True, True]
+    await asyncio.to_thread(node._waiter.join)  # On Windows, the pipes close when the process has ended.
+    assert [pipe.closed for pipe in node._popen._pipes()] == [True, True, True]
     await node.kill()
     assert not node.alive
 

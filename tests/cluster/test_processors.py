@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 from mpreg_lab.cluster import spec
-from mpreg_lab.cluster.processors import usable_processors
+from mpreg_lab.system.machine import usable_processors
 
 V2 = {"proc/self/mountinfo": "30 20 0:26 / /sys/fs/cgroup rw shared:9 - cgroup2 cgroup2 rw\n"}
 V1 = {

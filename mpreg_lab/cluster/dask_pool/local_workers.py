@@ -5,10 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import os
-import signal
-from collections.abc import AsyncIterator, Collection, Iterable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from contextlib import asynccontextmanager
 from typing import Any
 
 import distributed
@@ -17,6 +15,7 @@ from mpreg_lab import runtime
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.engine.output import MATPLOTLIB_BACKEND
 from mpreg_lab.errors import ClusterError
+from mpreg_lab.system import processes as system
 from mpreg_lab.view.cluster_status import Life
 
 _CHECK_S = 0.01
@@ -115,7 +114,7 @@ class LocalWorkers:
     async def kill(self, name: str) -> None:
         """End a worker with its results."""
         if self.processes:
-            self._signal(name, signal.SIGKILL)
+            self._control(name, system.kill)
         await self._end(name, Life.DEAD)
 
     def pause(self, name: str) -> None:
@@ -125,14 +124,15 @@ class LocalWorkers:
                 f"worker {name!r} runs in this process and cannot be paused separately. "
                 "Use separate processes: DaskCluster(3, processes=True)"
             )
-        self._signal(name, signal.SIGSTOP)
+        if self.lives.get(name) is not Life.PAUSED:
+            self._control(name, system.pause)
         self.lives[name] = Life.PAUSED
 
     def resume(self, name: str) -> None:
         """Let a worker continue if it was paused."""
         if self.lives.get(name) is Life.PAUSED:
             del self.lives[name]
-            self._signal(name, signal.SIGCONT)
+            self._control(name, system.resume)
 
     async def _end(self, name: str, life: Life) -> None:
         self.lives[name] = life
@@ -140,10 +140,9 @@ class LocalWorkers:
         if (worker := self._cluster.workers.pop(name, None)) is not None:
             await worker.close()
 
-    def _signal(self, name: str, number: signal.Signals) -> None:
+    def _control(self, name: str, action: Callable[[int], None]) -> None:
         if (pid := self._cluster.workers[name].pid) is not None:  # Otherwise, Dask is restarting it.
-            with suppress(ProcessLookupError):
-                os.kill(pid, number)
+            action(pid)
 
     def _for_dask(self, spec: NodeSpec) -> dict[str, Any]:
         options = {**self._place, "nthreads": spec.slots, "resources": dict.fromkeys(spec.resources, 1)}

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-import sys
 from pathlib import Path
 from typing import Any
 
 import anywidget
 import traitlets
+
+from mpreg_lab.system import IN_BROWSER
 
 _IMPORT = re.compile(r'^import \{[^}]*\} from "\./(\w+\.js)";\n', re.MULTILINE)
 _EXPORT = re.compile(r"^export (?!default)", re.MULTILINE)
@@ -20,7 +21,7 @@ class View(anywidget.AnyWidget):
     def __init__(self, **traits: object) -> None:
         super().__init__(**traits)
         self.on_msg(self._handle)
-        if sys.platform == "emscripten":
+        if IN_BROWSER:
             from mpreg_lab import browser
 
             # JupyterLite holds messages of widgets back until the running cell has ended, but not those of a channel.

@@ -1,0 +1,163 @@
+"""What the system says about the processors and the memory of this machine, container and process."""
+
+from __future__ import annotations
+
+import math
+import mmap
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+
+from .library import psutil
+from .mappings import c_library
+
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
+_OWN_MAPPING_BYTES = 4 << 20
+"""Smaller blocks of memory are used again, which is faster. From this size, NumPy asks for huge pages."""
+
+
+def usable_processors(root: Path = Path("/")) -> int:
+    """Return the number of processors that the affinity and the CPU quota of a container allow, at least 1.
+
+    Args:
+        root: The folder that contains `proc` and `sys`.
+    """
+    count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return min([count, *(math.ceil(quota) for group in _control_groups(root, "cpu") if (quota := _quota(group)) > 0)])
+
+
+def _quota(group: Path) -> float:
+    """Return the quota of a control group of version 2 or 1, in processors. Not positive: it has none."""
+    words = _read_text(group / "cpu.max").split() or [
+        _read_text(group / f"cpu.cfs_{name}_us") for name in ("quota", "period")
+    ]
+    try:
+        quota_us, period_us = map(int, words)
+        return quota_us / period_us
+    except (ValueError, ZeroDivisionError):  # "max", or no such files
+        return 0.0
+
+
+def usable_memory_bytes(root: Path = Path("/")) -> int | None:
+    """Return how much memory the machine and the container allow. None if that is unknown.
+
+    Args:
+        root: The folder that contains `proc` and `sys`.
+    """
+    files = [group / name for group in _control_groups(root, "memory") for name in _MEMORY_LIMITS]
+    limits = [int(text) for file in files if (text := _read_text(file).strip()).isdecimal()]
+    with suppress(AttributeError, ValueError, OSError):
+        if sys.platform == "win32":
+            limits.append(psutil().virtual_memory().total)
+        else:
+            limits.append(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
+    return min((limit for limit in limits if limit > 0), default=None)
+
+
+_MEMORY_LIMITS = ("memory.max", "memory.high", "memory.limit_in_bytes")
+
+
+def private_bytes() -> int | None:
+    """Return the memory that this process occupies, without files and shared memory. None if that is unknown.
+
+    Windows and macOS do not tell these apart quickly, so the result can include some of them.
+    """
+    if sys.platform == "linux" and (fields := _read_text(Path("/proc/self/statm")).split()):
+        return (int(fields[1]) - int(fields[2])) * mmap.PAGESIZE
+    if (library := psutil()) is not None:
+        with suppress(library.Error, OSError):
+            found = library.Process().memory_info()
+            # On Windows, `private` includes memory that is reserved but was never used.
+            return int(min(found.rss, getattr(found, "private", 0) or found.rss))
+    return None
+
+
+class PeakMemory:
+    """Measures the largest size of this process. Only Linux can begin such a measurement again."""
+
+    def __init__(self) -> None:
+        self._size_bytes = 0
+        self._files: tuple[int, ...] = ()
+        """They stay open, because opening them takes longer than reading them."""
+        if sys.platform == "linux":
+            with suppress(OSError):
+                modes = {"clear_refs": os.O_WRONLY, "statm": os.O_RDONLY, "status": os.O_RDONLY}
+                self._files = tuple([os.open(f"/proc/self/{name}", mode) for name, mode in modes.items()])
+
+    def begin(self) -> None:
+        """Measure from now on."""
+        if sys.platform == "linux" and self._files:
+            clear, size, _ = self._files
+            os.write(clear, b"5")  # Resets the maximum size to the current one.
+            self._size_bytes = int(os.pread(size, 100, 0).split()[1]) * mmap.PAGESIZE
+
+    def growth_bytes(self) -> int | None:
+        """Return by how much the largest size since `begin` exceeds the size at that time. None if that is unknown."""
+        if sys.platform == "linux" and self._files:
+            most_kb = os.pread(self._files[2], 4096, 0).partition(b"VmHWM:")[2].split(maxsplit=1)[0]
+            return max(0, int(most_kb) * 1024 - self._size_bytes)
+        return None
+
+
+def return_freed_memory() -> None:
+    """Return the memory of released values to the system. Otherwise, glibc keeps most of it."""
+    if sys.platform == "linux" and (trim := getattr(c_library(), "malloc_trim", None)) is not None:
+        trim(0)
+
+
+def return_large_blocks_at_once() -> None:
+    """Let glibc return large arrays when they are freed. By default, it keeps up to 64 MB of them for each thread.
+
+    This affects the whole process, so it is only for processes that do nothing but run steps.
+    """
+    is_set = any(name.startswith("MALLOC_") or name == "GLIBC_TUNABLES" for name in os.environ)
+    if sys.platform == "linux" and not is_set and (set_option := getattr(c_library(), "mallopt", None)) is not None:
+        set_option(_M_MMAP_THRESHOLD, _OWN_MAPPING_BYTES)
+        set_option(_M_TRIM_THRESHOLD, 4 * _OWN_MAPPING_BYTES)
+
+
+def is_in_memory(folder: Path) -> bool:
+    """Whether the files of a folder occupy memory, as in a tmpfs."""
+    if sys.platform != "linux":
+        return False
+    device = folder.stat().st_dev
+    return any(
+        system[0] in ("tmpfs", "ramfs", "devtmpfs") and mount[2] == f"{os.major(device)}:{os.minor(device)}"
+        for mount, system in _mounts(Path("/"))
+    )
+
+
+def _control_groups(root: Path, controller: str) -> Iterator[Path]:
+    """Yield the folders of the control groups of this process and of their parents. Each of them can have a limit."""
+    paths = {}
+    for line in _read_text(root / "proc/self/cgroup").splitlines():
+        controllers, _, path = line.partition(":")[2].partition(":")
+        if not controllers or controller in controllers.split(","):
+            paths["cgroup" if controllers else "cgroup2"] = PurePosixPath(path)
+    # Where a container has its own group, also if `proc` cannot be read.
+    yield from (root / "sys/fs/cgroup", root / "sys/fs/cgroup" / controller)
+    for mount, system in _mounts(root):
+        if system[0] in paths and (system[0] == "cgroup2" or controller in system[2].split(",")):
+            folder = root / mount[4].lstrip("/")
+            yield folder
+            with suppress(ValueError):  # The group is outside of the mounted part.
+                inside = paths[system[0]].relative_to(mount[3])
+                yield from (folder / group for group in (inside, *inside.parents))
+
+
+def _mounts(root: Path) -> Iterator[tuple[list[str], list[str]]]:
+    """Yield the fields that describe each mount, and those that describe its file system."""
+    for line in _read_text(root / "proc/self/mountinfo").splitlines():
+        mount, _, system = (part.split() for part in line.partition(" - "))
+        if len(mount) >= 5 and len(system) >= 3:
+            yield mount, system
+
+
+def _read_text(path: Path) -> str:
+    """Return the content of a file of the system. Empty if there is none."""
+    try:
+        return os.fsdecode(path.read_bytes())
+    except OSError:
+        return ""

@@ -1,0 +1,128 @@
+"""Observe and control processes by their ids."""
+
+from __future__ import annotations
+
+import functools
+import os
+import signal
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+from .library import psutil
+
+State = Literal["working", "idle", "paused", "unknown"]
+"""A process is working if it uses a processor, or waits for one or for a disk. "unknown": it is working or idle."""
+
+_STATES: dict[str, State] = {"R": "working", "D": "working", "T": "paused", "t": "paused"}
+_ENDED = frozenset("ZXx")
+
+
+class Activity(NamedTuple):
+    """What a process does. The units of the numbers depend on the system.
+
+    Attributes:
+        started: When it started. Ids of processes are reused, but not together with this time.
+        used: The processor time that it has used.
+    """
+
+    state: State
+    started: int
+    used: int
+
+
+def activity(pid: int) -> Activity | None:
+    """Return what a process does. None if it has ended, or the system does not say."""
+    return _from_proc(pid) if _has_proc() else _from_psutil(pid)
+
+
+@functools.cache
+def _has_proc() -> bool:
+    return sys.platform == "linux" and _from_proc(os.getpid()) is not None
+
+
+def _from_proc(pid: int) -> Activity | None:
+    try:
+        text = Path(f"/proc/{pid}/stat").read_bytes().decode("latin-1")
+    except OSError:
+        return None
+    # The second field is the program name in brackets, which can contain any character.
+    fields = text[text.rindex(")") + 2 :].split()
+    if fields[0] in _ENDED:
+        return None
+    return Activity(_STATES.get(fields[0], "idle"), int(fields[19]), int(fields[11]) + int(fields[12]))
+
+
+def _from_psutil(pid: int) -> Activity | None:
+    if (library := psutil()) is None:
+        return None
+    try:
+        process = library.Process(pid)
+        with process.oneshot():
+            status, started_s, used = process.status(), process.create_time(), process.cpu_times()
+    except (library.Error, OSError):
+        return None
+    if status in (library.STATUS_ZOMBIE, library.STATUS_DEAD):
+        return None
+    # Windows and macOS also call a process "running" if all of its threads sleep.
+    state: State = "paused" if status == library.STATUS_STOPPED else "unknown"
+    return Activity(state, round(started_s * 1000), round((used.user + used.system) * 1000))
+
+
+def may_exist(pid: int) -> bool:
+    """Return False if there is certainly no process with this id."""
+    if sys.platform == "win32":  # `os.kill(pid, 0)` would send Ctrl-C.
+        return (library := psutil()) is None or bool(library.pid_exists(pid))
+    try:
+        os.kill(pid, 0)
+    except OSError as exc:
+        return not isinstance(exc, ProcessLookupError)
+    return True
+
+
+def descendants(pid: int) -> list[int]:
+    """Return the subprocesses of a process, and theirs. Empty without psutil."""
+    if (library := psutil()) is not None:
+        with suppress(library.Error):
+            return [child.pid for child in library.Process(pid).children(recursive=True)]
+    return []
+
+
+def kill(pid: int) -> None:
+    """End a process at once, unless it has ended."""
+    if sys.platform == "win32":
+        with suppress(OSError):
+            os.kill(pid, signal.SIGTERM)  # This calls TerminateProcess.
+    else:
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+
+
+def pause(pid: int) -> None:
+    """Suspend a process that is not suspended, unless it has ended."""
+    if sys.platform == "win32":
+        _control(pid, "suspend")
+    else:
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGSTOP)
+
+
+def resume(pid: int) -> None:
+    """Let a process continue, unless it has ended."""
+    if sys.platform == "win32":
+        _control(pid, "resume")
+    else:
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGCONT)
+
+
+def _control(pid: int, method: str) -> None:
+    library = psutil(needed_for="pause()")
+    with suppress(library.NoSuchProcess, library.AccessDenied):  # Access to a process that is ending is denied.
+        getattr(library.Process(pid), method)()
+
+
+def is_root() -> bool:
+    """Whether this process belongs to the user root, which Windows does not have."""
+    return os.name == "posix" and hasattr(os, "geteuid") and os.geteuid() == 0
