@@ -99,6 +99,8 @@ def _argument_types(steps: Iterable[Step]) -> set[type]:
 
 def is_small(value: Any) -> bool:
     """Whether a value is plain data with so few items that sending it repeatedly is cheaper than a reference."""
+    if type(value) in _NUMBERS:
+        return True
     todo, left = [value], _FEW_ITEMS
     while todo:
         item = todo.pop()

@@ -29,6 +29,8 @@ TICK_S = 0.02
 """The interval between reports of running calls."""
 _TOGETHER_S = 0.001
 """After this time, a thread reports the outcomes of its calls."""
+_SENT_TOGETHER_S = 0.004
+"""The same for outcomes that are sent to another process. A message and its reply cost as much as ten brief calls."""
 _LAST_TICKS = 25
 """The number of reports after the last call. Starting them again from a thread takes longer than many calls."""
 
@@ -149,12 +151,12 @@ class Batch:
         """The nodes with outcomes that have not been reported."""
 
     def execute(self, printed: Printed) -> Callable[[], object]:
-        """Execute jobs for a millisecond, or a single one that takes longer. Return the function that reports them."""
+        """Execute jobs for milliseconds, or a single one that takes longer. Return the function that reports them."""
         meter = self._dispatcher.meter
         lend_while_waiting(self._lend_slots)
         self._began_s = runtime.monotonic()
-        end_s = self._began_s + _TOGETHER_S
         job = self.job or self._next()
+        end_s = self._began_s + (_SENT_TOGETHER_S if job is not None and job.pack else _TOGETHER_S)
         while job is not None:
             job.printed, job.meter, job.batch = printed, meter, self
             executor = job.executor

@@ -183,7 +183,7 @@ def test_a_node_that_hands_steps_back_gets_more_after_one_has_ended():
     assert made.choose(STEP) == "a"
 
 
-@pytest.mark.parametrize(("ran_s", "most"), [(0.001, 20), (1e-6, 64), (0.5, 1)])
+@pytest.mark.parametrize(("ran_s", "most"), [(0.001, 20), (1e-6, 192), (0.5, 1)])
 def test_short_steps_are_sent_before_a_slot_is_free(ran_s, most):
     made = router(member("a", "", "train"))
     give(made, "a")
