@@ -175,8 +175,9 @@ class CachedCall:
         if self._key is not None:
             args, kwargs = arguments
             if self._call.function == SENT_FUNCTION:
-                args = () if _only_lists(args[0]) else args[1:]
-            self._watch = FileWatch(self._key.parts, args, kwargs, self._caching.files)
+                args = () if _only_lists(args[0]) else args[type(args[0]) is FunctionType :]
+            run = self._job.run, self._caching.batch
+            self._watch = FileWatch(self._key.parts, args, kwargs, self._caching.files, run)
             self._key.begin()
             variables.run(self._watch.start)
         self._began_s = runtime.monotonic()
@@ -188,10 +189,11 @@ class CachedCall:
             return
         ran_s = runtime.monotonic() - self._began_s
         self._watch.stop()
-        seen, made = self._watch.result(), result.fingerprint()
+        changed = self._key.end()
+        seen, made = self._watch.result(self._key.filled, self._key.reused), result.fingerprint()
         libraries = {name: version_of(name) for name in made.libraries}
         self._about = _About(runtime.time(), ran_s, made.digest.hex(), libraries, seen.files, seen.untracked)
-        self.problem = self._key.end() or seen.problem or ""
+        self.problem = changed or seen.problem or ""
         if self.problem:
             return
         try:

@@ -18,6 +18,7 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.program import program
+from mpreg_lab.engine.tracking import Inputs
 from mpreg_lab.protocol.fingerprint import Fingerprint, ReadOnce, combined, fingerprint
 from mpreg_lab.protocol.indirect_parts import add_indirect
 from mpreg_lab.protocol.libraries import version_of
@@ -60,12 +61,14 @@ class _Variable:
         found: Its digest before the function has changed it.
         left: Its digests after the last step of the function, and after the run of that step.
         running: The number of steps of the function that are in progress, all of them in `run`.
+        files: The inputs of the steps that have changed it. It may hold their contents.
     """
 
     found: bytes
     run: RunId
     left: tuple[bytes, ...] = ()
     running: int = 0
+    files: Inputs = field(default_factory=dict)
 
 
 @dataclass
@@ -102,6 +105,8 @@ class CallKey:
     Attributes:
         parts: The parts of the function and of its arguments.
         arguments: See `described`.
+        filled: After `end`, see `FileWatch.result`.
+        reused: Likewise.
 
     Raises:
         NotComparableError: If a part of the call has no digest.
@@ -150,6 +155,8 @@ class CallKey:
         self.arguments = tuple([each for name, each in zip(arguments, described, strict=False) if name != _SENT])
         self.references = parts.references
         self._is_running = False
+        self.filled: list[Inputs] = []
+        self.reused: list[Inputs] = []
         self.key = combined(_VERSION, *digests, *chain.from_iterable(self._apart.items())).hex()
 
     def described(self, line: str, *, again: bool) -> tuple[KeyPart, ...]:
@@ -196,6 +203,8 @@ class CallKey:
                         self._settle_later(slot, part)
                     elif is_changed:
                         problem = f"{part.name!r} has changed while the step ran, possibly by the notebook"
+                    if variable.left and digest != self._found[slot]:
+                        (self.reused if digest == part.fingerprint.digest else self.filled).append(variable.files)
                     if not variable.left and not variable.running:
                         del _variables[slot]
             reading.is_checked = True

@@ -211,6 +211,37 @@ def test_a_new_file_that_shifts_the_others_runs_only_its_own_chain(analyst, text
     assert analyst.predicted.headline.startswith("about 11 of 11" if text == GROWING else "3 of 11 steps will run")
 
 
+def test_an_old_content_that_a_function_keeps_in_a_variable_is_not_cached_for_the_new_file(analyst):
+    analyst.define(
+        "KEPT = {}\n"
+        "def load(path):\n"
+        "    if path not in KEPT:\n"
+        "        KEPT[path] = pathlib.Path(path).read_text()\n"
+        "    return KEPT[path]"
+    )
+    workflow = Workflow([Step("text", "load", (str(analyst.folder / "10.txt"),))])
+    node = analyst.cluster.run(workflow).record.steps["text"].node
+    analyst.write("10.txt", "new")
+
+    run = analyst.cluster.run(Workflow([Step("text", "load", workflow.steps[0].args, node=node)]))
+
+    assert run["text"] == "new" or "10.txt changed since an earlier call" in run.record.steps["text"].cache.problem
+
+
+def test_a_node_process_clears_a_memoized_function_whose_file_has_changed(analyst):
+    analyst.define(
+        "import functools\n"
+        "read = functools.cache(lambda path: pathlib.Path(path).read_text())\n"
+        "def load(path): return read(path)"
+    )
+    path = str(analyst.folder / "10.txt")
+    node = analyst.cluster.run(Workflow([Step("text", "load", (path,))])).record.steps["text"].node
+    analyst.write("10.txt", "new")
+    analyst.names["read"].cache_clear()
+
+    assert analyst.cluster.run(Workflow([Step("text", "load", (path,), node=node)]))["text"] == "new"
+
+
 def test_an_exempt_step_runs_each_time(analyst):
     text = "paths = find(str(folder)) | cache(False)\ncount = len(paths)"
     analyst.cluster.register(len)

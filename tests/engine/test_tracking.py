@@ -27,11 +27,12 @@ import polars as pl
 import pyarrow as pa
 import pyarrow.csv
 import pyarrow.dataset
+import pyarrow.fs
 import pyarrow.parquet as pq
 import pytest
 from polars import read_csv as polars_read_csv
 
-from mpreg_lab.engine.tracking import FileWatch, digests, file_changes, keep_digests_in
+from mpreg_lab.engine.tracking import FileWatch, digests, file_changes, keep_digests_in, ledger
 from mpreg_lab.protocol.file_states import Observed
 from mpreg_lab.protocol.parts import Parts
 
@@ -89,6 +90,8 @@ READERS = {
         lambda: pl.scan_csv(where("csv", "[a]")).collect(),
         lambda: duckdb.read_csv(where("csv")).fetchall(),
         lambda: duckdb.sql(f"-- the shop's sales\nselect * from '{where('csv')}'").fetchall(),
+        lambda: duckdb.sql(f"/* the shop's sales */ select * from '{where('csv')}'").fetchall(),
+        lambda: pl.sql(f"select * from read_csv('{where('csv')}')").collect(),
         lambda: duckdb.connect().execute("select * from read_csv(?)", [where("csv")]).fetchall(),
         lambda: duckdb.connect().sql(f"select * from read_csv(['{where('csv', '*')}'])").fetchall(),
     ],
@@ -96,6 +99,10 @@ READERS = {
         lambda: pd.read_parquet(where("parquet")),
         lambda: pq.read_table(where("parquet")),
         lambda: pq.ParquetFile(where("parquet")).read(),
+        lambda: pq.read_table(
+            os.path.basename(where("parquet")),
+            filesystem=pyarrow.fs.SubTreeFileSystem(os.path.dirname(where("")), pyarrow.fs.LocalFileSystem()),
+        ),
         lambda: pq.read_metadata(where("parquet")),
         lambda: pl.read_parquet(where("parquet")),
         lambda: pl.scan_parquet([where("parquet")]).collect(),
@@ -185,6 +192,33 @@ def test_a_result_is_refused_if_its_file_changes_while_the_step_runs():
     seen = observe(lambda path: path.write_text(path.read_text() + "3\n"), Path("data/a.csv"))
     assert seen.problem == "the step changes data/a.csv, which it also reads"
 
+    def append_and_read(path):
+        with open(path, "a") as log:
+            log.write("4\n")
+        return Path(path).read_text()
+
+    assert observe(append_and_read, "data/log").problem == "the step changes data/log, which it also reads"
+
+
+def test_a_file_that_the_step_only_touches_is_an_output():
+    seen = observe(lambda: Path(where("csv")).touch())
+    os.remove("data/a.csv")
+    assert changes(seen) == ["the output data/a.csv was deleted"]
+
+
+def test_tables_count_in_the_folders_of_the_system(folder, monkeypatch):
+    monkeypatch.setattr(ledger, "_OF_SYSTEM", (f"{folder}/data/",))
+    write_tables(1)
+    readers = {"csv": pd.read_csv, "parquet": pl.read_parquet, "npy": np.load, "png": PIL.Image.open}
+    seen = {end: observe(lambda end=end: np.asarray(readers[end](folder / where(end)))) for end in readers}
+    write_tables(2)
+    assert [changes(each)[0] for each in seen.values()] == [f"{folder}/data/a.{end} changed" for end in readers]
+
+
+def test_a_path_that_a_query_computes_is_not_tracked():
+    seen = observe(lambda: duckdb.sql("from read_csv('dat' || 'a/a.csv')").fetchall())
+    assert seen.untracked == ("a path that its query computes",)
+
 
 def test_a_pattern_depends_on_its_matches_and_a_listing_on_all_names():
     patterns = [
@@ -259,6 +293,7 @@ def test_links_and_the_working_directory_lead_to_other_files(monkeypatch):
     Path("data/b.csv").write_text("other")
     Path("latest").symlink_to("data/a.csv")
     steps = [observe(lambda: Path("latest").read_text()), observe(lambda: Path("tsetal"[::-1]).resolve().read_text())]
+    steps.append(observe(lambda: Path("tsetal"[::-1]).readlink().read_text()))
     relative = [
         observe(lambda: open(where("csv")).close()),
         observe(lambda: open(os.path.abspath(where("csv"))).close()),
@@ -400,6 +435,37 @@ def test_a_step_depends_on_the_files_that_a_memoized_function_has_read_before():
     Path("data/a.csv").write_text("edited")
     assert [changes(each) for each in steps] == [["data/a.csv changed"]] * 2
     assert "data/a.csv" in observe(lambda: settings()).problem
+    settings.cache_clear()
+    assert [changes(observe(lambda: settings())) for _ in range(2)] == [[], []]
+
+
+def test_a_memoized_function_is_found_wherever_it_stands():
+    class Shop:
+        @staticmethod
+        @functools.cache
+        def sales():
+            return Path(where("csv")).read_text()
+
+        @property
+        @functools.cache  # noqa: B019
+        def is_closed(self):
+            return os.path.exists(where("closed"))
+
+    shop, loaders = Shop(), {"csv": functools.cache(pd.read_csv)}
+    steps = [lambda: Shop.sales(), lambda: loaders["csv"](where("csv")), lambda: shop.is_closed]
+    hits = [[observe(step), observe(step)][1] for step in steps]
+    Path("data/a.csv").write_text("edited")
+    Path("data/a.closed").touch()
+    assert [changes(each) for each in hits] == [["data/a.csv changed"]] * 2 + [["data/a.closed was added"]]
+
+
+def test_values_that_the_program_has_added_to_a_memoized_function_are_marked():
+    read = functools.cache(lambda path: Path(path).read_text())
+    observe(lambda path: read(path), "data/a.csv")
+    read("data/b.csv")
+    assert "has kept in memory" in observe(lambda path: read(path), "data/b.csv").untracked[0]
+    Path("data/b.csv").write_text("edited")
+    assert "data/b.csv changed" in observe(lambda path: read(path), "data/b.csv").problem
 
 
 def test_duckdb_still_finds_the_variables_of_its_caller():

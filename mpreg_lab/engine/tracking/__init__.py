@@ -3,12 +3,13 @@
 `FileWatch` encloses a call. It starts with the paths that the values of the call name (`named.py`), and receives what
 the call does through Python (`hooks.py`) and through libraries that open files in native code (`native.py`).
 `ledger.py` turns this into states, `states.py` compares them with the file system, and `digests.py` avoids reading a
-file twice.
+file twice. `memoized.py` and `kept.py` add the files behind values that earlier calls have left in memory.
 """
 
 from .digests import keep_digests_in
 from .kept import KeptFiles
+from .ledger import Inputs
 from .states import file_changes
 from .watch import FileWatch
 
-__all__ = ["FileWatch", "KeptFiles", "file_changes", "keep_digests_in"]
+__all__ = ["FileWatch", "Inputs", "KeptFiles", "file_changes", "keep_digests_in"]

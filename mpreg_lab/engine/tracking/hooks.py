@@ -36,7 +36,8 @@ _HOUSEKEEPING = (
     "joblib.externals.loky.backend.context",
 )
 """Modules that read files or start programs to learn about the installation and the machine."""
-_BOOKKEEPING = tuple(f"{__package__}.{name}" for name in ("digests", "states", "ledger", "watch"))
+_OF_DATA = ("pandas.io.", "numpy.", "scipy.io.", "PIL.Image.", "joblib.numpy_pickle.", "openpyxl.", "polars.")
+_BOOKKEEPING = tuple(f"{__package__}.{name}" for name in ("digests", "states", "ledger", "memoized", "watch"))
 _CALLERS = ("mpreg_lab.engine.", "mpreg_lab.node.caller", "mpreg_lab.examples")
 """The modules of this package that call functions of the user. The files and sockets of the others do not count."""
 _TESTS = frozenset(("exists", "lexists", "isfile", "isdir", "islink", "is_file", "is_dir", "is_symlink", "realpath"))
@@ -63,6 +64,11 @@ class Origin(NamedTuple):
     def is_glob(self) -> bool:
         """Whether it is part of the expansion of a pattern, which is recorded as a whole."""
         return not self.through.isdisjoint(("glob", "rglob"))
+
+    @property
+    def is_data(self) -> bool:
+        """Whether it comes from a function of a library that opens the files that its caller names."""
+        return self.frame is not None and f"{self.frame.f_globals.get('__name__')}.".startswith(_OF_DATA)
 
     @property
     def code(self) -> CodeType | None:
@@ -174,10 +180,11 @@ def _on_open(ledger: Ledger, origin: Origin, file: Any, _mode: object, flags: in
     path, access = path_of(file), flags & (os.O_WRONLY | os.O_RDWR)
     if "rmtree" in origin.through or os.path.isdir(path):
         return
+    own = origin.own or origin.is_data
     if not flags & (os.O_TRUNC | os.O_EXCL) and access != os.O_WRONLY:
-        ledger.read(path, own=origin.own)
+        ledger.read(path, own=own)
     if access:
-        ledger.write(path, "kind" if flags & os.O_APPEND else "content", own=origin.own)
+        ledger.write(path, "log" if flags & os.O_APPEND and not flags & os.O_TRUNC else "content", own=own)
 
 
 def _on_list(ledger: Ledger, origin: Origin, folder: Any) -> None:
@@ -239,6 +246,10 @@ def _on_process(ledger: Ledger, _: Origin, *args: Any) -> None:
                 ledger.name(word, own=not os.path.isabs(word) or not os.access(word, os.X_OK) or os.path.isdir(word))
 
 
+def _on_worker(ledger: Ledger, origin: Origin, *_: object) -> None:
+    _on_process(ledger, origin)
+
+
 _EVENTS: dict[str, Handler] = {
     "open": _on_open,
     "glob.glob/2": _on_glob,
@@ -248,7 +259,7 @@ _EVENTS: dict[str, Handler] = {
     "os.truncate": lambda ledger, _, path, __: ledger.write(path_of(path)),
     "sqlite3.connect": _on_database,
     **dict.fromkeys(("os.listdir", "os.scandir"), _on_list),
-    **dict.fromkeys(("os.mkdir", "os.remove", "os.rmdir", "shutil.rmtree"), _on_change),
+    **dict.fromkeys(("os.mkdir", "os.remove", "os.rmdir", "os.utime", "shutil.rmtree"), _on_change),
     **dict.fromkeys(("os.link", "os.symlink"), _on_link),
     **dict.fromkeys(("socket.connect", "socket.sendto", "socket.getaddrinfo", "http.client.send"), _on_network),
     **dict.fromkeys(("subprocess.Popen", "os.system", "os.posix_spawn", "os.fork", "os.forkpty"), _on_process),
@@ -307,7 +318,7 @@ def _on_directory(ledger: Ledger, *_: object) -> None:
     ledger.asked_directory = True
 
 
-def _on_thread(ledger: Ledger, origin: Origin, thread: object) -> None:
+def _on_thread(ledger: Ledger, origin: Origin, thread: object, *_: object) -> None:
     if origin.frame is not None:  # Otherwise, it is a worker thread of the node.
         setattr(thread, _OF_THREAD, ledger)
 
@@ -333,14 +344,14 @@ def _in_thread_pool(module: Any) -> None:
     _add_replacement(module.ThreadPoolExecutor, "submit", original, submit)
 
 
-def _replace_method(kind: str, name: str, handler: Handler, module: Any) -> None:
-    """Report the calls of a method, with its object."""
+def replace_method(kind: str, name: str, handler: Handler, module: Any) -> None:
+    """Report the calls of a method, with its object and its arguments."""
     original = getattr(getattr(module, kind, None), name, None)
     if original is not None:
 
         @functools.wraps(original)
         def method(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-            report(handler, sys._getframe().f_back, self)
+            report(handler, sys._getframe().f_back, self, *args, *kwargs.values())
             return original(self, *args, **kwargs)
 
         _add_replacement(getattr(module, kind), name, original, method)
@@ -364,14 +375,15 @@ def _install() -> None:
     sys.addaudithook(_on_event)
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(after_in_child=_open.clear)
-    for name, handler in (("stat", _on_status), ("lstat", _on_status), ("access", _on_access)):
+    handlers = {"stat": _on_status, "lstat": _on_status, "access": _on_access, "readlink": _on_access}
+    for name, handler in handlers.items():
         replace_while_watching(os, name, handler)
     replace_while_watching(os, "getcwd", _on_directory)
-    after_import("threading", functools.partial(_replace_method, "Thread", "start", _on_thread))
+    after_import("threading", functools.partial(replace_method, "Thread", "start", _on_thread))
     after_import("concurrent.futures.thread", _in_thread_pool)
     for module, kind, name in (
         ("multiprocessing.process", "BaseProcess", "start"),
         ("concurrent.futures.process", "ProcessPoolExecutor", "submit"),
         ("joblib.externals.loky.process_executor", "ProcessPoolExecutor", "submit"),
     ):
-        after_import(module, functools.partial(_replace_method, kind, name, _on_process))
+        after_import(module, functools.partial(replace_method, kind, name, _on_worker))

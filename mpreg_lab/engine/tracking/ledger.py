@@ -9,9 +9,10 @@ import glob
 import os
 import re
 import sys
+import traceback
 from collections.abc import Collection, Iterable
 from itertools import islice
-from types import CodeType, FrameType
+from types import CodeType
 from typing import Literal
 
 from msgspec.structs import replace
@@ -36,8 +37,9 @@ from .states import (
 
 NETWORK, SUBPROCESS = "the network", "a subprocess"
 Inputs = dict[tuple[str, Aspect], FileState]
-Writing = Literal["content", "kind", "tree"]
-"""What counts of an output: its content; only that it exists, as for logs; or also the new files below it."""
+Writing = Literal["content", "kind", "log", "tree"]
+"""What counts of an output: its content; only that it exists, also for a log that grows; or the new files below it."""
+_EXISTS = ("kind", "log")
 
 _MOST_FILES, _MOST_BYTES = 10_000, 4 << 30
 """The limits for a folder or pattern that a step names, but is not seen to read."""
@@ -51,6 +53,8 @@ _OF_SYSTEM = (
     *("/System/", "/Library/", "/var/cache/"),
 )
 """Folders with fonts, time zones and settings. They count only if the step itself opens or names a file in them."""
+_IN_CLOUD = ("/Library/CloudStorage/", "/Library/Mobile Documents/")
+"""Where macOS keeps the documents of Dropbox, OneDrive, Google Drive and iCloud."""
 
 _MOST_OUTPUTS = 100_000
 _written: set[str] = set()
@@ -67,7 +71,7 @@ class Ledger:
         untracked: See `Observed`.
         problem: See `Observed`.
         asked_directory: Whether the call has asked for the working directory, for example to make a path absolute.
-        memoized: Receives the inputs that are added while one of these functions is running.
+        memoized: Receives the inputs that are added while one of these functions is running. None: at any time.
     """
 
     def __init__(self) -> None:
@@ -75,7 +79,7 @@ class Ledger:
         self.untracked: dict[str, None] = {}
         self.problem: str | None = None
         self.asked_directory = False
-        self.memoized: dict[CodeType | None, Inputs] = {}
+        self.memoized: dict[CodeType | None, list[Inputs]] = {}
         self._directory = working_directory()
         self._inputs: Inputs = {}
         self._outputs: dict[str, Writing] = {}
@@ -94,7 +98,7 @@ class Ledger:
 
     def read(self, path: str, *, own: bool = False) -> None:
         """Note that a file is about to be read."""
-        if (name := self._name(path, own=own)) is not None and self._outputs.get(name, "kind") == "kind":
+        if (name := self._name(path, own=own)) is not None and self._outputs.get(name, "kind") in _EXISTS:
             state = self._add(name, "content")
             if state.value == OTHER:
                 self.untracked[f"the pipe or device {name}"] = None
@@ -143,7 +147,7 @@ class Ledger:
                     self._created.add(name)
                 if what == "tree" and name not in self._trees:
                     self._trees[name] = self._stamps_of(os.path.join(name, each) for each in files_below(path))
-                if self._outputs.get(name, "kind") == "kind" or what == "tree":
+                if what == "tree" or self._outputs.get(name, "kind") in (_EXISTS if what == "content" else ("kind",)):
                     self._outputs[name] = what
 
     def move(self, source: str, target: str) -> None:
@@ -163,12 +167,30 @@ class Ledger:
         else:
             self.read_all(path, own=True)
 
-    def inherit(self, inputs: Inputs) -> None:
-        """Add inputs that an earlier call has read and left in memory."""
+    # --- what earlier calls have read and left in memory ---
+
+    def seen(self) -> Inputs:
+        """Return the inputs so far, without the outputs of the call and the paths that only libraries have tested."""
+        found = self._inputs.copy().items()
+        return {key: each for key, each in found if each.path not in self._outputs and self._is_input(each)}
+
+    def unread(self) -> Inputs:
+        """Return the files that the call names, but was not seen to use."""
+        named = {(name, state.aspect): state for name, state in self._named.copy().items() if name not in self._outputs}
+        return {key: state for key, state in named.items() if key not in self._inputs}
+
+    def inherit(self, inputs: Inputs, remedy: str = "Run it again") -> None:
+        """Add inputs that an earlier call has read. If they have changed since, the result must not be cached."""
         for key, state in inputs.copy().items():
-            if not changes_of(state):  # Otherwise, `close` reports that the result is based on an earlier version.
-                state = self._state(*key)
-            self._inputs.setdefault(key, state)
+            if key not in self._inputs and (changes := changes_of(state)):
+                self.problem = self.problem or f"{changes[0]} since an earlier call has kept it in memory. {remedy}"
+            self._inputs.setdefault(key, self._state(*key))
+
+    def inherit_unread(self, inputs: Inputs) -> None:
+        """Add those inputs of earlier calls that this one only names. Add all if it names none and reads no file."""
+        named = {key: inputs[key] for key in self.unread() if key in inputs}
+        has_read = any(aspect == "content" for _, aspect in [*self._inputs])
+        self.inherit(named if named or has_read else inputs, "Load it in a step of its own, or restart")
 
     # --- what the call names ---
 
@@ -321,7 +343,9 @@ class Ledger:
                 for path in [path for path, stamp in now.items() if self._trees[name].get(path) != stamp]:
                     found[path] = self._state(path, "content", wait=False)
             if kind != OTHER:
-                found[name] = self._state(name, "content" if kind == FILE and what != "kind" else "kind", wait=False)
+                found[name] = self._state(
+                    name, "content" if kind == FILE and what not in _EXISTS else "kind", wait=False
+                )
         return [replace(state, is_output=True) for state in found.values()]
 
     def _disturbed(self, state: FileState, written: set[str]) -> str | None:
@@ -335,7 +359,8 @@ class Ledger:
         if state.aspect in ("matches", "all matches") and place != state.path:
             return None
         changes = changes_of(state, place)
-        if changes and is_written and state.aspect == "content":
+        is_changed = bool(changes) or self._outputs.get(state.path) == "log"
+        if is_changed and is_written and state.aspect == "content":
             return f"the step changes {state.path}, which it also reads"
         others = [change.path for change in changes if self._absolute(change.path) not in written]
         return _changed(others[0]) if others else None
@@ -348,10 +373,10 @@ class Ledger:
             state = self._inputs.setdefault((name, aspect), self._state(name, aspect))
             if self._is_opaque and self.is_open:
                 self._expand_listing(state)
-        frame: FrameType | None = sys._getframe() if self.memoized and aspect != "kind" else None
-        while frame is not None:
-            self.memoized.get(frame.f_code, {})[name, aspect] = state
-            frame = frame.f_back
+        if self.memoized and self.is_open and not (aspect == "kind" and name in self._probed):
+            for code in (None, *[frame.f_code for frame, _ in traceback.walk_stack(sys._getframe())]):
+                for inputs in self.memoized.get(code, ()):
+                    inputs[name, aspect] = state
         return state
 
     def _state(self, name: str, aspect: Aspect, *, wait: bool = True) -> FileState:
@@ -380,7 +405,8 @@ class Ledger:
         if any(part in absolute for part in _OF_LIBRARIES) or is_in_store(absolute):
             return None
         is_near = not os.path.isabs(name) or (self._directory + os.sep).startswith(_OF_SYSTEM)
-        return name if own or is_near or not absolute.startswith(_OF_SYSTEM) else None
+        is_of_system = absolute.startswith(_OF_SYSTEM) and not any(part in absolute for part in _IN_CLOUD)
+        return name if own or is_near or not is_of_system else None
 
     def _absolute(self, name: str) -> str:
         return os.path.normpath(os.path.join(self._directory, name))

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from mpreg_lab.protocol.libraries import is_library, module_of
+from mpreg_lab.protocol.libraries import is_library, is_of_library, module_of
 
 from .native import literals_in
 
@@ -32,6 +32,7 @@ class Named:
     Attributes:
         texts: Strings and paths that can name a file, a folder or a pattern.
         sources: The paths that lazy tables read when they are used.
+        memoized: The functions with `functools.cache`, except those that libraries define.
         is_container: Whether the texts are items or attributes of the values.
         has_unknown_sources: Whether there is a lazy table whose paths could not be found.
     """
@@ -39,6 +40,7 @@ class Named:
     def __init__(self, *values: Any) -> None:
         self.texts: dict[str, None] = {}
         self.sources: list[str] = []
+        self.memoized: list[Any] = []
         self.is_container = not all(isinstance(value, (str, PurePath)) for value in values)
         self.has_unknown_sources = False
         todo, seen = [*values], set()
@@ -70,7 +72,12 @@ class Named:
         if kind is functools.partial:
             return value.func, value.args, value.keywords
         if kind is MethodType:
-            return [value.__self__]
+            return value.__self__, value.__func__
+        if kind in (staticmethod, classmethod, property):
+            return [value.fget if kind is property else value.__func__]
+        if kind is functools._lru_cache_wrapper:
+            self.memoized += () if hasattr(value, "__qualname__") and is_of_library(value) else [value]
+            return [value.__wrapped__]
         package = module_of(kind).partition(".")[0]
         if package == "polars" and kind.__name__ == "LazyFrame":
             self._add_plan(value)

@@ -19,16 +19,20 @@ from typing import Any
 from mpreg_lab.import_hook import after_import
 from mpreg_lab.protocol.texts import texts_in
 
-from .hooks import Handler, Origin, path_of, replace_while_watching, report
-from .ledger import Ledger
+from .hooks import Handler, Origin, path_of, replace_method, replace_while_watching, report
+from .ledger import NETWORK, Ledger
 
 _PREPARES_PATH = ("_stringify_path", "normalize_filepath")
 _PACKAGES = ("pyarrow", "polars", "pandas")
+_REMOTE = ("S3FileSystem", "GcsFileSystem", "AzureFileSystem", "HadoopFileSystem")
 _WRITES = re.compile(r"write|Writer|sink|^new_(file|stream)$|^output_stream$|^create_memory_map$|\.serialize$")
 _READS = re.compile(r"read|Reader|scan|^open_|^input_stream$|dataset$|Dataset|ParquetFile|ORCFile|deserialize")
-_LITERAL = re.compile(r"""--[^\n]*|'((?:[^']|'')*)'?|"([^"]*)"?|\b(?:from|join)\s+([\w./]+\.\w+)""", re.I)
+_LITERAL = re.compile(
+    r"""--[^\n]*|/\*[\s\S]*?\*/|'((?:[^']|'')*)'?|"([^"]*)"?|\b(?:from|join)\s+([\w./]+\.\w+)""", re.I
+)
 _SOURCE = re.compile(r"(\b(from|join|database)|\b(read_\w+|\w+_scan|parquet_\w+|glob)\s*\([\s\[]*)\s*$", re.I)
 _TARGET = re.compile(r"\b(copy\b.*\bto|export\s+database)\s*$", re.I | re.S)
+_COMPUTED = re.compile(r"\b(read_\w+|\w+_scan)\s*\([\s\[]*(\w+\s*\(|('[^']*'|\?|\$\w+)\s*\|\|)", re.I)
 _ATTACH = re.compile(r"\battach\b[\w\s]*$", re.I)
 _CALL = compile("__function__(*__args__, **__kwargs__)", "<duckdb>", "eval")
 
@@ -38,6 +42,7 @@ def install() -> None:
     """Observe the libraries from now on, including those that are imported later."""
     replace_while_watching(os.path, "expanduser", _on_expand)
     after_import("pyarrow.lib", lambda module: replace_while_watching(module, "encode_file_path", _on_encode))
+    after_import("polars.sql.context", functools.partial(replace_method, "SQLContext", "execute", _on_sql))
     after_import("duckdb", _wrap_duckdb)
 
 
@@ -63,18 +68,30 @@ def _on_encode(ledger: Ledger, origin: Origin, args: tuple[Any, ...], _: object)
 
 def _on_path(ledger: Ledger, frame: FrameType | None, path: str) -> None:
     """Note a path as read or written, according to the names of the functions that it was given to."""
-    names = []
+    names: list[str] = []
+    system: Any = None
     while frame is not None and str(frame.f_globals.get("__name__")).startswith(_PACKAGES):
         names.append(frame.f_code.co_qualname)
+        if system is None and "filesystem" in frame.f_code.co_varnames:
+            system = frame.f_locals.get("filesystem")
         frame = frame.f_back
+    while type(system).__name__ == "SubTreeFileSystem":
+        path, system = system.base_path + path, system.base_fs
+    if type(system).__name__ in _REMOTE:
+        ledger.untracked[NETWORK] = None
+        return None
     if frame is not None and {*names} <= {*_PREPARES_PATH}:  # Native functions have no frames.
         names.append(_callee(frame.f_code, frame.f_lasti))
     for name in names:
         if _WRITES.search(name):
-            return ledger.write(path, "tree")
+            return ledger.write(path, "tree", own=True)
         if _READS.search(name):
-            return ledger.read_all(path)
+            return ledger.read_all(path, own=True)
     return ledger.use(path)
+
+
+def _on_sql(ledger: Ledger, origin: Origin, _context: object, *values: Any) -> None:
+    _on_query(ledger, origin, values)
 
 
 @functools.lru_cache(1024)
@@ -123,6 +140,8 @@ def _paths_in(values: Any) -> list[str]:
 
 def _on_query(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
     queries = [value for value in values if type(value) is str]
+    if any(map(_COMPUTED.search, queries)):
+        ledger.untracked["a path that its query computes"] = None
     for text, before in (found for query in queries for found in literals_in(query)):
         path = os.path.expanduser(text)
         if _TARGET.search(before.rpartition(";")[2]):

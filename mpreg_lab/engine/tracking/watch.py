@@ -5,11 +5,10 @@ from __future__ import annotations
 import functools
 import os
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
-from weakref import WeakKeyDictionary, WeakSet
 
 from mpreg_lab.protocol.bytecode import mentions
 from mpreg_lab.protocol.file_states import Observed
@@ -18,6 +17,7 @@ from mpreg_lab.protocol.parts import Parts
 
 from . import hooks, native
 from .ledger import Inputs, Ledger
+from .memoized import Memoized
 from .named import Named
 
 _OBSERVED = frozenset(
@@ -30,11 +30,6 @@ _OBSERVED = frozenset(
 """The packages whose use of files is seen, except for the functions in _UNSEEN."""
 _UNSEEN = frozenset(("read_hdf", "to_hdf", "HDFStore", "open_input_file", "open_input_stream", "get_file_info"))
 
-_in_memory: WeakKeyDictionary[Any, Inputs] = WeakKeyDictionary()
-"""The files that functions with `functools.cache` have read. Later calls use their contents without reading them."""
-_filled_unseen: WeakSet[Any] = WeakSet()
-"""Those of the functions that had values before they were first observed."""
-
 
 class FileWatch:
     """Finds the files that a call reads and writes. Enclose the call in `start` and `stop`.
@@ -42,21 +37,24 @@ class FileWatch:
     Args:
         parts: The parts of the call. Their constants and variables can name files, as the arguments can.
         declared: Files, folders and patterns that count in any case.
+        run: Identifies the calls that were submitted together.
     """
 
     def __init__(
-        self, parts: Parts, args: Sequence[Any], kwargs: Mapping[str, Any], declared: Iterable[str] = ()
+        self,
+        parts: Parts,
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+        declared: Iterable[str] = (),
+        run: Hashable = None,
     ) -> None:
         self._ledger = Ledger()
         # Only texts are kept, because a further reference to an argument would cause a copy if it is returned.
         self._arguments = [Named(value) for value in (*args, *kwargs.values())]
         self._given = {os.fspath(value) for value in (*args, *kwargs.values()) if isinstance(value, (str, PurePath))}
         self._parts, self._declared = parts, declared
-        self._memoized = {
-            part.value: (part.name, part.value.cache_info())
-            for part in parts.found
-            if type(part.value) is functools._lru_cache_wrapper and not is_library(module_of(part.value))
-        }
+        self._run = run
+        self._memoized: list[Memoized] = []
 
     def start(self) -> None:
         """Record the files that the call names, and observe the current context from now on."""
@@ -78,27 +76,31 @@ class FileWatch:
                     ledger.name(text, is_argument=text in self._given)
             if named.has_unknown_sources:
                 ledger.untracked["the sources of a lazy table"] = None
-        for function, (_, before) in self._memoized.items():
-            if not before.currsize:
-                _filled_unseen.discard(function)
-            elif function not in _in_memory:
-                _filled_unseen.add(function)
-            ledger.memoized[getattr(function.__wrapped__, "__code__", None)] = _in_memory.setdefault(function, {})
+        for function in {each: None for named in (*self._arguments, *variables) for each in named.memoized}:
+            self._memoized.append(Memoized(function, ledger, self._run))
         native.install()
         hooks.begin(ledger)
 
     def stop(self) -> None:
         """Stop observing. It can be called repeatedly, and in any context."""
         hooks.end(self._ledger)
+        for each in self._memoized:
+            each.end()
 
-    def result(self) -> Observed:
-        """Return what the call has read and written."""
+    def result(self, filled: Iterable[Inputs] = (), reused: Iterable[Inputs] = ()) -> Observed:
+        """Return what the call has read and written.
+
+        Args:
+            filled: The files behind the variables that the call has changed. Those that it has read are added.
+            reused: The files behind the variables that earlier calls have changed, and that it has left as they were.
+        """
         self.stop()
-        for function, (name, before) in self._memoized.items():
-            if function.cache_info().hits > before.hits:
-                self._ledger.inherit(_in_memory[function])
-                if function in _filled_unseen:
-                    self._ledger.untracked[f"what {name} has kept in memory"] = None
+        for inputs in filled:
+            inputs.update(self._ledger.seen())
+        for inputs in reused:
+            self._ledger.inherit_unread(inputs)
+        for each in self._memoized:
+            each.add_to_call()
         return self._ledger.close()
 
 
