@@ -76,8 +76,10 @@ class _KnownRun(weakref.ref[Run]):
     The callback is a C function: an interrupt in a Python function would be ignored there.
     """
 
-    __slots__ = ("id",)
+    __slots__ = ("id", "released")
     id: RunId
+    released: list[StepName]
+    """The steps whose results are no longer needed. Forget has no reply, so it is repeated on a new connection."""
 
 
 class _KnownRow(weakref.ref[Row]):
@@ -256,6 +258,9 @@ class Session:
         for run_id, active in list(self._active.items()):
             if active.cancelled:
                 contact.peer.post(Cancel(run_id))
+        for known in list(self._runs.values()):
+            if known.released:
+                contact.peer.post(Forget(known.id, tuple(known.released)))
         return contact
 
     def has_run(self, run: Run) -> bool:
@@ -367,8 +372,9 @@ class Session:
     def _add(self, run: Run, submit: Submit, sources: tuple[Run, ...], contact: _Contact) -> _ActiveRun:
         shared = None if submit.local is None else run.record
         active = _ActiveRun(run, contact, submit, sources, self.loop.time(), shared, appended_over=contact)
-        known = self._runs[run.id] = _KnownRun(run, self._deleted.append)
-        known.id = run.id
+        known = _KnownRun(run, self._deleted.append)
+        known.id, known.released = run.id, []
+        self._runs[run.id] = known
         self._active[run.id] = active
         return active
 
@@ -464,7 +470,12 @@ class Session:
 
     def forget(self, run_id: RunId, step: StepName) -> None:
         """Let the nodes discard a result."""
-        self._post(Forget(run_id, (step,)))
+        self._post(self._releasing(run_id, [step]))
+
+    def _releasing(self, run_id: RunId, steps: list[StepName]) -> Forget:
+        if (known := self._runs.get(run_id)) is not None:
+            known.released += steps
+        return Forget(run_id, tuple(steps))
 
     def cancel(self, run_id: RunId) -> None:
         """Request the cancellation of a run, now or after reconnecting."""
@@ -494,7 +505,7 @@ class Session:
         while (run_id := self._next_forgotten()) is not None:
             steps[run_id] = []
         for run_id, names in steps.items():
-            message, peer = Forget(run_id, tuple(names)), self.peer
+            message, peer = self._releasing(run_id, names), self.peer
             if self._on_loop:
                 self._post(message)
             elif peer is None or not peer.deliver(message):

@@ -29,9 +29,11 @@ from mpreg_lab.protocol.messages import (
     CallsDone,
     CancelCalls,
     Done,
+    ListValues,
     Notice,
     Outcome,
     RemoteResult,
+    ValuesListed,
 )
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.transport.peer import Peer
@@ -146,6 +148,7 @@ class NodeCalls:
             Calls: self._on_calls,
             CancelCalls: self._on_cancel_calls,
             AwaitCalls: self._on_await_calls,
+            ListValues: self._on_list_values,
             Notice: lambda _, notice: self.memory.tell(notice.text),
         }
 
@@ -295,6 +298,12 @@ class NodeCalls:
 
         self._background.reply(peer, message.u, ended())
 
+    def _on_list_values(self, peer: Peer, message: ListValues) -> None:
+        name = self._peers.name_of(peer)
+        with self._lock:
+            runs = {run: self.values.names(run) for run, origin in self._origins.items() if origin.name == name}
+            self._lock.send(partial(peer.post, ValuesListed(message.u, runs)))
+
     def _is_duplicate(self, calls: Calls) -> bool:
         """Whether this message is a duplicate. A faulty network can deliver it twice, but a step must start once."""
         taken = self._received.setdefault(calls.run, set())
@@ -330,6 +339,9 @@ class NodeCalls:
                 with self._lock:
                     if self.values.is_current(calls.run, values):  # Otherwise, the result would never be discarded.
                         self.values.put_fetched(calls.run, step, held, value)
+                        if held.run not in self._origins and held.run in self.values:
+                            # The result is borrowed from another run of the same entry node.
+                            self._origins[held.run] = Origin(self._origins[calls.run].name, _ignore, lambda: False)
         except MpregError as error:
             return error
         return None
@@ -375,6 +387,10 @@ class NodeCalls:
 def failed_calls(calls: Calls, error: MpregError) -> list[Outcome]:
     """Return the outcomes of calls that cannot begin. The first call of each chain fails."""
     return [_failed(chain.calls[0], error) for chain in calls.chains]
+
+
+def _ignore(_: list[Outcome]) -> None:
+    """Stands for `Origin.report` of a run that has sent no calls."""
 
 
 def _failed(call: Call | Outcome, error: MpregError) -> CallFailed:

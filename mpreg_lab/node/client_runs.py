@@ -244,6 +244,22 @@ class ClientRuns:
             for served in list(self._served.values()):
                 served.run.lose_results(places)
 
+    def reconcile(self, node: NodeName) -> None:
+        """Let a node discard the values that it should no longer have. The orders may have been lost with a link."""
+        if node in self._sender.used:
+            self._background.spawn(self._reconcile(node))
+
+    async def _reconcile(self, node: NodeName) -> None:
+        found = await self._sender.values_on(node)
+        with self._lock:
+            for run_id, names in found.items():
+                served = self._served.get(run_id)
+                values = self._lenders.get(run_id) if served is None else served.run.values
+                if values is not None and not values.is_abandoned:
+                    values.reconcile(node, names)
+                elif run_id not in self._single:
+                    self._sender.forget_calls(run_id, (node,))
+
     def closed(self, peer: Peer) -> None:
         """Handle the end of a connection. If it was lost, kept runs wait for their client. Others are cancelled."""
         with self._lock:

@@ -55,6 +55,8 @@ class PeerEvents(NamedTuple):
     calls_lost: Callable[[NodeName, list[Calls], str, bool], None]
     """Receives the node, the calls that it never received, the reason, and whether it is still a member."""
     member_lost: Callable[[NodeName], None]
+    reached_again: Callable[[NodeName], None]
+    """A member was heard again, after messages to it may have been lost."""
     fault: Callable[[FaultNote], None]
     calls_refused: Callable[[NodeName, Calls, MpregError], None]
     """A value in the calls cannot be encoded."""
@@ -92,6 +94,8 @@ class ClusterPeers:
         """All connections except those for heartbeats. Two nodes that connect to each other simultaneously have two."""
         self._recorded_lost: set[NodeName] = set()
         self._replaced: set[NodeName] = set()
+        self._interrupted: set[NodeName] = set()
+        """The nodes that have not been heard since a link to them was lost."""
         self._stopped = False
         self._router.update(itself)
 
@@ -341,6 +345,7 @@ class ClusterPeers:
     def _lose_calls(self, name: NodeName, link: Link | None, reason: str, *, is_member: bool) -> None:
         # Record the fault before the runs handle the loss, because they may end then.
         self._record_loss(name)
+        self._interrupted.add(name)
         unsent = [] if link is None else [message for message in link.unsent if isinstance(message, Calls)]
         self.events.calls_lost(name, unsent, reason, is_member)
 
@@ -380,6 +385,9 @@ class ClusterPeers:
         if self._link_monitor.heard(name):
             self._router.trust(name)
             self._record_return(name, "reaches {} again")
+        if name in self._interrupted and self.knows(name) and not self._stopped:
+            self._interrupted.remove(name)
+            self.events.reached_again(name)
 
     def heard_s(self, name: NodeName) -> float:
         """Return when a node last sent anything except heartbeats, in loop time. -inf if there is no connection."""

@@ -364,7 +364,7 @@ class EntryRun:
         outcomes: dict[int, Payload | None] = {}
         for key in ended:
             if key in errors:
-                outcomes[key] = errors[key] if type(errors[key]) is Payload else Payload(errors[key])
+                outcomes[key] = self._error(key)
             elif (
                 key in self._results.wanted and key in values and isinstance(here := self.values.at_hand(key), Payload)
             ):
@@ -373,6 +373,16 @@ class EntryRun:
                 outcomes[key] = None
         return RunUpdate(self.id, update.changes, outcomes, self.appends.applied)
 
+    def _error(self, key: int) -> Payload:
+        """Return the exception of a step, in the same payload each time.
+
+        A client in this process takes it out. Otherwise, its traceback would keep the caller's frames, and so the run.
+        """
+        error = self._scheduler.errors[key]
+        if type(error) is not Payload:
+            error = self._scheduler.errors[key] = Payload(error)
+        return error
+
     def _ended(self) -> None:
         self._calls.finish()
         self._results.finish()
@@ -380,10 +390,7 @@ class EntryRun:
         # The results of an open run were sent when its steps ended.
         wanted = sorted(self._results.wanted & self._scheduler.values.keys()) if self._scheduler.ended is None else ()
         results = {self._name(key): here for key in wanted if type(here := self.values.at_hand(key)) is Payload}
-        errors = tuple(
-            StepError(self._name(key), error if type(error) is Payload else Payload(error))
-            for key, error in sorted(self._scheduler.errors.items())
-        )
+        errors = tuple(StepError(self._name(key), self._error(key)) for key in sorted(self._scheduler.errors))
         cause, self.values.delivered = self._driver.cause, results
         done = RunDone(self.id, results, errors, None if cause is None else Payload(cause))
         self._scheduler.errors, self._driver.cause = {}, None

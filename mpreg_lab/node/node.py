@@ -140,6 +140,7 @@ class Node:
                 name, unsent, reason, is_member=is_member
             ),
             member_lost=lambda name: self.calls.forget_for(name),
+            reached_again=lambda name: self.runs.reconcile(name),
             fault=lambda fault: self.runs.record_fault(fault),
             calls_refused=lambda name, calls, error: self.sender.refuse_calls(name, calls, error),
         )

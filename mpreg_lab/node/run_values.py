@@ -116,6 +116,16 @@ class RunValues:
         else:
             self._forget_on_nodes()
 
+    def reconcile(self, node: NodeName, names: Iterable[StepName]) -> None:
+        """Handle the list of the values that a node has: see `Results.found`."""
+        self.nodes.add(node)
+        self.results.found(node, names)
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether no more orders are sent."""
+        return self.results.on_orders is None
+
     def abandon(self) -> None:
         """Send no more messages. This also breaks a reference cycle, which would keep the results in memory."""
         self.results.on_orders = None

@@ -26,8 +26,10 @@ from mpreg_lab.protocol.messages import (
     Fetch,
     Fetched,
     Forget,
+    ListValues,
     Message,
     Outcome,
+    ValuesListed,
 )
 from mpreg_lab.protocol.payload import CannotTravelError, Payload, message_of
 from mpreg_lab.transport.faulty import Network
@@ -84,6 +86,7 @@ class Sender:
         workers: The workers that are not nodes of this package.
         is_brief: See `Dispatcher.is_brief`.
         open_since_s: See `ClusterPeers.open_since_s`.
+        used: The other nodes to which calls were sent.
         restart_to_cancel: Called with the name of a node on which cancelled calls are still running.
     """
 
@@ -106,6 +109,7 @@ class Sender:
         self.open_since_s = peers.open_since_s
         self.restart_to_cancel: Callable[[NodeName], Awaitable[None]] | None = None
         self.workers = [mpreg]
+        self.used: set[NodeName] = set()
         self._calls = calls
         self._peers = peers
         self._router = router
@@ -117,6 +121,7 @@ class Sender:
     def send_calls(self, node: NodeName, message: Calls | CancelCalls) -> None:
         """Send calls to a node, which can be this one, or cancel them. The caller holds the lock."""
         if node != self.name:
+            self.used.add(node)
             if (
                 isinstance(message, CancelCalls)
                 and self.restart_to_cancel is not None
@@ -260,6 +265,14 @@ class Sender:
                     raise
             await asyncio.sleep(pause_s)
             pause_s = min(LONGEST_PAUSE_S, 2 * pause_s)
+
+    async def values_on(self, node: NodeName) -> Mapping[RunId, Sequence[StepName]]:
+        """Return the names of the values that a member has for runs of this node. Empty if it cannot be reached."""
+        try:
+            reply = await self._peers.ask(node, ListValues(_unique()))
+        except ConnectionError:
+            return {}
+        return reply.runs if isinstance(reply, ValuesListed) else {}
 
     def forget_calls(self, run: RunId, nodes: Collection[NodeName]) -> None:
         """Discard the results of a run on this node and on these nodes."""

@@ -81,6 +81,10 @@ class NodeValues:
         found = self._runs.get(run, {}).get(step)
         return None if type(found) is SomeItems else found
 
+    def names(self, run: RunId) -> tuple[StepName, ...]:
+        """Return the names of the values of a run."""
+        return tuple(self._runs.get(run, ()))
+
     def put(self, run: RunId, step: StepName, value: Payload) -> None:
         """Add a value that steps need."""
         self.of(run)[step] = value

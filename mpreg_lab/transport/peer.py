@@ -23,12 +23,14 @@ from mpreg_lab.protocol.messages import (
     Done,
     Fetch,
     Fetched,
+    ListValues,
     MemoryWritten,
     Message,
     Recalled,
     Refused,
     SharedBuffer,
     ShareMemory,
+    ValuesListed,
     Welcome,
 )
 from mpreg_lab.protocol.mpreg import FromNode, InternalAnswer, InternalRpc, MpregConnection, is_mpreg
@@ -39,12 +41,12 @@ from mpreg_lab.types import Frame
 from .base import Connection
 from .single_call import SingleCall
 
-_REPEATABLE = frozenset((Announce, Describe, Fetch, ShareMemory))
+_REPEATABLE = frozenset((Announce, Describe, Fetch, ListValues, ShareMemory))
 """Idempotent requests, which are sent again until the reply arrives."""
 _REPEAT_S = 1.0
 _REPEAT_AT_MOST_S = 8.0
 """The delay doubles after each repetition. Only injected faults drop single frames, not real connections."""
-_REPLIES = frozenset((Fetched, Recalled, Claimed, Described, Done, Welcome, Refused, InternalAnswer))
+_REPLIES = frozenset((Fetched, Recalled, Claimed, Described, Done, ValuesListed, Welcome, Refused, InternalAnswer))
 _STALLED_BYTES = 64 << 20
 """A peer with more unread data than this is monitored for progress."""
 _STALLED_S = 30.0

@@ -328,6 +328,19 @@ class Results:
         self.lost |= lost
         return lost
 
+    def found(self, node: NodeName, names: Iterable[StepName]) -> None:
+        """Note which values a node has that may have missed orders, and give these orders again."""
+        for name in names:
+            key = self._rows.keys.get(name)
+            if name in self.shared:
+                self.shared[name].nodes.add(node)
+            elif key is None or (key not in self.values and self._status[key] in _ENDED):
+                self._give_orders().nodes[node].discards[name] = None
+            else:
+                self._may_have[node].add(key)
+                if (counted := self._counted.get(key)) is not None and counted.is_idle:
+                    self._give_orders().nodes[node].idle[name] = None
+
     def lose_some(self, node: NodeName, places: Collection[tuple[RunId, StepName]]) -> set[int]:
         """Note that a pool has lost results with one of its workers. Return those that have no copy."""
         lost = set()

@@ -320,8 +320,6 @@ class History:
         for player in self._players:
             for text in player.wrong_starts(self._program_starts):
                 self._break(f"{player.program.name} {text}")
-        if self._loses_releases:
-            return
         cluster.runs.clear()
         cluster.other_runs.clear()
         for pause_s in _RELEASE_S:
@@ -331,12 +329,6 @@ class History:
             if not (left := leftovers(cluster, self._simulation.loop)):
                 return
         self._break(f"large values are left after all futures and runs were dropped: {left}")
-
-    @property
-    def _loses_releases(self) -> bool:
-        """Whether the message that releases a result can get lost. It is sent only once."""
-        cuts = any(isinstance(action, Cut) for _, action in self.scenario.faults)
-        return cuts or any(ambush.cut_from for ambush in self.scenario.ambushes)
 
     def _watch(self, name: str, run: Run) -> None:
         self.runs.append((name, run))
@@ -375,8 +367,10 @@ class History:
             self._note(str(change))
             try:
                 if isinstance(change, Drain):
-                    self._note_end_of(change.node)
-                    cluster.stop_node(change.node)
+                    try:
+                        cluster.stop_node(change.node)
+                    finally:
+                        self._note_end_of(change.node)
                     self._note(f"{change.node} has stopped")
                     self._simulation.sleep(change.for_s)
                     if change.node not in _living(cluster):

@@ -15,9 +15,12 @@ import pytest
 from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow, current_step
 from mpreg_lab.errors import ConnectionLostError, NodeLostError
 from mpreg_lab.node.membership import Lost
+from mpreg_lab.testing.faults import CLIENT
 from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.workflow.record import FaultKind
 
+from .computing import large_value
+from .leftovers import leftovers
 from .simulation import Simulation
 
 Scenario = Callable[[Simulation], None]
@@ -603,5 +606,55 @@ def test_an_open_run_is_released_after_a_map_in_it_has_raised_an_exception(buffe
             gc.collect()
 
             assert run() is None
+
+    simulate(scenario)
+
+
+def test_an_open_run_is_released_after_a_future_has_raised_the_loss_of_its_node():
+    def losing_call(simulation: Simulation, cluster: LocalCluster) -> weakref.ref[Any]:
+        with cluster.open_run("block") as run:
+            future = cluster.options(node="b").submit("after_a_second")
+            simulation.sleep(0.5)
+            cluster.kill("b")
+            with pytest.raises(NodeLostError):
+                future.result()
+        return weakref.ref(run)
+
+    def scenario(simulation: Simulation) -> None:
+        with LocalCluster({"a": [], "b": []}, token=TOKEN) as cluster:
+            cluster.register(after_a_second)
+            run = losing_call(simulation, cluster)
+            cluster.runs.clear()
+            simulation.sleep(10.0)
+            gc.collect()
+
+            assert run() is None
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("deleted", [["first"], ["first", "second"]], ids=["one result", "the whole run"])
+@pytest.mark.parametrize("cut_from", ["b", CLIENT])
+def test_results_that_are_released_while_a_link_is_cut_leave_their_node_when_it_returns(cut_from, deleted):
+    def scenario(simulation: Simulation) -> None:
+        with LocalCluster({"a": [], "b": [], "c": []}, transport="ws", token=TOKEN) as cluster:
+            futures = {tag: cluster.options(node="b").submit(large_value, tag) for tag in ("first", "second")}
+            assert [future.exception() for future in futures.values()] == [None, None]
+            simulation.sleep(5.0)
+            assert leftovers(cluster).keys() == futures.keys()
+
+            cluster.faults.cut("a", cut_from, silent=True)
+            cluster.runs.clear()
+            for tag in deleted:
+                del futures[tag]
+            gc.collect()
+            simulation.sleep(1.0)
+            cluster.faults.heal()
+            simulation.sleep(1.0)
+            assert cluster.submit(abs, -1).result() == 1  # An idle client reconnects when it is used.
+            simulation.sleep(40.0)
+
+            assert leftovers(cluster).keys() == futures.keys()
+            assert all(future.result() == large_value(tag) for tag, future in futures.items())
 
     simulate(scenario)
