@@ -1,5 +1,6 @@
 """Run CPython for Windows on Linux, with Wine.
 
+    python scripts/windows.py check [PART ...]                       scripts/portable.py, as `make windows` does
     python scripts/windows.py python -m pytest tests/test_cli.py     any command line of Python
     python scripts/windows.py stop                                   end all of its processes
 
@@ -27,9 +28,15 @@ _VENV = FOLDER / "venv"
 _PYTHON = _VENV / "Scripts" / "python.exe"
 _VERSION = "3.11"
 """With later versions, pandas and ipykernel call `VariantToString`, which Wine 8 does not have."""
-_TEST_LIBRARIES = ("filelock", "hypothesis", "pytest-timeout")
+_FOR_QUICK = ("--editable=.[notebook,test]", "filelock", "hypothesis", "joblib", "pytest-timeout")
+_FOR_ALL = (
+    "--editable=.[dask,examples,notebook,test]",
+    *("duckdb", "jsonschema", "nbval", "polars", "pyarrow", "pydantic", "trustme"),
+)
+"""The libraries that the other checks add. Most of the extra `dev` is not needed."""
 _PROGRAMS = {
     "wine": "On Debian: apt-get install --no-install-recommends wine wine64",
+    "ld": "On Debian: apt-get install binutils",
     "micromamba": "It installs Python for Windows from conda-forge: https://mamba.readthedocs.io",
 }
 
@@ -37,7 +44,7 @@ _PROGRAMS = {
 def main(arguments: Sequence[str]) -> int:
     """Run a command and return its exit status."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("command", choices=["python", "stop"])
+    parser.add_argument("command", choices=["check", "python", "stop"])
     command = parser.parse_args(arguments[:1]).command
     for program, remedy in _PROGRAMS.items():
         if shutil.which(program) is None:
@@ -46,21 +53,29 @@ def main(arguments: Sequence[str]) -> int:
     if command == "stop":
         _stop()
         return 0
-    _set_up()
-    return _wine(_PYTHON, *arguments[1:])
+    if command == "python":
+        _set_up(is_quick=False)
+        return _wine(_PYTHON, *arguments[1:])
+    try:
+        _set_up(is_quick=list(arguments[1:]) == ["quick"])
+        return _wine(_PYTHON, _path(ROOT / "scripts" / "portable.py"), *arguments[1:])
+    finally:
+        _stop()
 
 
-def _set_up() -> None:
+def _set_up(*, is_quick: bool) -> None:
     """Install what is missing or outdated."""
     FOLDER.mkdir(parents=True, exist_ok=True)
     _start()
     if not (has_python := FOLDER / "has_python").exists():
         _install_python()
         has_python.touch()
-    wanted = repr([_TEST_LIBRARIES, *((ROOT / name).read_bytes() for name in ("pyproject.toml", "constraints.txt"))])
-    if not (installed := FOLDER / "libraries").exists() or installed.read_text(encoding="utf-8") != wanted:
-        _install_libraries()
-        installed.write_text(wanted, encoding="utf-8")
+    versions = [(ROOT / name).read_bytes() for name in ("pyproject.toml", "constraints.txt")]
+    for name, requirements in [("quick", _FOR_QUICK), ("all", _FOR_ALL)][: 1 if is_quick else 2]:
+        note, wanted = FOLDER / f"has_libraries_for_{name}", repr([requirements, versions])
+        if not note.exists() or note.read_text(encoding="utf-8") != wanted:
+            _install_libraries(requirements)
+            note.write_text(wanted, encoding="utf-8")
 
 
 def _install_python() -> None:
@@ -71,9 +86,14 @@ def _install_python() -> None:
     for command in (["winecfg", "-v", "win10"], [_BASE / "python.exe", "-m", "venv", "--without-pip", _path(_VENV)]):
         if status := _wine(*command):
             raise subprocess.CalledProcessError(status, ["wine", *command])
+    # Libraries in Rust, such as polars and pydantic, take random bytes from a DLL that Wine 8 does not have.
+    exports = FOLDER / "bcryptprimitives.def"
+    exports.write_text("EXPORTS\nProcessPrng = advapi32.SystemFunction036\n", encoding="utf-8")
+    library = _BASE / "bcryptprimitives.dll"
+    subprocess.run(["ld", "-m", "i386pep", "--shared", "--entry=0", "--output", library, exports], check=True)
 
 
-def _install_libraries() -> None:
+def _install_libraries(requirements: Sequence[str]) -> None:
     site = _VENV / "Lib" / "site-packages"
     install = [
         sys.executable,
@@ -88,8 +108,7 @@ def _install_libraries() -> None:
         str(site),
     ]
     platform = ["--python-platform", "x86_64-pc-windows-msvc", "--python-version", _VERSION]
-    wanted = ["--constraint", "constraints.txt", "--editable", ".[notebook,test]", *_TEST_LIBRARIES]
-    subprocess.run([*install, *platform, *wanted], cwd=ROOT, check=True)
+    subprocess.run([*install, *platform, "--constraint", "constraints.txt", *requirements], cwd=ROOT, check=True)
     for link in site.glob("*mpreg_lab*.pth"):
         link.unlink()  # It has no drive letter.
     (site / "mpreg_lab.pth").write_text(_path(ROOT), encoding="utf-8")

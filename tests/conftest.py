@@ -9,6 +9,7 @@ import pytest
 from hypothesis import settings
 
 import tests.kernel_ports  # noqa: F401  # sets the ports of the kernels that tests start
+from tests.platforms import is_excluded
 
 # The number of random inputs that a test tries: in `make check` and in `make check-all`. An input has no time limit,
 # because the machine may be busy with other tests.
@@ -25,6 +26,13 @@ def pytest_configure(config: pytest.Config) -> None:
     # A shell ignores SIGINT in processes that it starts in the background, and Python inherits that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Leave out the tests that cannot run on this operating system."""
+    if excluded := [item for item in items if is_excluded(item.nodeid)]:
+        items[:] = [item for item in items if not is_excluded(item.nodeid)]
+        config.hook.pytest_deselected(items=excluded)
 
 
 @pytest.fixture(autouse=True)
