@@ -33,7 +33,7 @@ from mpreg_lab.errors import MpregError, NotationError, require
 from mpreg_lab.examples import EXAMPLES, Functions, load, offer
 from mpreg_lab.protocol.messages import Described
 from mpreg_lab.protocol.mpreg import plain
-from mpreg_lab.system import loops
+from mpreg_lab.system import console, loops
 from mpreg_lab.system.machine import return_large_blocks_at_once
 from mpreg_lab.system.processes import is_root
 from mpreg_lab.transport.tls import Tls
@@ -63,6 +63,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 f"unrecognized arguments: {' '.join(rest)}. mpreg-lab {options.command} --help lists the options"
             )
         code: int = options.act(options)
+        print(end="", flush=True)
         return code
     except UsageError as error:
         _complain(str(error))
@@ -73,7 +74,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         _complain("interrupted; the run was cancelled")
         return 130
-    except BrokenPipeError:
+    except OSError as error:
+        if not console.is_broken_pipe(error):
+            raise
         # The program that reads our output (head, less) has closed the pipe. Python would report an error at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 0
@@ -286,18 +289,18 @@ def _show(run: Run) -> int:
     from mpreg_lab.view.text import progress_text, run_text
 
     width = min(100, shutil.get_terminal_size((80, 24)).columns)
-    colour = sys.stdout.isatty() and not os.environ.get("NO_COLOR")
+    colour = not os.environ.get("NO_COLOR") and console.enable_control_codes()
     if colour:
         erase = ""
         while not run.join(0.1):
-            text = progress_text(run.record, width)
+            text = terminal.readable(progress_text(run.record, width))
             print(f"{erase}{text}", flush=True)
             erase = f"\x1b[{1 + text.count(chr(10))}F\x1b[J"
         print(end=erase)
     run.join()
     if run.exception is not None and not run.record.failed:
         raise run.exception
-    print(run_text(run.record, run.results, width=width, colour=colour))
+    print(terminal.readable(run_text(run.record, run.results, width=width, colour=colour)))
     return 0 if run.exception is None else 1
 
 

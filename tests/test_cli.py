@@ -3,7 +3,6 @@
 import contextlib
 import io
 import os
-import pty
 import subprocess
 import sys
 from pathlib import Path
@@ -43,6 +42,8 @@ def test_demo_prints_graph_results_and_latencies_in_80_columns():
 
 
 def test_a_terminal_shows_the_progress_of_each_node_until_the_end(tmp_path: Path):
+    import pty  # Windows does not have it.
+
     (tmp_path / "slow.py").write_text("import time\n\ndef wait(s):\n    time.sleep(s)\n    return s\n")
     (tmp_path / "slow.mpreg").write_text("first = wait(0.3)\nsecond = wait(first)\n")
     ours, theirs = pty.openpty()
@@ -62,6 +63,19 @@ def test_a_terminal_shows_the_progress_of_each_node_until_the_end(tmp_path: Path
     *pictures, last = printed.split("\x1b[J")
     assert "0 of 2 done, 1 running" in pictures[0]
     assert "2 steps: 2 done" in last
+
+
+def test_a_reader_can_close_the_pipe_before_the_output_ends():
+    words = [sys.executable, "-m", "mpreg_lab", "run", "-"]
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with subprocess.Popen(
+        words, cwd=Path(__file__).parents[1], env=os.environ | {"PYTHONUNBUFFERED": ""}, **pipes
+    ) as run:
+        run.stdout.close()
+        run.stdin.write(b"a = echo(1)")
+        run.stdin.close()
+
+        assert (run.stderr.read(), run.wait()) == (b"", 0)
 
 
 def test_the_examples_are_listed_with_what_they_show(capsys):
