@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, nullcontext
 import msgspec
 
 from mpreg_lab.errors import MpregError
+from mpreg_lab.system import loops
 from mpreg_lab.workflow.record import FaultNote
 from mpreg_lab.workflow.scheduler import Abort, Cancel, Event, Execute, RunScheduler, Tick
 
@@ -60,7 +61,9 @@ class Driver:
         self._on_loop = on_loop
         self._live = live
         self._loop = loop or asyncio.get_running_loop()
-        self.began_s = self._loop.time()
+        self._clock = loops.exact_clock(self._loop)
+        self._origin_s = self._clock()
+        self.began_s = self._origin_s if self._clock == self._loop.time else self._loop.time()
         """When the run began, on the clock of the loop."""
         self._over = False
         self._published = 0
@@ -73,7 +76,7 @@ class Driver:
     @property
     def now_s(self) -> float:
         """Seconds since the run began."""
-        return self._loop.time() - self.began_s
+        return self._clock() - self._origin_s
 
     def start(self) -> None:
         self._carry_out(self.scheduler.start(self.now_s))

@@ -8,14 +8,32 @@ import sys
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
+from . import clock
+
 T = TypeVar("T")
 
 _WAKE_S = 0.2
 
 
+class _WindowsLoop(asyncio.SelectorEventLoop):
+    """The default loop of Windows cannot watch sockets, and its clock can be too coarse for the durations of steps."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._clock_resolution = clock.RESOLUTION_S  # Timers are called this much too early.
+
+    def time(self) -> float:
+        return clock.monotonic()
+
+
 def new_loop() -> asyncio.AbstractEventLoop:
-    """Return a loop that can watch sockets. The default loop of Windows cannot."""
-    return asyncio.SelectorEventLoop() if sys.platform == "win32" else asyncio.new_event_loop()
+    """Return a loop that can watch sockets, and whose time is that of `clock.monotonic`."""
+    return _WindowsLoop() if sys.platform == "win32" else asyncio.new_event_loop()
+
+
+def exact_clock(loop: asyncio.AbstractEventLoop) -> Callable[[], float]:
+    """Return the clock of any loop, or an exact one with another origin if that of the loop is coarse."""
+    return clock.monotonic if clock.IS_COARSE and type(loop).time is asyncio.BaseEventLoop.time else loop.time
 
 
 def run(coroutine: Coroutine[Any, Any, T]) -> T:

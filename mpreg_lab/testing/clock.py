@@ -128,6 +128,7 @@ class _VirtualLoop(asyncio.SelectorEventLoop):
     def __init__(self, clock: VirtualClock) -> None:
         self._virtual = clock
         super().__init__(_JumpingSelector(clock))
+        self._clock_resolution = 1e-9  # On Windows, timers would be called up to 15.6 ms too early.
 
     def time(self) -> float:
         return self._virtual.now_s

@@ -124,8 +124,8 @@ RUNTIME_USERS = (
 )
 """These parts must use `mpreg_lab.runtime` instead of the libraries in RUNTIME, so that tests can replace it."""
 
-RUNTIME_EXCEPTIONS = {("node.membership", "random"), ("node.roster", "random")}
-"""These modules are pure and must not import runtime. They receive a random generator from their callers."""
+RUNTIME_EXCEPTIONS = {("node.membership", "random"), ("node.roster", "random"), ("system.clock", "time")}
+"""The first two are pure and receive a random generator from their callers. The last provides the runtime's clock."""
 
 SEES_ONLY = {
     "view": ("view", "workflow.record", "workflow.cache_notes", "workflow.text", "workflow.model", "errors", "types"),
