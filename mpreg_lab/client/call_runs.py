@@ -25,7 +25,7 @@ from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import SENT_FUNCTION, Plan, function_name
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepState, StepStatus, in_doubt
 
-from .arguments import are_plain
+from .kept_arguments import COPY_BYTES, release_arguments
 from .rows import Row, RowOwner, RowRun
 from .run import Run
 
@@ -63,7 +63,10 @@ class CallsRun(RowRun):
         """Leave the numbering to the thread that sends the rows, which handles many at once."""
 
     def _keep_steps(self, rows: Sequence[Row]) -> None:
-        """Leave the arguments to the rows."""
+        """Leave the arguments to the rows. See `release_arguments`."""
+        for row in rows if self._sends_settings else ():  # An entry node in this process has the same object.
+            if row.arguments is not None and row.arguments.packed_bytes >= COPY_BYTES:
+                row.arguments = None
 
     def _tick(self) -> None:
         count, self._count_at_tick = self._count_at_tick, len(self._names)
@@ -83,8 +86,7 @@ class CallsRun(RowRun):
         row.payload = row.payload or payload
         if row.ended:
             return
-        if row.step.kwargs or not are_plain(row.step.args):
-            row.step = _weakly(row.step)
+        release_arguments(row, were_pickled=self._sends_settings)
         if payload is None or not _is_tiny(payload):
             self._release_with(row)
 
@@ -103,7 +105,7 @@ class CallsRun(RowRun):
 
     def _end_step(self, key: int) -> None:
         if (row := self._rows.get(key)) is not None and not self._record.table.status[key].succeeded:
-            self._labels[key] = row.step.name
+            self._labels[key], row.arguments = row.step.name, None
         super()._end_step(key)
 
     def _error_of(self, key: int) -> Exception | None:
@@ -140,36 +142,6 @@ def _is_tiny(payload: Payload) -> bool:
     return size_bytes < _TINY_BYTES if size_bytes else type(payload.value()) in (int, float, bool, type(None))
 
 
-class _Weak(weakref.ref[Any]):
-    """An argument of a call that has succeeded. It stays available for as long as the caller keeps it."""
-
-    __slots__ = ()
-
-
-def _weakly(step: Step) -> Step:
-    """Return a step that does not keep its arguments alive, as far as their types allow this."""
-    values = (*step.args, *step.kwargs.values()) if step.kwargs else step.args
-    if not any(type(value).__weakrefoffset__ for value in values):
-        return step
-
-    def weak(value: Any) -> Any:
-        is_code = type(value) is type(weak) and value.__closure__ is None
-        return _Weak(value) if type(value).__weakrefoffset__ and not is_code else value
-
-    return replace(step, args=tuple(map(weak, step.args)), kwargs={k: weak(v) for k, v in step.kwargs.items()})
-
-
-def with_arguments(step: Step) -> Step:
-    """Return the step of a row with its arguments, or one that says that they are gone."""
-    values = [value() if type(value) is _Weak else value for value in (*step.args, *step.kwargs.values())]
-    if any(
-        new is None and old is not None for new, old in zip(values, (*step.args, *step.kwargs.values()), strict=True)
-    ):
-        return without_arguments(step)
-    count = len(step.args)
-    return replace(step, args=tuple(values[:count]), kwargs=dict(zip(step.kwargs, values[count:], strict=True)))
-
-
 def without_arguments(step: Step) -> Step:
     """Return a step that raises an exception, in place of one whose arguments were released."""
     refuse = partial(_arguments_are_gone, step.name)
@@ -179,7 +151,9 @@ def without_arguments(step: Step) -> Step:
 
 def _arguments_are_gone(step: str) -> NoReturn:
     raise WorkflowError(
-        f"step {step!r} cannot run again: its arguments were released when it had succeeded. Submit it again", step=step
+        f"step {step!r} cannot run again: its arguments were released when it had succeeded. Submit it again. "
+        "The calls in `with cluster.open_run():` keep their arguments",
+        step=step,
     )
 
 

@@ -24,9 +24,12 @@ from mpreg_lab.workflow.model import Ref, Step, Workflow, with_references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, validate
 
 from .blocking import hide_internal_frames, wait
-from .call_runs import RunOfRows, with_arguments
+from .call_runs import RunOfRows, without_arguments
+from .kept_arguments import step_with_arguments
 from .rows import Row, RowRun, when_ended
 from .run import Run
+
+CALLBACK_THREAD = "mpreg-callback"
 
 
 class CallFuture(Future[Any]):
@@ -47,6 +50,10 @@ class CallFuture(Future[Any]):
     """What the call has printed, until it is printed here."""
     _cluster: object = None
     """The cluster, while only it has the result."""
+    _fetch_error: Exception | None = None
+    """Why the result could not be fetched before the cluster ended."""
+    _callbacks_done: runtime.Event | None = None
+    _after_callbacks: Callable[[], object] | None = None
 
     def __init__(self) -> None:
         super().__init__()
@@ -76,6 +83,8 @@ class CallFuture(Future[Any]):
             raise _with_exit(error) if type(error) is RemoteError and error.type_name == "SystemExit" else error
         value = self._result if self._state == "FINISHED" else super().result(0)
         if row is not None:
+            if self._fetch_error is not None:
+                raise self._fetch_error
             value, self._cluster = _run_of(row)._result_of(row), None
         return value
 
@@ -132,7 +141,7 @@ class CallFuture(Future[Any]):
         needs = table.needs[row.key]
         if not all(table.status[need].succeeded for need in needs):
             return None
-        step = with_arguments(row.step)
+        step = step_with_arguments(row) or without_arguments(row.step)
         # An input keeps its name in the whole run, unless this is the name of the call.
         names = {name: name if name != step.name else f"{name} 2" for name in (table.names[need] for need in needs)}
         if len({*names.values()}) < len(names):
@@ -209,8 +218,12 @@ class CallFuture(Future[Any]):
         return row is not None and not _run_of(row)._holds_result(row) and not self.cancelled() and self.error is None
 
     def _fetch(self) -> None:
-        if self._row is not None:
-            _run_of(self._row)._fetch_result(self._row)
+        """Bring the result into this process, because the cluster is about to end."""
+        try:
+            if self._row is not None:
+                _run_of(self._row)._fetch_result(self._row)
+        except Exception as error:  # noqa: BLE001  # `result` raises it
+            self._fetch_error = error.with_traceback(None)
 
     def _row_ended(self, row: Row) -> None:
         run = _run_of(row)
@@ -236,6 +249,14 @@ class CallFuture(Future[Any]):
                 if self.done():
                     self._done.set()
             return self._done
+
+    def _called_back(self) -> runtime.Event | None:
+        """Return an event that is set when the done callbacks have returned. None: the ended call has none."""
+        if not self._done_callbacks:  # type: ignore[attr-defined]
+            return None
+        with self._condition:
+            self._callbacks_done = self._callbacks_done or runtime.Event()
+            return self._callbacks_done
 
     def _wait(self, timeout: float | None) -> None:
         if self.done():
@@ -265,8 +286,20 @@ class CallFuture(Future[Any]):
             callback()
         if self._done_callbacks and context is not None:  # type: ignore[attr-defined]
             # The current thread may be passing messages of a node, and a callback of the user may block.
-            callback = partial(context.run, super()._invoke_callbacks)  # type: ignore[misc]
-            runtime.Thread(target=callback, name="mpreg-callback", daemon=True).start()
+            try:
+                runtime.Thread(target=partial(context.run, self._call_back), name=CALLBACK_THREAD, daemon=True).start()
+            except RuntimeError:  # Python is shutting down, or there is no memory for a thread.
+                context.run(self._call_back)
+
+    def _call_back(self) -> None:
+        try:
+            super()._invoke_callbacks()  # type: ignore[misc]
+        finally:
+            after, self._after_callbacks = self._after_callbacks, None
+            if after is not None:
+                after()
+            if (called_back := self._called_back()) is not None:
+                called_back.set()
 
 
 class _RemoteExitError(RemoteError, SystemExit):

@@ -61,7 +61,7 @@ class Row:
         key: Its position in the run. -1 until the run has numbered it.
         step: The call, with the arguments of the caller, and references in place of other rows.
         inputs: The rows that it needs, in the same run. Empty after it has succeeded, so that they can be released.
-        arguments: What is sent for the arguments. None: the row does not run, or was sent.
+        arguments: What is sent for the arguments. None: the row does not run. Later, only single calls keep a part.
         payload: The result, if the row holds it instead of its run.
         on_end: Called once when the row has ended, on any thread. They must not block.
     """
@@ -363,7 +363,7 @@ class RowRun(Run):
                 self._contexts[key] = row.context
             if row.late is not None:
                 late[key] = row.late
-            row.arguments = row.context = row.late = None
+            row.context = row.late = None
         keys = tuple(range(first, first + len(rows)))
         self._keep_steps(rows)
         functions = [function_name(row.step) for row in rows]
@@ -387,6 +387,8 @@ class RowRun(Run):
     def _keep_steps(self, rows: Sequence[Row]) -> None:
         steps = {row.key: replace(row.step, name=row.name) for row in rows}
         self._steps += steps.values()
+        for row in rows:
+            row.arguments = None
         if self.on_steps is not None:
             self.on_steps(steps)
 
@@ -653,9 +655,10 @@ class RowRun(Run):
         table = self._record.table
         if table.status[key] is StepStatus.SKIPPED:
             key = self._names[table.because[key]]
-        if table.status[key].succeeded:
+        status = table.status[key]
+        if status.succeeded or not status.ended:  # It can run again after it has succeeded, if its result was lost.
             return None
-        if table.status[key] is StepStatus.CANCELLED:
+        if status is StepStatus.CANCELLED:
             return self._refusals.get(key, self._refused if key in self._ended_with_run else None)
         with self._loading:
             name = table.names[key]

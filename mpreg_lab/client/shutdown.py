@@ -9,8 +9,8 @@ from contextlib import suppress
 
 from mpreg_lab import runtime
 
-from .blocking import wait
-from .futures import CallFuture, print_output
+from .blocking import plain_wait, wait
+from .futures import CALLBACK_THREAD, CallFuture, print_output
 from .rows import RowRun
 from .submitter import Submitter
 
@@ -18,7 +18,7 @@ _clients = weakref.WeakSet[Submitter]()
 
 
 def shut_down(client: Submitter, close: Callable[[], object], *, blocks: bool, cancel_waiting: bool) -> None:
-    """Accept no more calls. Close a client or cluster when its calls have ended, and their results are here.
+    """Accept no more calls. Close a client or cluster when its calls and their callbacks have ended.
 
     Args:
         blocks: Whether to block until it is closed.
@@ -34,8 +34,7 @@ def shut_down(client: Submitter, close: Callable[[], object], *, blocks: bool, c
         try:
             _wait_for_calls(client)
             for future in tuple(client._unfetched):
-                with suppress(Exception):  # `result` raises it.
-                    future._fetch()
+                future._fetch()
         finally:
             close()
 
@@ -66,10 +65,21 @@ def _wait_for_calls(client: Submitter) -> None:
         for call in calls:
             if isinstance(call, RowRun):
                 call.close()  # A `map` with a buffer reads no more items.
-            wait(call, call._ended() if isinstance(call, CallFuture) else call._done, None)
+            if isinstance(call, CallFuture):
+                _wait_for_future(client, call)
+            else:
+                wait(call, call._done, None)
             client.calls.discard(call)
     for output in tuple(client._outputs):
         print_output(output)
+
+
+def _wait_for_future(client: Submitter, future: CallFuture) -> None:
+    wait(future, future._ended(), None)
+    client._note_outcome(future)  # The thread that has ended it may not have got that far.
+    # A callback that shuts the cluster down would wait for itself.
+    if (called_back := future._called_back()) is not None and runtime.current_thread().name != CALLBACK_THREAD:
+        plain_wait(called_back, None)
 
 
 def _before_exit() -> None:

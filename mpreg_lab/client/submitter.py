@@ -66,7 +66,7 @@ class Submitter:
     def __init__(self, loop: LoopThread, client: AsyncClient, *, owns_loop: bool) -> None:
         self._loop, self._aio, self._owns_loop = loop, client, owns_loop
         self.calls: set[CallFuture | Run] = set()
-        """The submitted calls that have not ended. A run contains those of `map`."""
+        """The submitted calls that have not ended, or whose callbacks run. A run contains those of `map`."""
         self.caches = False
         """Whether all steps and calls use the cache, except those with `always_run`."""
         self._calls_run: Callable[[], CallsRun | None] = lambda: None
@@ -183,12 +183,19 @@ class Submitter:
                 return
 
     def _call_ended(self, future: CallFuture) -> None:
+        self._note_outcome(future)
+        if future._called_back() is None:
+            self.calls.discard(future)
+        else:
+            future._after_callbacks = partial(self.calls.discard, future)
+
+    def _note_outcome(self, future: CallFuture) -> None:
+        """Remember what `shutdown` must print and fetch. May be called repeatedly."""
         if future._output:
             self._outputs.append(future._output)
         if future._is_unfetched:
             future._cluster = self._cluster()
             self._unfetched.add(future)
-        self.calls.discard(future)
 
     def _fail(self, future: CallFuture, name: str, error: Exception) -> None:
         """End a call that could not be submitted. An open run shows it as a failed step."""

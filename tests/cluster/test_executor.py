@@ -6,7 +6,8 @@ import sys
 import threading
 import time
 import weakref
-from concurrent.futures import CancelledError
+from concurrent.futures import CancelledError, wait
+from functools import partial
 from itertools import count, islice, repeat
 from pathlib import Path
 
@@ -15,8 +16,15 @@ import pytest
 from msgspec.structs import replace
 
 from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow, WorkflowError, parse_workflow
-from mpreg_lab.client import call_runs, mapping
-from mpreg_lab.errors import RemoteError, RunTimeoutError, StepNotFinishedError, UnserialisableArgumentError
+from mpreg_lab.client import call_runs, mapping, shutdown
+from mpreg_lab.client.blocking import plain_wait
+from mpreg_lab.errors import (
+    NodeLostError,
+    RemoteError,
+    RunTimeoutError,
+    StepNotFinishedError,
+    UnserialisableArgumentError,
+)
 from tests.cluster.ledger import until
 
 
@@ -96,6 +104,40 @@ def test_a_call_that_shutdown_waits_for_can_submit_others():
     assert future.result() == 3
 
 
+def test_shutdown_waits_for_done_callbacks(tmp_path, monkeypatch):
+    events, waits = [], threading.Event()
+
+    def collect(future):
+        waits.wait(30)
+        events.append((future.result(), cluster.running))
+
+    monkeypatch.setattr(shutdown, "plain_wait", lambda *args: (waits.set(), plain_wait(*args)))
+    with LocalCluster(1) as cluster:
+        cluster.submit(wait_for, tmp_path / "go").add_done_callback(collect)
+        (tmp_path / "go").touch()
+
+    assert events == [("went", True)]
+
+
+def test_a_done_callback_can_shut_the_cluster_down(tmp_path):
+    cluster = LocalCluster(1)
+    cluster.submit(wait_for, tmp_path / "go").add_done_callback(lambda _: cluster.shutdown())
+
+    (tmp_path / "go").touch()
+
+    until(lambda: not cluster.running)
+
+
+def test_a_result_that_shutdown_cannot_fetch_names_the_cause():
+    with LocalCluster(2, transport="ws") as cluster:
+        future = cluster.options(node="node-2").submit(bytes, 1_000_000)
+        future.exception()
+        cluster.kill("node-2")
+
+    with pytest.raises(NodeLostError, match="node-2"):
+        future.result()
+
+
 def test_calls_keep_a_cluster_that_nothing_else_refers_to(tmp_path):
     cluster = LocalCluster(1)
     future, alive = cluster.submit(wait_for, tmp_path / "go"), weakref.ref(cluster)
@@ -109,11 +151,14 @@ def test_calls_keep_a_cluster_that_nothing_else_refers_to(tmp_path):
 
 
 def test_a_program_waits_for_its_calls_and_prints_their_output():
-    program = "import time, mpreg_lab; mpreg_lab.LocalCluster(1).submit(lambda: (time.sleep(0.2), print('late')))"
+    program = (
+        "import time, mpreg_lab; mpreg_lab.LocalCluster(1).submit(lambda: (time.sleep(0.2), print('late')))"
+        ".add_done_callback(lambda _: (time.sleep(0.1), print('callback')))"
+    )
 
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
 
-    assert (ended.stdout, ended.stderr) == ("late\n", "")
+    assert (ended.stdout, ended.stderr) == ("callback\nlate\n", "")
 
 
 def test_an_exit_in_a_call_is_raised_by_its_future(cluster):
@@ -220,14 +265,61 @@ def test_sizes_must_be_positive_integers(cluster):
 def test_a_future_keeps_neither_its_arguments_nor_its_inputs(cluster, without_collector):
     model, array = Model(), np.ones(20_000)
     first = cluster.submit(np.negative, array)
-    futures = [cluster.submit(model.fit), cluster.submit(np.sum, first)]
-    gone = [weakref.ref(each) for each in (model, array, first, first._row)]
-    del model, array, first
+    inside = np.ones(100_000)
+    futures = [cluster.submit(model.fit), cluster.submit(np.sum, first), cluster.submit(len, {"x": inside})]
+    gone = [weakref.ref(each) for each in (model, array, inside, first, first._row)]
+    del model, array, inside, first
 
-    assert [future.result() for future in futures] == [1, -20_000]
+    assert [future.result() for future in futures] == [1, -20_000, 1]
     until(lambda: all(each() is None for each in gone))
     with pytest.raises(WorkflowError, match="its arguments were released"):
-        futures[0].run.rerun()
+        futures[2].run.rerun()
+
+
+def test_a_call_with_small_arguments_can_always_run_again(cluster, without_collector):
+    def times(factor):
+        return lambda x: factor * x
+
+    large = np.ones(20_000)
+    futures = [
+        cluster.submit(Model().fit),
+        cluster.submit(times(2), 1),
+        cluster.submit(partial(add, 1), 2),
+        cluster.submit(np.dot, large, b=np.array(0.0)),
+        cluster.submit(len, {1, 2, 3, 4}),
+    ]
+    wait(futures)
+
+    assert [np.sum(*future.run.rerun().results.values()) for future in futures] == [1, 2, 3, 0, 4]
+
+
+def test_a_client_can_run_a_call_with_small_arguments_again():
+    with LocalCluster(1, transport="ws") as cluster, Client(cluster.url) as client:
+        future = client.submit(np.sum, np.arange(4))
+        future.result()
+
+        assert future.run.rerun()["sum"] == 6
+
+
+def test_a_call_whose_result_is_computed_again_has_no_exception(tmp_path):
+    def once_quickly():
+        if (tmp_path / "ran").exists():
+            (tmp_path / "again").touch()
+            wait_for(tmp_path / "go")
+        (tmp_path / "ran").touch()
+        return bytes(1_000_000)
+
+    with LocalCluster(2, transport="ws") as cluster, cluster.open_run() as run:
+        first = cluster.options(retries=1, node="node-2").submit(once_quickly)
+        first.exception()
+        cluster.kill("node-2")
+        cluster.restart("node-2")
+        second = cluster.submit(len, first)
+        until((tmp_path / "again").exists)
+        error = run._error_of(first._row.key)
+        (tmp_path / "go").touch()
+
+    assert (error, second.result()) == (None, 1_000_000)
 
 
 def test_a_call_can_run_again_while_its_arguments_exist(cluster):
