@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -53,7 +54,7 @@ class OpenRun(RowRun):
         super().__init__(RunOwner(client._aio), name, timeout=timeout)
 
     def __enter__(self) -> Self:
-        self._token = collecting.set((self._client, self))
+        self._token = collecting.set((weakref.ref(self._client), weakref.ref(self)))
         self._show_end = frontend().show_live(self)
         return self
 
@@ -78,7 +79,7 @@ class OpenRun(RowRun):
             group: The fan-out to which the calls belong. See `new_group`.
             arguments: The arguments of the calls. Views show the ones that differ within the fan-out.
         """
-        token = collecting.set((self._client, self))
+        token = collecting.set((weakref.ref(self._client), weakref.ref(self)))
         group_token = _group.set(None if group is None else (group, arguments))
         try:
             yield
@@ -124,7 +125,7 @@ class OpenRun(RowRun):
 
     def _check_outside(self) -> None:
         """Raise an exception in the block, where waiting for the run would never end."""
-        if self._token is not None and (found := collecting.get()) is not None and found[1] is self:
+        if self._token is not None and (found := collecting.get()) is not None and found[1]() is self:
             raise RunNotFinishedError("the run is still open. Do this after the end of its `with` block", run=self)
 
     def _kept(self, from_failed: bool, from_step: str | None) -> tuple[StepName, ...]:

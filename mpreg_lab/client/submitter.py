@@ -42,8 +42,13 @@ from .run import Run
 
 T = TypeVar("T")
 
-collecting: ContextVar[tuple[Submitter, RowRun] | None] = ContextVar("mpreg_open_run", default=None)
-"""The open run whose `with` block is being executed, and its client."""
+collecting: ContextVar[tuple[weakref.ref[Submitter], weakref.ref[RowRun]] | None] = ContextVar(
+    "mpreg_open_run", default=None
+)
+"""The open run whose `with` block is being executed, after its client.
+
+The references are weak, because tasks and timers that start during the block keep a copy of the context.
+"""
 
 _MOST_OUTPUTS = 1000
 
@@ -87,7 +92,8 @@ class Submitter:
     def _open_run(self) -> RowRun | None:
         """Return the open run whose `with` block submits a call or workflow now, if it belongs to this client."""
         found = collecting.get()
-        return found[1] if found is not None and found[0] is self and found[1]._record.can_grow else None
+        run = found[1]() if found is not None and found[0]() is self else None
+        return run if run is not None and run._record.can_grow else None
 
     def _run_for_calls(self) -> RowRun:
         found = self._open_run()

@@ -658,3 +658,25 @@ def test_results_that_are_released_while_a_link_is_cut_leave_their_node_when_it_
             assert all(future.result() == large_value(tag) for tag, future in futures.items())
 
     simulate(scenario)
+
+
+def test_an_open_run_is_released_although_its_client_has_reconnected_in_its_block():
+    def reconnecting(simulation: Simulation, cluster: LocalCluster) -> weakref.ref[Any]:
+        cluster.faults.cut("a", CLIENT)
+        cluster.faults.heal()
+        simulation.sleep(1.0)
+        with cluster.open_run("block") as run:
+            assert cluster.submit(abs, -1).result() == 1
+        return weakref.ref(run)
+
+    def scenario(simulation: Simulation) -> None:
+        with LocalCluster({"a": []}, token=TOKEN) as cluster:
+            assert cluster.call("echo", 1) == 1
+            run = reconnecting(simulation, cluster)
+            cluster.runs.clear()
+            simulation.sleep(10.0)
+            gc.collect()
+
+            assert run() is None
+
+    simulate(scenario)
