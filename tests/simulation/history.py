@@ -96,9 +96,6 @@ class History:
 
     def happen(self) -> History:
         """Run the scenario. Call this only once."""
-        # Earlier histories must neither run their finalizers in this one, nor count as its leftovers.
-        gc.collect()
-        gc.freeze()
         checked_scheduler.install()
         try:
             with patch.object(dispatcher, "BRIEF_S", self.scenario.brief_s):
@@ -449,6 +446,10 @@ def simulate(scenario: Scenario, *, frames: bool = False) -> History:
     Args:
         frames: Whether the events include every message.
     """
+    # Earlier histories must neither run their finalizers in this one, nor count as its leftovers. This one is created
+    # afterwards, because frozen objects are never collected.
+    gc.collect()
+    gc.freeze()
     return History(scenario, frames=frames).happen()
 
 
