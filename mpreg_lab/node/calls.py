@@ -9,7 +9,6 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.machine import return_freed_memory
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import failure
 from mpreg_lab.errors import (
@@ -36,6 +35,7 @@ from mpreg_lab.protocol.messages import (
     ValuesListed,
 )
 from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.system.machine import return_freed_memory
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName, RunId, StepName
 

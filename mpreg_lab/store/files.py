@@ -18,6 +18,8 @@ LARGE_BYTES = 64 << 10
 """Values of at least this size have their own file, which is read when they are used."""
 _MOST_MAPPINGS = 30_000
 """Further files are read at once. Linux allows a process 65,530 mappings, and needs them to allocate memory too."""
+_LONGEST_INSIDE = 80
+"""The number of characters that the files of a store add to its path."""
 
 _paths: dict[int, Path] = {}
 """The files that are mapped, by the id of their memory."""
@@ -27,14 +29,19 @@ def make_private(folder: Path) -> None:
     """Create a folder, or check that other users cannot write to it, because loading values executes code.
 
     Raises:
-        StoreError: If they can.
+        StoreError: If they can, or if its path is too long.
     """
+    if (limit := files.path_limit()) is not None and len(str(folder)) > limit - _LONGEST_INSIDE:
+        raise StoreError(
+            f"the path of the store {str(folder)!r} has more than {limit - _LONGEST_INSIDE} characters, so those of "
+            "its files would be too long for Windows. Use a shorter path, or turn on the setting LongPathsEnabled"
+        )
     permissions.make_folder(folder, parents=True)
     check_private(folder)
 
 
 def check_private(folder: Path) -> None:
-    """Like `make_private`, for a folder that exists."""
+    """Check that other users cannot write to a folder. Raises StoreError if they can."""
     if permissions.others_can_write(folder):
         raise StoreError(
             f"the store {str(folder)!r} is not used, because other users can write to it, and loading a run executes "

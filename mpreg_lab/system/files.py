@@ -59,6 +59,11 @@ def status(file: str | int) -> os.stat_result:
     return os.stat(file)
 
 
+def path_limit() -> int | None:
+    """Return how many characters a path can have. None: at least a thousand."""
+    return 259 if sys.platform == "win32" and not windows.has_long_paths() else None
+
+
 class TemporaryFile:
     """A file that others cannot open. The system removes it when it is closed or the process ends. Thread-safe."""
 

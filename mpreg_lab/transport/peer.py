@@ -257,12 +257,16 @@ class Peer:
                 [SharedBuffer(n, it.name, it.descriptor, it.size_bytes, at) for n, (it, at) in places.items()]
             )
             memory, size_bytes = self._free_memory(u), sum(map(len, parts))
+            memory.reserve(size_bytes)
             await self.request(ShareMemory(u, memory.name, os.getpid(), memory.descriptor, size_bytes, outside))
             for written_bytes in memory.write(parts):
                 self.post(MemoryWritten(u, written_bytes))
                 await self._drained()
             large.sent = True
-            self._memory_expiry = self._loop.call_later(_KEEP_MEMORY_S, self._release_memories)
+            if memory.is_reusable:
+                self._memory_expiry = self._loop.call_later(_KEEP_MEMORY_S, self._release_memories)
+            else:
+                self._release_memories()
         except (MpregError, OSError):
             self._shares_memory = False
             self._release_memories()
@@ -453,8 +457,8 @@ class Peer:
 
     def _take_head(self, incoming: IncomingFrame, size_bytes: int) -> None:
         try:
-            head_bytes = codec.head_bytes(os.pread(incoming.descriptor, 16, 0))
-            self._take_truncated(Truncated(os.pread(incoming.descriptor, head_bytes, 0), size_bytes))
+            head_bytes = codec.head_bytes(incoming.start(16))
+            self._take_truncated(Truncated(incoming.start(head_bytes), size_bytes))
         except MemoryError:
             self._give_up_receiving()
 

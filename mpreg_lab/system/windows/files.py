@@ -7,6 +7,7 @@ Virus scanners and indexers also open new files for a moment.
 from __future__ import annotations
 
 import ctypes
+import functools
 import os
 import stat
 import sys
@@ -122,13 +123,14 @@ def remove(path: Path) -> None:
 
 def _remove(path: Path) -> None:
     with suppress(FileNotFoundError):
-        try:
+        if path.is_dir():
+            path.unlink()  # This raises an error, unless it is a link.
+            return
+        # Renamed first, because a removed file can keep its name until all processes have closed it.
+        if path.suffix != _REMOVED:
+            path = path.rename(path.with_name(os.urandom(6).hex() + _REMOVED))
+        with suppress(PermissionError):
             path.unlink()
-        except PermissionError:
-            if path.is_dir():
-                raise
-            if path.suffix != _REMOVED:
-                path.rename(path.with_name(os.urandom(6).hex() + _REMOVED))
 
 
 def _patiently(function: Callable[[], T]) -> T:
@@ -162,6 +164,13 @@ def unlock(descriptor: int) -> None:
 
 
 # --- status ---
+
+
+@functools.cache
+def has_long_paths() -> bool:
+    """Whether this process can use paths of more than 259 characters."""
+    function = getattr(ctypes.WinDLL("ntdll"), "RtlAreLongPathsEnabled", None)
+    return function is not None and bool(function() & 0xFF)
 
 
 def status(file: str | int) -> os.stat_result:
