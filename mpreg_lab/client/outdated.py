@@ -13,9 +13,10 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
-from mpreg_lab.workflow.cache_options import lookup_of, lookups_of
+from mpreg_lab.workflow.cache_options import every_step, lookup_alone, lookup_of, lookups_of
 from mpreg_lab.workflow.growth import sketch
-from mpreg_lab.workflow.model import Ref, Step, Workflow, with_references
+from mpreg_lab.workflow.model import GrowingWorkflow, PlainArguments, Ref, Step, Workflow, with_references
+from mpreg_lab.workflow.names import line_of
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, validate, with_earlier_results, with_latest_functions
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 
@@ -34,7 +35,7 @@ class Cluster(Protocol):
     def runs(self) -> Runs: ...
     def members(self) -> Sequence[Member]: ...
     def has_run(self, run: Run) -> bool: ...
-    def _look_up(self, workflow: Workflow) -> RunRecord: ...
+    def _look_up(self, workflow: Workflow, timeout: float | None = None) -> RunRecord: ...
 
 
 def predict(cluster: Cluster, workflow: Workflow) -> Prediction:
@@ -47,10 +48,27 @@ def predict(cluster: Cluster, workflow: Workflow) -> Prediction:
     validate(sketch(workflow))
     lookups = cluster._look_up(lookups_of(workflow))
     stale = outdated_inputs(cluster, workflow)
-    return Prediction(workflow, lookups, stale, cluster.runs.records, sum(each.slots for each in cluster.members()))
+    slots = sum(each.slots for each in cluster.members())
+    return Prediction(workflow, lookups, stale, _own_changes(cluster, workflow, lookups), cluster.runs.records, slots)
 
 
-def outdated_inputs(cluster: Cluster, workflow: Workflow) -> dict[StepName, CacheNote]:
+def _own_changes(cluster: Cluster, workflow: Workflow, lookups: RunRecord) -> dict[StepName, CacheNote]:
+    """Return why steps that follow outdated ones will run even if those return the same results."""
+    steps = {step.name: step for step in every_step(workflow) if step.cache}
+    plain: PlainArguments = {}
+    alone = [
+        lookup
+        for name, status in zip(lookups.table.names, lookups.table.status, strict=True)
+        if not status.succeeded and status is not StepStatus.FAILED
+        if (step := steps.get(name) or steps.get(line_of(name))) and (lookup := lookup_alone(step, name, plain))
+    ]
+    if not alone:
+        return {}
+    table = cluster._look_up(Workflow(alone, (), name=lookups.name)).table
+    return {table.names[key]: note for key, note in table.cache.items() if note.reasons}
+
+
+def outdated_inputs(cluster: Cluster, workflow: Workflow, timeout: float | None = None) -> dict[StepName, CacheNote]:
     """Return why the results of earlier runs in a workflow are outdated, by their names in the record of its run."""
     by_run: dict[Run, dict[StepName, StepName]] = {}
     for here, (run, there) in with_earlier_results(workflow)[1].items():
@@ -58,19 +76,33 @@ def outdated_inputs(cluster: Cluster, workflow: Workflow) -> dict[StepName, Cach
     return {
         names[there]: note
         for run, names in by_run.items()
-        for there, note in outdated_results(cluster, run, names).items()
+        for there, note in outdated_results(cluster, run, names, timeout).items()
     }
+
+
+def mark_when_awaited(cluster: Cluster, workflow: Workflow, run: Run) -> Run:
+    """Let the first wait for a run mark the outdated results that it has used. A submission must not wait for that."""
+
+    def mark(ended: Run, timeout: float | None) -> None:
+        if EARLIER_RESULT in ended.record.table.functions:
+            mark_outdated(ended, outdated_inputs(cluster, workflow, timeout))
+
+    if isinstance(workflow, GrowingWorkflow) or EARLIER_RESULT in run.record.table.functions:
+        run.after_wait = mark
+    return run
 
 
 def mark_outdated(run: Run, notes: Mapping[StepName, CacheNote]) -> None:
     """Add to the record of a run why the earlier results that it uses are outdated. See `outdated_inputs`."""
-    table = run.record.table
+    table, run.after_wait = run.record.table, None
     for key, name in enumerate(tuple(table.names) if notes else ()):
         if name in notes:
             table.cache[key] = notes[name]
 
 
-def outdated_results(cluster: Cluster, run: Run, steps: Iterable[StepName]) -> dict[StepName, CacheNote]:
+def outdated_results(
+    cluster: Cluster, run: Run, steps: Iterable[StepName], timeout: float | None = None
+) -> dict[StepName, CacheNote]:
     """Return why these steps of a run would have other results now. Only steps that use the cache are compared."""
     record, steps = run.record, tuple(steps)
     if not record.table.cache and not run.inputs:
@@ -84,11 +116,11 @@ def outdated_results(cluster: Cluster, run: Run, steps: Iterable[StepName]) -> d
             if step.cache and step.function != EARLIER_RESULT and record.table.status[key].succeeded
         }
         needed = _above(record, [rows[step] for step in steps])
-        now = _look_up_again(cluster, run, given, needed & compared)
+        now = _look_up_again(cluster, run, given, needed & compared, timeout)
     except MpregError:  # Its functions are not defined, or the results before it are no longer available.
         return {}
     direct = {key: _changes(record, now, key) for key in needed & compared if now is not None}
-    direct |= _of_earlier_runs(cluster, run, needed, rows.__getitem__)
+    direct |= _of_earlier_runs(cluster, run, needed, rows.__getitem__, timeout)
     found = {}
     for step in steps if any(direct.values()) else ():
         keys = sorted(_above(record, [rows[step]]))
@@ -110,7 +142,9 @@ def _above(record: RunRecord, keys: list[int]) -> set[int]:
     return found
 
 
-def _look_up_again(cluster: Cluster, run: Run, steps: Sequence[Step], keys: set[int]) -> RunRecord | None:
+def _look_up_again(
+    cluster: Cluster, run: Run, steps: Sequence[Step], keys: set[int], timeout: float | None
+) -> RunRecord | None:
     """Look up some steps of a run. The other results that they need are taken from the run."""
     if not keys:
         return None
@@ -127,7 +161,7 @@ def _look_up_again(cluster: Cluster, run: Run, steps: Sequence[Step], keys: set[
         lookups = [with_references(step, earlier) for step in lookups] if refs else lookups
     else:
         lookups += [Step(name, SENT_FUNCTION, (_same, run[name])) for name in others]
-    return cluster._look_up(Workflow(lookups, (), name=run.record.name))
+    return cluster._look_up(Workflow(lookups, (), name=run.record.name), timeout)
 
 
 def _same(value: object) -> object:
@@ -148,7 +182,7 @@ def _changes(record: RunRecord, now: RunRecord, key: int) -> tuple[Reason, ...]:
 
 
 def _of_earlier_runs(
-    cluster: Cluster, run: Run, keys: set[int], row_of: Callable[[StepName], int]
+    cluster: Cluster, run: Run, keys: set[int], row_of: Callable[[StepName], int], timeout: float | None
 ) -> dict[int, tuple[Reason, ...]]:
     """Return why those of these steps are outdated that are results of still earlier runs."""
     table, found = run.record.table, {}
@@ -159,5 +193,6 @@ def _of_earlier_runs(
             found[key] = table.cache.get(key, CacheNote()).reasons
     for run_id, steps in by_run.items():
         if (source := cluster.runs.with_id(run_id)) is not None:
-            found |= {steps[there]: note.reasons for there, note in outdated_results(cluster, source, steps).items()}
+            notes = outdated_results(cluster, source, steps, timeout)
+            found |= {steps[there]: note.reasons for there, note in notes.items()}
     return found

@@ -35,6 +35,7 @@ class Prediction:
     Args:
         lookups: The record of the run that has looked for the results in the cache.
         stale: Why results of earlier runs are outdated, by their names in the record.
+        changed: Why steps that follow outdated ones will run in any case.
         earlier: The records of earlier runs, the newest last.
         slots: How many steps the cluster runs at once.
 
@@ -53,6 +54,7 @@ class Prediction:
         workflow: Workflow,
         lookups: RunRecord,
         stale: Mapping[StepName, CacheNote],
+        changed: Mapping[StepName, CacheNote],
         earlier: Sequence[RunRecord],
         slots: int,
     ) -> None:
@@ -67,6 +69,8 @@ class Prediction:
         first: dict[str, StepName] = {}
         for found, step in zip(lookups.steps.values(), given, strict=True):
             self.states[found.name], reason = _state(found, step, stale, first)
+            if found.name in changed:
+                self.states[found.name], reason = Freshness.OUTDATED, changed[found.name].why
             if reason:
                 self.reasons[found.name] = reason
         own = [key for key, function in enumerate(table.functions) if function != EARLIER_RESULT]

@@ -136,6 +136,8 @@ class Run(SavedRun):
         self._on_end: list[Callable[[], object]] = []
         self._waiters: list[Callable[[], object]] = []
         """Called as soon as the run has ended, on any thread."""
+        self.after_wait: Callable[[Run, float | None], object] | None = None
+        """Completes the record when the program has waited for the end. It can block, up to the given timeout."""
         self.lazy = False
         """Whether large results stay on their nodes until they are requested."""
         self.cell: tuple[str, Mapping[StepName, int]] = "", {}
@@ -373,16 +375,26 @@ class Run(SavedRun):
 
     def join(self, timeout: float | None = None) -> bool:
         """Same as `wait`, but raise no exception of the run. Return whether the run has ended."""
-        if self.done:
-            return True
-        if self._owner.here:
-            raise WrongThreadError("waiting for a run on the event loop of the cluster would deadlock. Use `await run`")
-        try:
-            with program:
-                return wait(self, self._done, timeout)
-        except KeyboardInterrupt:
-            self.cancel()
-            raise
+        if not self.done:
+            if self._owner.here:
+                raise WrongThreadError(
+                    "waiting for a run on the event loop of the cluster would deadlock. Use `await run`"
+                )
+            try:
+                with program:
+                    if not wait(self, self._done, timeout):
+                        return False
+            except KeyboardInterrupt:
+                self.cancel()
+                raise
+        if self.after_wait is not None and not self._owner.here:
+            self._complete(timeout)
+        return True
+
+    def _complete(self, timeout: float | None) -> None:
+        if (after_wait := self.after_wait) is not None and (timeout is None or timeout > 0):
+            self.after_wait = None
+            after_wait(self, timeout)
 
     def __await__(self) -> Generator[Any, None, Run]:
         """Same as `wait`, on any event loop. Cancelling the awaiting task cancels the run."""
@@ -404,6 +416,8 @@ class Run(SavedRun):
                 await wait_async(self, self.at_end, timeout)
             except TimeoutError:
                 return self.done
+        if self.after_wait is not None:
+            await in_a_thread(lambda: self._complete(timeout))
         return True
 
     async def ended(self) -> Run:

@@ -24,7 +24,7 @@ from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.workflow.cache_options import with_cache
 from mpreg_lab.workflow.model import GrowingWorkflow, Keep, Step, Workflow
-from mpreg_lab.workflow.plan import EARLIER_RESULT, validate
+from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import RunRecord
 
 from .aio import AsyncClient, check_timeout, result_of_call
@@ -38,7 +38,7 @@ from .history import Runs
 from .mapping import Mapping
 from .open_run import OpenRun
 from .options import CallOptions
-from .outdated import mark_outdated, outdated_inputs, predict
+from .outdated import mark_when_awaited, predict
 from .prediction import Prediction
 from .rows import RowRun
 from .run import Run, in_coroutine, started_run
@@ -100,8 +100,7 @@ class Client(Submitter, Executor):
         with program, _CancelledByInterrupt(self._loop) as started:
             run = self._submit(keeping(workflow, keep), timeout, started, "run()", waits=True)
             run.join()
-        if EARLIER_RESULT in run.record.table.functions:
-            mark_outdated(run, outdated_inputs(self, workflow))
+        mark_when_awaited(self, workflow, run).join()
         return run.wait() if check else run
 
     @overload
@@ -197,7 +196,8 @@ class Client(Submitter, Executor):
         keep: Keep | None = None,
     ) -> Run:
         with _CancelledByInterrupt(self._loop) as started:
-            return self._submit(keeping(workflow, keep), timeout, started, "submit()", context)
+            run = self._submit(keeping(workflow, keep), timeout, started, "submit()", context)
+        return mark_when_awaited(self, workflow, run)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more calls, and close the connection after the submitted ones have ended.
@@ -258,12 +258,12 @@ class Client(Submitter, Executor):
         """
         return predict(self, self._cached(workflow))
 
-    def _look_up(self, workflow: Workflow) -> RunRecord:
+    def _look_up(self, workflow: Workflow, timeout: float | None = None) -> RunRecord:
         """Run a workflow outside of the history and of open runs, and return its record."""
         token = collecting.set(None)
         try:
             with program, _CancelledByInterrupt(self._loop) as started:
-                run = self._submit(workflow, None, started, "outdated()", waits=True, listed=False)
+                run = self._submit(workflow, timeout, started, "outdated()", waits=True, listed=False)
                 run.join()
         finally:
             collecting.reset(token)
@@ -394,8 +394,8 @@ class Client(Submitter, Executor):
         """Async variant of `submit`. Works on any event loop."""
         workflow = self._cached(keeping(workflow, keep))
         if isinstance(workflow, GrowingWorkflow):
-            return await started_run(start_growing(self, workflow, timeout))
-        return await self._submit_async(workflow, timeout)
+            return mark_when_awaited(self, workflow, await started_run(start_growing(self, workflow, timeout)))
+        return mark_when_awaited(self, workflow, await self._submit_async(workflow, timeout))
 
     async def _submit_async(self, workflow: Workflow, timeout: float | None = None, **options: bool) -> Run:
         if (open_run := self._open_run()) is not None:

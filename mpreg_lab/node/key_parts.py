@@ -15,6 +15,7 @@ from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
 from mpreg_lab.protocol.parts import CODE, DEFAULTS, Part
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cache_notes import ReasonKind
+from mpreg_lab.workflow.cache_options import Pending
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import is_expression
 from mpreg_lab.workflow.text import whole
@@ -68,6 +69,8 @@ def key_argument(
         value: Its value, as far as it was loaded.
         inputs: The whole results in it, with their digests.
     """
+    if value is Pending:
+        return KeyArgument(whole(name), "")
     results = tuple([(step, found.hex()) for step, found in inputs if not step.startswith(_UNNAMED)])
     reference = whole(str(given)) if type(given) is Ref and not given.step.startswith(_UNNAMED) else ""
     is_label = isinstance(value, _LABELS) or (type(value) is tuple and all(isinstance(v, _LABELS) for v in value))

@@ -126,6 +126,8 @@ class RunNotes:
             last = self._last[line]
             if last is not None and line in partial:
                 now.add_members_of(last)
+            if last is not None:
+                now.add_former(last)
             if now != last:
                 history.keep(self._record.name, line, now)
 

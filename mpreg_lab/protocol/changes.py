@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import difflib
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
 
@@ -16,12 +16,13 @@ from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cache_notes import Reason, ReasonKind
 from mpreg_lab.workflow.names import line_of
 
-from .lookups import KeyArgument, Lookup
+from .lookups import KeyArgument, KeyPart, Lookup
 
 NEW = Reason(ReasonKind.NEW, "new")
 _MOST_NAMED_INPUTS = 3
 _MOST_DIFF_LINES = 40
-_KEYS, _INPUTS = "keys", "inputs"
+_MOST_FORMER = 300
+_KEYS, _INPUTS, _FORMER = "keys", "inputs", "former"
 
 
 class Line(msgspec.Struct):
@@ -47,11 +48,24 @@ class Line(msgspec.Struct):
             if len(digests) > 1:
                 self.seen[name] = digests | self.seen.get(name, {})
 
+    def add_former(self, earlier: Line) -> None:
+        """Note which digests earlier runs had. The cache may still have their results."""
+        former = dict(earlier.seen.get(_FORMER, {}))
+        for name, digests in sorted(earlier.seen.items(), key=lambda item: -len(item[1])):
+            if name not in (_KEYS, _INPUTS, _FORMER):
+                former |= {f"{name} {digest}": "" for digest in digests if digest not in self.seen.get(name, ())}
+        if former:
+            self.seen[_FORMER] = dict([*former.items()][-_MOST_FORMER:])
+
+    def has_had(self, name: str, digest: str) -> bool:
+        """Whether a part or an argument had this digest in this run or an earlier one."""
+        return digest in self.seen.get(name, ()) or f"{name} {digest}" in self.seen.get(_FORMER, ())
+
 
 def reasons_for(
     lookup: Lookup, last: Line | None, *, is_member: bool, is_new: Callable[[StepName], bool], ttl_s: float | None
 ) -> tuple[Reason, ...]:
-    """Return why a step was not found in the cache.
+    """Return why a step was not found in the cache. If some arguments are pending: why it will run in any case.
 
     Args:
         last: The last run of its line. None: there is none.
@@ -59,6 +73,8 @@ def reasons_for(
         is_new: Returns whether another step of this run is new.
         ttl_s: The maximum age of its cached result.
     """
+    if any(argument.is_pending for argument in lookup.arguments):
+        return () if last is None else _own_changes(lookup, last, is_member=is_member)
     if last is None:
         return (NEW,)
     if (problem := last.seen.get(_KEYS, {}).get(lookup.note.key)) is not None:
@@ -67,15 +83,37 @@ def reasons_for(
     changed = [argument for argument in lookup.arguments if argument.digest not in last.seen.get(argument.name, ())]
     if is_member and any(_makes_new_step(argument, last, is_new) for argument in changed):
         return (NEW,)
+    unknown = NEW if is_member else Reason(ReasonKind.ARGUMENT, "its arguments or variables changed")
+    return _described(lookup.parts, changed, last) or _added_or_removed(lookup, last) or (unknown,)
+
+
+def _own_changes(lookup: Lookup, last: Line, *, is_member: bool) -> tuple[Reason, ...]:
+    parts = [part for part in lookup.parts if not last.has_had(f"{part.kind} {part.name}", part.digest)]
+    changed = [each for each in lookup.arguments if not each.is_pending and not last.has_had(each.name, each.digest)]
+    if is_member and any(_makes_new_step(argument, last, lambda _: False) for argument in changed):
+        return (NEW,)
+    return _described(parts, changed, last)
+
+
+def _described(parts: Iterable[KeyPart], changed: Iterable[KeyArgument], last: Line) -> tuple[Reason, ...]:
     reasons = [
         _changed(part.kind, part.name, before, part.text)
-        for part in lookup.parts
+        for part in parts
         if (before := last.seen.get(f"{part.kind} {part.name}")) and part.digest not in before
     ]
     for argument in changed:
         reasons += _of_argument(argument, last)
-    unknown = NEW if is_member else Reason(ReasonKind.ARGUMENT, "its arguments or variables changed")
-    return tuple({reason.text: reason for reason in reasons}.values()) or (unknown,)
+    return tuple({reason.text: reason for reason in reasons}.values())
+
+
+def _added_or_removed(lookup: Lookup, last: Line) -> tuple[Reason, ...]:
+    added = [part for part in lookup.parts if f"{part.kind} {part.name}" not in last.seen]
+    names = {argument.name for argument in lookup.arguments}
+    removed = [name for name in last.seen if name.startswith("argument ") and name not in names]
+    return (
+        *[Reason(part.kind, f"{part.name} was added") for part in added],
+        *[Reason(ReasonKind.ARGUMENT, f"{name} was removed") for name in removed],
+    )
 
 
 def _makes_new_step(argument: KeyArgument, last: Line, is_new: Callable[[StepName], bool]) -> bool:

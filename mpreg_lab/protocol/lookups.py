@@ -33,6 +33,11 @@ class KeyArgument(msgspec.Struct, frozen=True, array_like=True, gc=False):
     inputs: tuple[tuple[StepName, str], ...] = ()
     """The whole results that it contains, with their digests."""
 
+    @property
+    def is_pending(self) -> bool:
+        """Whether it stands for a result that is not known yet, in a dry run."""
+        return not self.digest
+
 
 class Lookup(msgspec.Struct, frozen=True, omit_defaults=True):
     """The use of the cache by one call."""

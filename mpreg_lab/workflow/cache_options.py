@@ -6,6 +6,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from mpreg_lab.types import StepName
+
 from .model import OPTION_DEFAULTS, GrowingWorkflow, PlainArguments, Step, Workflow, references
 from .plan import EARLIER_RESULT, SENT_FUNCTION, W, function_name, map_steps
 
@@ -15,6 +17,10 @@ _NO_OTHER_OPTIONS = {
     for field, default in OPTION_DEFAULTS.items()
     if field not in _OF_LOOKUPS and not field.startswith("cache")
 }
+
+
+class Pending:
+    """Replaces an argument that contains a result which is not known yet."""
 
 
 def cached_step(step: Step) -> Step:
@@ -53,6 +59,20 @@ def lookup_of(step: Step, plain: PlainArguments | None = None) -> Step:
     named = partial(_never_cached)
     vars(named)["__name__"] = function_name(step)
     return Step(step.name, SENT_FUNCTION, (named, *references(step, plain)), cache=True, cache_only=True)
+
+
+def lookup_alone(step: Step, name: StepName, plain: PlainArguments) -> Step | None:
+    """Return a lookup of a step that needs no other steps. None if its function is itself a result."""
+
+    def known(value: object) -> object:
+        return Pending if references(Step(name, step.function, (value,)), plain) else value
+
+    args, kwargs = tuple(map(known, step.args)), {key: known(value) for key, value in step.kwargs.items()}
+    if step.function == SENT_FUNCTION and args[0] is Pending:
+        return None
+    # A member of a fan-out can depend on its list without using an item.
+    is_pending = any(value is Pending for value in (*args, *kwargs.values()))
+    return lookup_of(replace(step, name=name, args=args, kwargs=kwargs)) if is_pending else None
 
 
 def _never_cached(*_: object) -> None:

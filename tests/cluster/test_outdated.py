@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import threading
 from collections import Counter
 
 import numpy as np
@@ -89,7 +90,7 @@ class Analyst:
         for name, step in run.record.steps.items():
             state = predicted.states.get(name, "dependent")
             assert state in {"done": ("outdated", "dependent"), "cached": ("current", "dependent")}[step.status], name
-            assert state != "outdated" or predicted.reasons[name] == step.cache.why
+            assert state != "outdated" or {*predicted.reasons[name].split("; ")} <= {*step.cache.why.split("; ")}
         return run
 
     def calls(self):
@@ -169,6 +170,34 @@ def test_steps_after_an_unchanged_result_stay_current(analyst):
 
     assert reasons(run) == {f"sums[{i}]": "argument `least` changed" for i in range(4)}
     assert analyst.predicted.states["result"] == "dependent"
+
+
+@pytest.mark.parametrize("text", [PIPELINE, GROWING], ids=["known", "growing"])
+def test_a_step_after_an_outdated_one_is_outdated_if_it_has_changed_itself(analyst, text):
+    analyst.run(text)
+    analyst.write("20.txt", "2 25")
+    analyst.define("LEAST = 2\ndef total(sums): return -sum(sums)")
+
+    analyst.run(text)
+
+    assert analyst.predicted.reasons["sums[1]"] == "argument `least` changed"
+    assert analyst.predicted.reasons["result"] == "`total` changed"
+
+
+def test_a_step_whose_change_was_undone_only_depends_on_an_outdated_one(analyst):
+    text = "paths = find(str(folder)) | cache(False)\nresult = clean([len(paths)], least=LEAST)"
+    analyst.cluster.register(len)
+    for least, state in ((0, "dependent"), (1, "outdated"), (0, "dependent")):
+        analyst.names["LEAST"] = least
+        run = analyst.run(text)
+        assert analyst.predicted.states["result"] == state
+    assert run.record.steps["result"].status == "cached"
+
+
+def test_a_removed_argument_is_named(analyst):
+    analyst.run("result = clean([1], least=1)")
+
+    assert reasons(analyst.run("result = clean([1])")) == {"result": "argument `least` was removed"}
 
 
 def test_comments_blank_lines_and_moved_lines_change_nothing(analyst):
@@ -317,9 +346,20 @@ def test_a_result_of_an_earlier_run_is_marked_when_its_file_has_changed(analyst)
     predicted, run = analyst.cluster.outdated(later), analyst.cluster.run(later)
 
     assert (predicted.states["again"], predicted.states["sums[0]"]) == ("outdated", "current")
-    assert f"`again` is outdated: {analyst.folder / '20.txt'} changed" in reasons_line(run.record)
+    for each in (run, analyst.cluster.submit(later).wait(60), asyncio.run(analyst.cluster.run_async(later))):
+        assert f"`again` is outdated: {analyst.folder / '20.txt'} changed" in reasons_line(each.record)
     analyst.run()
     assert "a later run has computed another result" in analyst.cluster.outdated(later).reasons["again"]
+
+
+def test_a_run_that_has_used_an_earlier_result_can_be_awaited_after_its_cluster_has_stopped():
+    with LocalCluster(1, cache=True) as cluster:
+        first = cluster.run(Workflow([Step("a", "echo", (1,))]))
+        later, ended = cluster.submit(Workflow([Step("b", "echo", (first.ref("a"),))])), threading.Event()
+        later.at_end(ended.set)
+        assert ended.wait(60)
+
+    assert later.wait()["b"] == 1
 
 
 def test_a_dry_run_is_not_listed_and_retries_nothing(cluster):
