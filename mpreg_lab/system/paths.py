@@ -17,8 +17,8 @@ ESCAPE = "" if sys.platform == "win32" else "\\"
 
 NATIVE_TESTS = {
     name: function
-    for name in ("exists", "lexists", "isfile", "isdir", "islink")
-    if isinstance(function := getattr(os.path, name), BuiltinFunctionType)
+    for name in ("exists", "lexists", "isfile", "isdir", "islink", "_getfinalpathname")
+    if isinstance(function := getattr(os.path, name, None), BuiltinFunctionType)
 }
 """The functions of `os.path` that test a path without calling `os.stat`, as on Windows."""
 NATIVE_ABSPATH = "_getfullpathname"
@@ -30,6 +30,8 @@ def _folders(*paths: str) -> tuple[str, ...]:
 
 
 _OF_LIBRARIES = _folders("/site-packages", "/dist-packages", "/share/zoneinfo", "/__pycache__")
+_IN_CLOUD = _folders("/Library/CloudStorage", "/Library/Mobile Documents")
+"""Where macOS keeps the documents of Dropbox, OneDrive, Google Drive and iCloud."""
 _OF_USER = [os.path.expanduser(f"~/{name}") for name in (".cache", ".config", ".local", ".matplotlib", ".fonts")]
 if sys.platform == "win32":
     _NO_DATA = _folders(os.path.dirname(os.__file__), "//./nul")
@@ -60,7 +62,7 @@ def is_never_data(path: str) -> bool:
 
 def is_of_system(path: str) -> bool:
     """Whether a path is in a folder for programs, fonts, time zones or settings."""
-    return path.startswith(_OF_SYSTEM)
+    return path.startswith(_OF_SYSTEM) and not any(part in path for part in _IN_CLOUD)
 
 
 def has_separator(text: str) -> bool:

@@ -19,7 +19,6 @@ from contextlib import chdir, closing
 from pathlib import Path
 
 import duckdb
-import msgspec
 import numpy as np
 import pandas as pd
 import PIL.Image
@@ -32,9 +31,9 @@ import pyarrow.parquet as pq
 import pytest
 from polars import read_csv as polars_read_csv
 
-from mpreg_lab.engine.tracking import FileWatch, digests, file_changes, keep_digests_in, ledger
-from mpreg_lab.protocol.file_states import Observed
+from mpreg_lab.engine.tracking import FileWatch, digests, file_changes, keep_digests_in
 from mpreg_lab.protocol.parts import Parts
+from tests.engine.observing import observe
 
 
 @pytest.fixture(autouse=True)
@@ -44,17 +43,6 @@ def folder(tmp_path, monkeypatch):
     for name in "ab":
         Path(f"data/{name}.csv").write_text("x\n1\n")
     return tmp_path
-
-
-def observe(function, *args, declared=()):
-    watch = FileWatch(Parts(for_cache=True).add("the function", function), args, {}, declared)
-    variables = contextvars.copy_context()
-    variables.run(watch.start)
-    try:
-        variables.run(function, *args)
-    finally:
-        watch.stop()
-    return msgspec.msgpack.decode(msgspec.msgpack.encode(watch.result()), type=Observed)
 
 
 def changes(seen):
@@ -207,7 +195,7 @@ def test_a_file_that_the_step_only_touches_is_an_output():
 
 
 def test_tables_count_in_the_folders_of_the_system(folder, monkeypatch):
-    monkeypatch.setattr(ledger, "_OF_SYSTEM", (f"{folder}/data/",))
+    monkeypatch.setattr("mpreg_lab.system.paths._OF_SYSTEM", (os.path.normcase(f"{folder}/data/"),))
     write_tables(1)
     readers = {"csv": pd.read_csv, "parquet": pl.read_parquet, "npy": np.load, "png": PIL.Image.open}
     seen = {end: observe(lambda end=end: np.asarray(readers[end](folder / where(end)))) for end in readers}

@@ -13,6 +13,8 @@ from pathlib import Path
 from mpreg_lab import runtime
 from mpreg_lab.protocol.file_states import Stamp
 from mpreg_lab.protocol.hashing import digest_of, new_hash
+from mpreg_lab.system import files
+from mpreg_lab.system.permissions import make_folder
 
 BY_STAMP = "stamp "
 """Starts the value of a file that is compared by its stamp alone."""
@@ -50,7 +52,7 @@ class _Log:
 
     def add(self, key: str, digest: str) -> None:
         with suppress(OSError):
-            self._path.parent.mkdir(mode=0o700, exist_ok=True)
+            make_folder(self._path.parent)
             is_full = self._read_bytes > _MOST_DIGESTS * _LINE_BYTES // 2
             flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | (os.O_TRUNC if is_full else 0)
             with os.fdopen(os.open(self._path, flags, 0o600), "wb") as file:
@@ -62,7 +64,7 @@ _logs: dict[str, _Log] = {}
 
 def keep_digests_in(folder: Path) -> None:
     """Save the digests that this process computes in a folder of a store, and use those that are there."""
-    name = f"{folder.absolute()}{os.sep}"
+    name = os.path.normcase(f"{folder.absolute()}{os.sep}")
     _logs[name] = _logs.pop(name, _Log(folder.absolute()))
     for oldest in [*_logs][:-_MOST_LOGS]:
         _logs.pop(oldest, None)
@@ -70,7 +72,7 @@ def keep_digests_in(folder: Path) -> None:
 
 def is_in_store(absolute: str) -> bool:
     """Return whether a path belongs to the cache itself."""
-    return absolute.startswith(tuple(_logs))
+    return os.path.normcase(absolute).startswith(tuple(_logs))
 
 
 def stamp_of(status: os.stat_result) -> Stamp:
@@ -130,7 +132,7 @@ def _key(path: str, stamp: Stamp) -> str:
 
 def _read(path: str) -> tuple[str, Stamp]:
     found = new_hash()
-    with open(path, "rb", buffering=0) as file:
+    with files.open_to_read(path) as file:
         while chunk := file.read(_CHUNK_BYTES):
             found.update(chunk)
-        return found.hexdigest(), stamp_of(os.fstat(file.fileno()))
+        return found.hexdigest(), stamp_of(files.status(file.fileno()))

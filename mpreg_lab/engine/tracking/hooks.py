@@ -9,7 +9,6 @@ from __future__ import annotations
 import functools
 import glob
 import os
-import shlex
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -23,6 +22,7 @@ from mpreg_lab.import_hook import after_import
 from mpreg_lab.protocol.bytecode import mentions
 from mpreg_lab.protocol.file_states import Aspect
 from mpreg_lab.protocol.libraries import is_library
+from mpreg_lab.system import after_fork, paths
 
 from .ledger import NETWORK, SUBPROCESS, Ledger
 
@@ -225,13 +225,20 @@ def _on_link(ledger: Ledger, origin: Origin, _source: object, target: Any, *_: o
 
 def _on_database(ledger: Ledger, _: Origin, database: Any) -> None:
     path = path_of(database)
-    path = unquote(urlsplit(path).path) if path.startswith("file:") else path
+    path = paths.from_url(unquote(urlsplit(path).path)) if path.startswith("file:") else path
     if path and path != ":memory:":
         ledger.connect(path)
 
 
-def _on_network(ledger: Ledger, *_: object) -> None:
-    ledger.untracked[NETWORK] = None
+def _on_copy(ledger: Ledger, origin: Origin, source: Any, target: Any, *_: object) -> None:
+    ledger.read(path_of(source), own=origin.own)
+    ledger.write(path_of(target), own=origin.own)
+
+
+def _on_network(ledger: Ledger, origin: Origin, *_: object) -> None:
+    # Each event loop has a pair of sockets, which some systems make by connecting.
+    if origin.through.isdisjoint(("socketpair", "_fallback_socketpair")):
+        ledger.untracked[NETWORK] = None
 
 
 def _on_process(ledger: Ledger, _: Origin, *args: Any) -> None:
@@ -241,7 +248,7 @@ def _on_process(ledger: Ledger, _: Origin, *args: Any) -> None:
         for part in map(path_of, command if isinstance(command, (list, tuple)) else [command]):
             words = [part]
             with suppress(ValueError):
-                words += shlex.split(part)
+                words += paths.split_command(part)
             for word in dict.fromkeys(word.rpartition("=")[2].lstrip("<>") for word in words):
                 ledger.name(word, own=not os.path.isabs(word) or not os.access(word, os.X_OK) or os.path.isdir(word))
 
@@ -258,11 +265,13 @@ _EVENTS: dict[str, Handler] = {
     "os.rename": lambda ledger, _, source, target, *__: ledger.move(path_of(source), path_of(target)),
     "os.truncate": lambda ledger, _, path, __: ledger.write(path_of(path)),
     "sqlite3.connect": _on_database,
+    "_winapi.CopyFile2": _on_copy,  # `shutil.copy2`
     **dict.fromkeys(("os.listdir", "os.scandir"), _on_list),
     **dict.fromkeys(("os.mkdir", "os.remove", "os.rmdir", "os.utime", "shutil.rmtree"), _on_change),
     **dict.fromkeys(("os.link", "os.symlink"), _on_link),
     **dict.fromkeys(("socket.connect", "socket.sendto", "socket.getaddrinfo", "http.client.send"), _on_network),
     **dict.fromkeys(("subprocess.Popen", "os.system", "os.posix_spawn", "os.fork", "os.forkpty"), _on_process),
+    **dict.fromkeys(("os.spawn", "os.startfile"), _on_worker),
 }
 
 
@@ -304,6 +313,10 @@ def _on_status(ledger: Ledger, origin: Origin, args: tuple[Any, ...], kwargs: di
         ledger.look(path_of(args[0] if args else kwargs.get("path")), aspect, own=own)
 
 
+def _on_test(ledger: Ledger, origin: Origin, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    _on_status(ledger, origin._replace(through=origin.through | {"exists"}), (*args, *kwargs.values()), {})
+
+
 def _status_aspect(origin: Origin) -> Aspect:
     names = origin.through | (mentions(origin.code).names if origin.code is not None else frozenset())
     only_size = "getsize" in origin.through or ("st_size" in names and names.isdisjoint(_TIMES))
@@ -316,6 +329,11 @@ def _on_access(ledger: Ledger, origin: Origin, args: tuple[Any, ...], kwargs: di
 
 def _on_directory(ledger: Ledger, *_: object) -> None:
     ledger.asked_directory = True
+
+
+def _on_absolute(ledger: Ledger, _: Origin, args: tuple[Any, ...], __: object) -> None:
+    if not os.path.isabs(path_of(args[0])):
+        ledger.asked_directory = True
 
 
 def _on_thread(ledger: Ledger, origin: Origin, thread: object, *_: object) -> None:
@@ -373,12 +391,14 @@ def _swap(*, forth: bool) -> None:
 @functools.cache
 def _install() -> None:
     sys.addaudithook(_on_event)
-    if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=_open.clear)
+    after_fork(_open.clear)
     handlers = {"stat": _on_status, "lstat": _on_status, "access": _on_access, "readlink": _on_access}
     for name, handler in handlers.items():
         replace_while_watching(os, name, handler)
     replace_while_watching(os, "getcwd", _on_directory)
+    for name in paths.NATIVE_TESTS:
+        replace_while_watching(os.path, name, _on_test)
+    replace_while_watching(os.path, paths.NATIVE_ABSPATH, _on_absolute)
     after_import("threading", functools.partial(replace_method, "Thread", "start", _on_thread))
     after_import("concurrent.futures.thread", _in_thread_pool)
     for module, kind, name in (

@@ -11,6 +11,7 @@ import re
 import sys
 import traceback
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from itertools import islice
 from types import CodeType
 from typing import Literal
@@ -19,6 +20,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.protocol.file_states import Aspect, FileState, Observed, Stamp, escaped, readable
+from mpreg_lab.system.paths import SEPARATORS, from_url, has_separator, is_never_data, is_of_system
 
 from .digests import databases, is_in_store, known_digest, stamp_of
 from .states import (
@@ -43,18 +45,8 @@ _EXISTS = ("kind", "log")
 
 _MOST_FILES, _MOST_BYTES = 10_000, 4 << 30
 """The limits for a folder or pattern that a step names, but is not seen to read."""
+_NO_NAME = ".~*? " + SEPARATORS
 _URL = re.compile(r"[a-zA-Z][\w+.-]+://")
-_OF_LIBRARIES = ("/site-packages/", "/dist-packages/", "/share/zoneinfo/", "/__pycache__/")
-_NO_DATA = ("/proc/", "/sys/", "/dev/", os.path.dirname(os.__file__) + os.sep)
-_PREFIXES = {"", "/usr", "/usr/local", sys.prefix, sys.base_prefix}
-_OF_SYSTEM = (
-    *[f"{prefix}/{name}/" for prefix in _PREFIXES for name in ("bin", "sbin", "etc", "lib", "lib64", "share")],
-    *[os.path.expanduser(f"~/{name}/") for name in (".cache", ".config", ".local", ".matplotlib", ".fonts", "Library")],
-    *("/System/", "/Library/", "/var/cache/"),
-)
-"""Folders with fonts, time zones and settings. They count only if the step itself opens or names a file in them."""
-_IN_CLOUD = ("/Library/CloudStorage/", "/Library/Mobile Documents/")
-"""Where macOS keeps the documents of Dropbox, OneDrive, Google Drive and iCloud."""
 
 _MOST_OUTPUTS = 100_000
 _written: set[str] = set()
@@ -107,7 +99,7 @@ class Ledger:
         """Note that a file, all files below a folder or all matches of a pattern are about to be read."""
         if _URL.match(path) and not path.startswith("file:"):
             self.untracked[NETWORK] = None
-        elif (name := self._name(path := path.removeprefix("file://"), own=own)) is None:
+        elif (name := self._name(path := from_url(path[7:]) if path.startswith("file://") else path, own=own)) is None:
             return
         elif (kind := kind_of(status_of(path))) == FOLDER:
             for inner in self._add(name, "tree").names:
@@ -200,7 +192,7 @@ class Ledger:
         if kind == FILE:
             if (name := self._name(text, own=own)) is not None and name not in self._named:
                 self._named[name] = self._state(name, "content")
-        elif own and text.strip("./~*? ") and (kind or os.sep in text or "." in text) and not _URL.match(text):
+        elif own and text.strip(_NO_NAME) and (kind or has_separator(text) or "." in text) and not _URL.match(text):
             self._broad[text] = self._broad.get(text) or (is_argument and bool(kind or glob.has_magic(text)))
             if self._is_opaque:
                 self._expand(text)
@@ -233,10 +225,10 @@ class Ledger:
         if os.path.isdir(text):
             files = (os.path.join(name, each) for each in files_below(text))
         elif glob.has_magic(text):
-            files = matches_of(text, hidden=True) if "**" not in text or os.sep in text.partition("*")[0] else ()
+            files = matches_of(text, hidden=True) if "**" not in text or has_separator(text.partition("*")[0]) else ()
         else:
             self._named.setdefault(name, FileState(name, "content", kind_of(status_of(text))))
-            if os.sep in text and "." not in os.path.basename(text):  # It can be the start of an f-string.
+            if has_separator(text) and "." not in os.path.basename(text):  # It can be the start of an f-string.
                 self._expand(glob.escape(text) + "*")
             return
         stamps = self._stamps_of(islice(files, _MOST_FILES + 1))
@@ -398,18 +390,18 @@ class Ledger:
         # Not `normpath`: "link/.." is not the folder that contains the link.
         name = os.path.normpath(path) if ".." not in path else path
         if not os.path.isabs(name) and (directory := working_directory()) != self._directory:
-            name = os.path.relpath(os.path.join(directory, name), self._directory)
+            name = os.path.join(directory, name)
+            with suppress(ValueError):  # It is on another drive.
+                name = os.path.relpath(name, self._directory)
         absolute = self._absolute(name) + os.sep
-        if absolute.startswith(_NO_DATA) and not absolute.startswith("/dev/shm/"):
+        if is_never_data(absolute) or is_in_store(absolute):
             return None
-        if any(part in absolute for part in _OF_LIBRARIES) or is_in_store(absolute):
-            return None
-        is_near = not os.path.isabs(name) or (self._directory + os.sep).startswith(_OF_SYSTEM)
-        is_of_system = absolute.startswith(_OF_SYSTEM) and not any(part in absolute for part in _IN_CLOUD)
-        return name if own or is_near or not is_of_system else None
+        is_near = not os.path.isabs(name) or is_of_system(os.path.normcase(self._directory + os.sep))
+        return name if own or is_near or not is_of_system(absolute) else None
 
     def _absolute(self, name: str) -> str:
-        return os.path.normpath(os.path.join(self._directory, name))
+        """Return the form in which paths are compared."""
+        return os.path.normcase(os.path.normpath(os.path.join(self._directory, name)))
 
     def _place(self, name: str) -> str:
         """Return the path that leads to a recorded file now."""

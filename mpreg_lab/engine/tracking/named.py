@@ -59,7 +59,7 @@ class Named:
         found = [literal for literal, _ in literals_in(text)] if " " in text and _QUERY.search(text) else []
         for each in (text, *found):
             if 0 < len(each) < _LONGEST_PATH and each.isprintable():
-                self.texts[os.path.expanduser(each) if each.startswith("~/") else each] = None
+                self.texts[os.path.expanduser(each) if each.startswith(("~/", "~" + os.sep)) else each] = None
 
     def _inside(self, value: Any) -> Iterable[Any]:
         kind = type(value)

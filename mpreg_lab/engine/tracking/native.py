@@ -18,6 +18,7 @@ from typing import Any
 
 from mpreg_lab.import_hook import after_import
 from mpreg_lab.protocol.texts import texts_in
+from mpreg_lab.system.paths import SEPARATORS, has_separator
 
 from .hooks import Handler, Origin, path_of, replace_method, replace_while_watching, report
 from .ledger import NETWORK, Ledger
@@ -157,23 +158,23 @@ def _on_query(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
     else:
         is_expected = any(re.search(r"\b(read_\w+|\w+_scan)\s*\([\s\[]*[?$]", query, re.I) for query in queries)
         for path in {*_paths_in(parameters), *texts_in(parameters)}:
-            if _is_source(path, is_expected=is_expected and (os.sep in path or "." in path)):
+            if _is_source(path, is_expected=is_expected and (has_separator(path) or "." in path)):
                 ledger.read_all(path, own=True)
 
 
 def _is_source(path: str, *, is_expected: bool) -> bool:
     """Whether a text of a query is a path. Other texts can equal the name of a folder, or contain a star."""
-    if not path.strip("./*"):
+    if not path.strip(".*" + SEPARATORS):
         return False
-    if is_expected and (os.sep in path or "." in path):
+    if is_expected and (has_separator(path) or "." in path):
         return True
     is_pattern = glob.has_magic(path) and re.search(r"[\w*]\.\w+$", path) is not None
-    return is_pattern or os.path.isfile(path) or (path.endswith(os.sep) and os.path.isdir(path))
+    return is_pattern or os.path.isfile(path) or (path[-1] in SEPARATORS and os.path.isdir(path))
 
 
 def _on_source(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
     for path in _paths_in(values):
-        if _is_source(path, is_expected=True) or (os.path.isdir(path) and path.strip("./")):
+        if _is_source(path, is_expected=True) or (os.path.isdir(path) and path.strip("." + SEPARATORS)):
             ledger.read_all(path, own=True)
 
 

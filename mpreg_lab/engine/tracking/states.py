@@ -11,6 +11,8 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from mpreg_lab.protocol.file_states import Aspect, FileChange, FileState, readable, unescaped
+from mpreg_lab.system import files
+from mpreg_lab.system.paths import SEPARATORS
 
 from .digests import BY_STAMP, content_of, is_in_store, stamp_of
 
@@ -87,7 +89,7 @@ def state_of(path: str, aspect: Aspect, *, wait: bool = False, by_stamp: bool = 
 def status_of(path: str) -> os.stat_result | None:
     """Return the status of a path, or None if it leads to nothing."""
     try:
-        return os.stat(path)
+        return files.status(path)
     except (OSError, ValueError):
         return None
 
@@ -123,5 +125,5 @@ def files_below(folder: str) -> Iterator[str]:
             continue
         seen.add(real)
         folders[:] = sorted({*folders} - _NOT_DATA)
-        inner = parent[len(folder) :].lstrip(os.sep)
+        inner = parent[len(folder) :].lstrip(SEPARATORS)
         yield from [os.path.join(inner, name) for name in names]

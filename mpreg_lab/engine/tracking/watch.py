@@ -14,6 +14,7 @@ from mpreg_lab.protocol.bytecode import mentions
 from mpreg_lab.protocol.file_states import Observed
 from mpreg_lab.protocol.libraries import is_library, module_of
 from mpreg_lab.protocol.parts import Parts
+from mpreg_lab.system.paths import NATIVE_TESTS
 
 from . import hooks, native
 from .ledger import Inputs, Ledger
@@ -65,6 +66,10 @@ class FileWatch:
         codes = [each.__code__ for each in functions if not is_library(each.__globals__.get("__name__"))]
         if _can_read_unseen(parts, codes):
             ledger.lose_sight()
+        for name, test in NATIVE_TESTS.items():
+            if any(part.value is test for part in parts.found):  # It was imported by its name, and is not replaced.
+                ledger.lose_sight()
+                ledger.untracked[f"what it tests with {name} instead of os.path.{name}"] = None
         variables = [Named(part.value) for part in parts.found if not isinstance(part.value, (CodeType, ModuleType))]
         for named in (*self._arguments, *variables, *map(_named_by, codes)):
             for path in named.sources:
