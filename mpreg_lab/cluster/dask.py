@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from .dask_pool.launcher import DaskLauncher
     from .dask_pool.local_workers import LocalWorkers
+    from .dask_pool.watch import PoolWatch
 
 _numbers = count(1)
 _WITHOUT_WORKERS = 16
@@ -63,6 +64,7 @@ class DaskCluster(BaseCluster):
     """
 
     _launcher: DaskLauncher
+    _watch: PoolWatch
 
     @hide_internal_frames
     def __init__(
@@ -79,8 +81,9 @@ class DaskCluster(BaseCluster):
     ) -> None:
         require("dask", "distributed", what="a DaskCluster")
         from .dask_pool.connection import scheduler_of
-        from .dask_pool.launcher import DaskLauncher, PoolWatch
+        from .dask_pool.launcher import DaskLauncher
         from .dask_pool.local_workers import LocalWorkers
+        from .dask_pool.watch import PoolWatch
 
         address, own_security = scheduler_of(where)
         limit_bytes = None if memory_limit is None else memory_limit_bytes(memory_limit)
@@ -124,7 +127,12 @@ class DaskCluster(BaseCluster):
         return {str(member.name): member for member in self._launcher.members}
 
     def status(self) -> ClusterStatus:
-        """Return the state of the workers. Their numbers of steps are those of this cluster, not of other programs."""
+        """Return the state of the workers. Steps are those of this cluster, processor and memory those of all programs.
+
+        If the scheduler does not answer within a second, the last known usage is returned.
+        """
+        if self.running and not self._loop.here:
+            self._loop.call(self._watch.measure(), doing="status()")
         return self._watch.status()
 
     # --- workers that this cluster has launched ---

@@ -13,6 +13,8 @@ import pytest
 import trustme
 
 from mpreg_lab import DaskCluster, Ref, Step, Workflow, current_step
+from mpreg_lab.cluster.dask_pool import connection
+from mpreg_lab.cluster.dask_pool.turns import Changes, Tenant, Turns
 from mpreg_lab.errors import (
     ClusterError,
     ConnectError,
@@ -80,6 +82,8 @@ def test_the_security_of_a_cluster_object_is_used(tmp_path):
     security = distributed.Security(require_encryption=True, tls_ca_file=str(tmp_path / "ca.pem"), **files)
     with dask_cluster(1, protocol="tls://", security=security) as dask, DaskCluster(dask) as cluster:
         assert cluster.call("echo", 1) == 1
+        with DaskCluster(dask.scheduler_address, security={"tls_ca_file": security.tls_ca_file, **files}) as other:
+            assert other.call("echo", 2) == 2
 
 
 def test_two_programs_have_their_own_functions_and_results(dask):
@@ -117,6 +121,57 @@ def test_a_shared_argument_moves_once_to_each_worker(dask):
     sent = [event for event in dask.scheduler.get_events("all") if event[1].get("action") == "scatter"]
     assert len([event for event in sent if event[1]["client"] == sent[-1][1]["client"]]) == 1
     assert sum(worker.transfer_outgoing_bytes_total for worker in dask.workers.values()) - before < 1.1 * table.nbytes
+
+
+def test_an_array_of_separate_calls_is_stored_once_for_each_content(dask):
+    table = np.zeros(LARGE)
+    with DaskCluster(dask) as cluster:
+        futures = []
+        for _ in range(2):
+            table += 1
+            futures += [cluster.submit(lambda rows, i, other: rows[i] + len(other), table, i, []) for i in range(6)]
+        assert [future.result() for future in futures] == [1] * 6 + [2] * 6
+        client = cluster._launcher.connection.client.id
+    assert len([event for _, event in dask.scheduler.get_events(client) if event["action"] == "scatter"]) == 2
+
+
+def test_the_status_has_the_processor_memory_and_spilled_data_of_workers(dask):
+    with DaskCluster(dask) as cluster:
+        cluster.register(lambda: np.ones(20_000_000, np.uint8), name="load")
+        cluster.register(len, name="size")
+        run = cluster.run(Workflow([Step("a", "load"), *[Step(name, "size", (Ref("a"),)) for name in "bc"]]))
+        until(lambda: any(node.spilled_bytes for node in cluster.status().nodes))
+        for node in cluster.status().nodes:
+            assert node.cpu_share is not None
+            assert 0 < node.memory_bytes < node.memory_limit_bytes
+        assert run["a"].all()
+
+
+def test_workers_with_another_python_are_named_and_get_no_steps(dask, monkeypatch, recwarn):
+    needs = connection._needs() | {"python": "3.4"}
+    monkeypatch.setattr(connection, "_needs", lambda: needs)
+    with DaskCluster(dask) as cluster:
+        with pytest.raises(RoutingError, match=r"worker '\d' on .*has Python 3\.\d+, and the notebook has 3\.4"):
+            cluster.call("echo", 1)
+        assert any("cannot run steps: it has Python" in str(warning.message) for warning in recwarn)
+
+
+async def test_a_program_that_has_stopped_waiting_or_has_ended_does_not_keep_others_from_a_worker():
+    turns, (first, second, third) = Turns(), [Tenant(Changes(name)) for name in "abc"]
+
+    async def order():
+        async with turns.entered(second):
+            pass
+
+    turns.enter(first)
+    waiting = asyncio.ensure_future(order())
+    await asyncio.sleep(0)
+    turn = turns.request(third)
+    waiting.cancel()
+    await asyncio.wait((waiting,))
+    assert not turn.done()
+    turns.remove(first)
+    assert turn.done()
 
 
 def test_a_timeout_counts_from_the_start_of_a_step(dask, tmp_path):
@@ -163,7 +218,7 @@ def test_workers_from_elsewhere_cannot_be_changed_and_links_have_no_faults(dask)
 
 def test_steps_wait_for_the_first_worker_and_can_be_cancelled_meanwhile(tmp_path):
     ledger, table = Ledger(tmp_path / "ledger"), np.arange(LARGE)
-    with dask_cluster(0, resources={"gpu": 1}) as dask, DaskCluster(dask) as cluster:
+    with dask_cluster(0, resources={"gpu": 1, "tpu": 0}) as dask, DaskCluster(dask) as cluster:
         cluster.register(ledger.start, name="note")
         with pytest.raises(RoutingError, match="Did you mean 'note'"):
             cluster.run(Workflow([Step("a", "nose")]))
@@ -178,6 +233,7 @@ def test_steps_wait_for_the_first_worker_and_can_be_cancelled_meanwhile(tmp_path
         dask.adapt(minimum=0, maximum=1, interval="20ms")
 
         assert (waiting.wait()["a"], total.result()) == (1, table.sum())
+        assert not any("tpu" in member.resources for member in cluster.nodes.values())
     assert ledger.starts == 1
 
 
@@ -254,6 +310,21 @@ def test_a_lost_input_of_a_queued_step_is_only_computed_again_with_retries(tmp_p
         assert ledger.starts == 1 + retries
         assert [run[name] for name in "ab" if name not in run.errors] == [2] * retries
         assert all(isinstance(error, NodeLostError) for error in run.errors.values())
+
+
+def test_a_step_with_a_limit_per_node_moves_if_its_worker_ends_before_its_start(tmp_path):
+    ledger = Ledger(tmp_path / "ledger")
+    with DaskCluster({"a": [], "b": []}, slots=1) as cluster:
+        cluster.register(first_hangs(ledger), name="work")
+        cluster.register(lambda: current_step().node, name="where")
+        cluster.submit(Workflow([Step("x", "work", node="a")]))
+        until(lambda: ledger.starts == 1)
+        run = cluster.submit(Workflow([Step(name, "where", limit=1, limit_per_node=True) for name in "yz"]))
+        until(lambda: "done" in [step.status for step in run.record.steps.values()])
+        cluster.kill("a")
+        ledger.gate.touch()
+
+        assert run.wait().results == {"y": "b", "z": "b"}
 
 
 def test_a_step_for_a_named_worker_waits_until_it_is_back(tmp_path):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import json
 import os
+import signal
 import subprocess
 import sys
 import sysconfig
@@ -14,8 +15,9 @@ from pathlib import Path
 
 import distributed
 import pytest
+import sortedcontainers
 
-from mpreg_lab import DaskCluster, Ref, Step, Workflow
+from mpreg_lab import DaskCluster, Ref, Step, Workflow, current_step
 from mpreg_lab.errors import ConnectError, NodeLostError, RoutingError, UnserialisableResultError
 from tests.cluster.ledger import Ledger, until
 
@@ -134,8 +136,9 @@ def test_what_a_worker_lacks_is_sent_or_named_with_its_machine(programs, tmp_pat
     monkeypatch.syspath_prepend(module(tmp_path / "here", "only_here", "class Order:\n    size = 3\n"))
     monkeypatch.setitem(sys.modules, "only_here", importlib.import_module("only_here"))
     there = module(tmp_path / "there", "only_there", "class Model: pass\n")
-    (there / "tqdm-0.1.dist-info").mkdir()
-    (there / "tqdm-0.1.dist-info" / "METADATA").write_text("Name: tqdm\nVersion: 0.1\n")
+    for name in ("tqdm", "sortedcontainers"):
+        (there / f"{name}-0.1.dist-info").mkdir()
+        (there / f"{name}-0.1.dist-info" / "METADATA").write_text(f"Name: {name}\nVersion: 0.1\n")
     names = in_notebook(
         "import numpy, tqdm\n"
         "def mean():\n    return numpy.mean([1])\n"
@@ -158,6 +161,14 @@ def test_what_a_worker_lacks_is_sent_or_named_with_its_machine(programs, tmp_pat
             cluster.call("mean")
         with pytest.raises(UnserialisableResultError, match="only_there"):
             cluster.call("model")
+
+        recwarn.clear()
+        with monkeypatch.context() as patch:
+            patch.setattr(os, "getcwd", lambda: str(tmp_path / "absent"))
+            assert cluster.submit(len, sortedcontainers.SortedList([1])).result() == 1
+        told = "\n".join(str(warning.message) for warning in recwarn)
+        assert "has sortedcontainers 0.1, and the notebook has" in told
+        assert f"lacks the notebook's working directory {tmp_path / 'absent'}" in told
 
 
 def test_a_worker_that_cannot_run_steps_is_named_and_avoided(programs, tmp_path, recwarn):
@@ -198,6 +209,40 @@ def test_programs_that_share_a_worker_each_see_their_own_modules_and_environment
                 notebook.stdin.write("\n")
             seen = [notebook.stdout.readline().strip() for notebook in (first, second)]
             assert seen == ["('default', None)", "('other', 'other')"]
+
+
+@pytest.mark.filterwarnings("ignore::distributed.versions.VersionMismatchWarning")
+def test_a_worker_that_is_frozen_or_serves_another_program_does_not_hold_up_a_notebook(programs, tmp_path, monkeypatch):
+    def on(name):
+        return Workflow([Step("x", "version", node=name)])
+
+    ledger = Ledger(tmp_path / "ledger")
+    for name in "ab":
+        programs.start_worker(name, threads=2)
+    with DaskCluster(programs.address) as other:
+        until(lambda: len(other.nodes) == 2)
+        monkeypatch.setenv("OWNER", "other")
+        with DaskCluster(programs.address) as cluster:
+            cluster.register(lambda: 1, name="version")
+            assert cluster.run(on("b"))["x"] == 1
+
+            programs.processes["b"].send_signal(signal.SIGSTOP)
+            cluster.register(lambda: 2, name="version")
+            waiting = cluster.submit(on("b"))
+            assert [future.result() for future in [cluster.submit("version") for _ in range(6)]] == [2] * 6
+            programs.processes["b"].send_signal(signal.SIGCONT)
+            assert waiting.wait()["x"] == 2
+
+            start = ledger.start
+            other.register(lambda: (start(), time.sleep(600)), name="version")
+            other.submit(on("b"))
+            until(lambda: ledger.starts == 1)
+            assert set(cluster.map(lambda _: current_step().node, range(2))) == {"a"}
+            cluster.register(lambda: 3, name="version")
+            waiting = cluster.submit(on("b"))
+            assert cluster.call("version") == 3
+            other.stop()
+            assert waiting.wait()["x"] == 3
 
 
 def test_runs_end_with_the_scheduler_and_the_next_one_finds_its_successor(programs, monkeypatch):

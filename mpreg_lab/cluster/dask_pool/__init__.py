@@ -4,6 +4,7 @@
     EntryRun -Calls-> pool.py -tasks------->                  -task->  agent.run -> worker.py -> Executor
                                               agent.Relay  <--claim--
     EntryRun <-outcomes- pool.py <-events---  agent.Relay  <--report-
+    cluster view <- watch.py <-usage--------  agent.Relay
     FunctionRegistry -> launcher.py -orders------------------------->  agent.call -> worker.py
 
 Importing the modules of this package imports `distributed`.

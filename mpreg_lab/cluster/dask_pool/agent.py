@@ -24,14 +24,16 @@ import distributed
 
 NAME = __name__
 """Differs between versions of this module, which can share a cluster."""
-OPEN, CLAIM, REPORT, TELL, DROP, RECALL, SPILL = (
-    f"{NAME}_{verb}" for verb in ("open", "claim", "report", "tell", "drop", "recall", "spill")
+OPEN, CLAIM, USAGE, REPORT, TELL, DROP, RECALL, SPILL = (
+    f"{NAME}_{verb}" for verb in ("open", "claim", "usage", "report", "tell", "drop", "recall", "spill")
 )
 PACKAGE = "mpreg_lab"
 LIBRARIES = ("msgspec", "xxhash")
 """The libraries that a worker needs besides those of Dask."""
 READY_S = 5.0
 """How long a task waits until its worker is ready. It then returns without a claim, and is submitted again."""
+BATCH_S = 0.001
+"""How long messages between a program and the scheduler wait for others. With Dask's 10 ms, limits are not used up."""
 
 
 class Relay(distributed.SchedulerPlugin):
@@ -40,7 +42,7 @@ class Relay(distributed.SchedulerPlugin):
     def start(self, scheduler: Any) -> None:  # type: ignore[override]  # it need not be async
         self._scheduler = scheduler
         self._clients: dict[str, str] = {}
-        scheduler.handlers.update({OPEN: self._open, CLAIM: self._claim})
+        scheduler.handlers.update({OPEN: self._open, CLAIM: self._claim, USAGE: self._usage})
         told = {REPORT: self._report, DROP: self._drop, RECALL: self._recall, SPILL: self._spill}
         scheduler.stream_handlers.update(told)
 
@@ -64,9 +66,18 @@ class Relay(distributed.SchedulerPlugin):
 
     def _open(self, session: str, client: str) -> None:
         self._clients[session] = client
+        self._scheduler.client_comms[client].interval = BATCH_S
         for worker in self._scheduler.workers.values():
             self._send(session, "joined", _described(worker))
         self._send(session, "opened")
+
+    def _usage(self) -> dict[str, tuple[float, int, int, int, int]]:
+        """Return what each worker has reported with its last heartbeat. See `members.Usage`."""
+        return {
+            address: (each.metrics.get("cpu", 0.0), used.process, each.memory_limit or 0, used.managed, used.spilled)
+            for address, each in self._scheduler.workers.items()
+            for used in [each.memory]
+        }
 
     def _claim(self, key: Any, worker: str) -> list[int] | bool:
         """Return the cancelled calls of a task that may start, False if it must not, True if it must run elsewhere."""
@@ -130,7 +141,8 @@ def _notes(task: Any) -> dict[str, Any]:
 
 
 def _described(worker: Any) -> tuple[str, str, int, list[str]]:
-    return worker.address, str(worker.name), worker.nthreads, sorted(worker.resources or ())
+    held = [name for name, amount in (worker.resources or {}).items() if amount > 0]
+    return worker.address, str(worker.name), worker.nthreads, sorted(held)
 
 
 class Sessions(distributed.WorkerPlugin):
@@ -142,8 +154,8 @@ class Sessions(distributed.WorkerPlugin):
         def tell(session: str, verb: str, args: Any) -> None:
             opening = _sessions_of(worker).get(session)
             if verb == "close":
-                _sessions_of(worker).pop(session, None)
-            if opening is not None:
+                _sessions_of(worker)[session] = _CLOSED  # The order to open it may still arrive.
+            if opening is not None and opening is not _CLOSED:
                 opening.add_done_callback(lambda _: opening.result() and getattr(opening.result(), verb)(*args))
 
         worker.stream_handlers[TELL] = tell
@@ -151,6 +163,10 @@ class Sessions(distributed.WorkerPlugin):
     def teardown(self, worker: Any) -> None:
         for session in list(_sessions_of(worker)):
             worker.stream_handlers[TELL](session, "close", ())
+
+
+_CLOSED: Future[Any] = Future()
+_CLOSED.set_result(None)
 
 
 def _sessions_of(worker: Any) -> dict[str, Future[Any]]:
@@ -188,6 +204,8 @@ async def open_session(session: str, needs: dict[str, str], archives: dict[str, 
         The name of the machine, the packages that must be sent first, and why the worker cannot run steps.
     """
     opening = _sessions_of(dask_worker).setdefault(session, Future())
+    if opening is _CLOSED:
+        return socket.gethostname(), [], "the session has ended"
     opened, problem = None, ""
     try:
         if missing := _missing(needs, archives, dask_worker.local_directory):

@@ -9,6 +9,7 @@ import importlib.util
 import sys
 from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from mpreg_lab import runtime
 from mpreg_lab.errors import ConnectError
 from mpreg_lab.protocol.libraries import version_of
 
+from .repeated import RepeatedParts
 from .wire import Frame, Stored, Wire, wires
 
 _CONNECT_S = 10
@@ -65,13 +67,14 @@ class Connection:
     """A session with a scheduler. Must be used on the loop on which it was created.
 
     Args:
-        security: A `distributed.Security`, or None.
+        security: A `distributed.Security`, its arguments as a dict, or None.
         is_near: Whether the workers are on this machine. Values then do not pass through the scheduler.
         on_event: Called with this connection, and the verb and the arguments of each event of `agent.Relay`.
 
     Attributes:
         client: The Dask client.
         session: The id of the session.
+        takers: The addresses of the workers that `store` may use.
     """
 
     client: Any
@@ -80,7 +83,10 @@ class Connection:
         self.address = address
         self.session = runtime.token_hex(16)
         self.wire = Wire(by_reference=is_in_process(address))
-        self._security = security
+        self.takers: set[str] = set()
+        self.repeated = RepeatedParts(self.store)
+        self._security = distributed.Security(**security) if isinstance(security, dict) else security  # type: ignore[no-untyped-call]
+        self._numbers = count()
         self._is_near = is_near
         self._on_event = on_event
         self._closing = AsyncExitStack()
@@ -109,6 +115,7 @@ class Connection:
                 direct_to_workers=self._is_near,
             )
             self._closing.push_async_callback(self._close_client)
+            client.scheduler_comm.interval = agent.BATCH_S
             # Dask cancels all futures when it loses its connection, or when its cluster is restarted.
             self._sentinel = self.future(("session", self.session))
             client.subscribe_topic(self.session, take)
@@ -159,14 +166,24 @@ class Connection:
 
     def submit(self, frames: list[Frame], inputs: list[list[Any]], **options: Any) -> list[Any]:
         """Submit a task for each chain, after all earlier ones. Return their futures. See `distributed.Client.map`."""
-        with _any_size():
-            futures: list[Any] = self.client.map(agent.run, frames, inputs, fifo_timeout="0 ms", **options)
+        with _any_size():  # With `pure`, Dask would hash the text of all frames, although the keys are given.
+            futures: list[Any] = self.client.map(agent.run, frames, inputs, pure=False, fifo_timeout="0 ms", **options)
         return futures
 
-    def hold(self, key: tuple[Any, ...], value: Stored) -> Any:
-        """Return the future of a task that returns a value. Unlike `scatter`, this needs no worker."""
+    async def store(self, value: Stored) -> Any:
+        """Give Dask a value, and return its future."""
+        key = (f"argument-{runtime.token_hex(4)}", self.session, next(self._numbers))
+        if self.takers:
+            with suppress(OSError, KeyError):  # The worker has just left.
+                return (await self.client.scatter({key: value}, workers=[*self.takers], timeout=1))[key]
+        # Without workers, only a task can hold a value. The scheduler then keeps a copy.
         with _any_size():
-            return self.client.submit(tuple, [*map(bytes, value)], key=key)
+            return self.client.submit(tuple, [*map(bytes, value)], key=key, pure=False)
+
+    async def usage(self) -> dict[str, Any]:
+        """Return the fields of `members.Usage` for each worker, by address. Raises OSError without a scheduler."""
+        found: dict[str, Any] = await getattr(self.client.scheduler, agent.USAGE)()
+        return found
 
     def tell(self, operation: str, **arguments: Any) -> None:
         """Send a message to the relay, after the tasks that have been submitted."""
@@ -185,7 +202,13 @@ class Connection:
 
     async def call(self, worker: str, verb: str, *args: Any) -> Any:
         """Await a method of the `WorkerSession` on a worker. Raises OSError if the worker cannot be reached."""
-        return await self._run(worker, agent.call, self.session, verb, *args)
+        while True:
+            try:
+                return await self._run(worker, agent.call, self.session, verb, *args)
+            except OSError as error:
+                # A step that holds the GIL keeps its worker from accepting connections. The order was not delivered.
+                if not str(error).startswith("Timed out"):
+                    raise
 
     async def _run(self, worker: str, function: Any, *args: Any) -> Any:
         return (await self.client.run(function, *args, workers=[worker]))[worker]

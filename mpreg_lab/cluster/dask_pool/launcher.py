@@ -5,16 +5,15 @@ from __future__ import annotations
 import asyncio
 import sys
 import warnings
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, nullcontext, suppress
 from functools import partial
 from types import FunctionType
-from typing import Any
+from typing import Any, cast
 from weakref import WeakSet
 
 from msgspec.structs import replace
 
-from mpreg_lab.client.watch import StatusWatch
 from mpreg_lab.cluster.functions import FunctionRegistry
 from mpreg_lab.cluster.inprocess import InProcessLauncher
 from mpreg_lab.cluster.launcher import Handle, Launcher, ListenConfig, Location, all_done
@@ -24,13 +23,12 @@ from mpreg_lab.errors import ClusterError, MpregError
 from mpreg_lab.node.functions import describe
 from mpreg_lab.protocol.bytecode import mentions
 from mpreg_lab.protocol.fingerprint import only_references
-from mpreg_lab.protocol.libraries import unimportable, would_be_library
+from mpreg_lab.protocol.libraries import is_library, module_of, unimportable, would_be_library
 from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.protocol.parts import Parts
 from mpreg_lab.transport.base import Connection as NodeConnection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import POOL, ClusterId, FunctionName, NodeName
-from mpreg_lab.view.cluster_status import ClusterStatus, FunctionStatus, Life, NodeStatus
 
 from .connection import Connection, agent, is_in_process
 from .local_workers import LocalWorkers
@@ -40,6 +38,10 @@ from .router import PoolRouter
 from .wire import Frame
 
 _CHECK_S = 0.01
+_BLOCKED_S = 1.0
+"""How long the program waits for an order on a worker after the last answer of another one."""
+_JOINING_S = 4.0
+"""A worker that takes longer to become ready is avoided until then, if others are ready."""
 
 
 class DaskLauncher(Launcher):
@@ -87,6 +89,7 @@ class DaskLauncher(Launcher):
         self._infos: dict[FunctionName, tuple[Registration, FunctionInfo]] = {}
         self._libraries: set[str] = set()
         self._compared = WeakSet[Any]()
+        self._argument_types = WeakSet[type]()
         self._warned: set[tuple[str, str]] = set()
 
     async def open(self) -> None:
@@ -94,11 +97,15 @@ class DaskLauncher(Launcher):
         self.entries, self._node = (entry,), entry.node
         self._pool = DaskPool(entry.node, self)
         entry.node.attach(self._pool)
+        cast(PoolRouter, entry.node.router).can_start = self._can_start
         self._peer = Peer(await self._here.look(entry.member), lambda *_: None, dialled=True)
         self._address = self._where if isinstance(self._where, str) else await self._where.open()
         self._update_router()
         await self.connected()
-        await self.prepared()
+        while any(not (w.is_ready or w.problem or w.backlog) for w in self.all_workers.values()):  # noqa: ASYNC110
+            await asyncio.sleep(_CHECK_S)
+        if self.own is not None:
+            await self.prepared()
 
     async def prepared(self) -> None:
         """Wait until the present workers are ready, or known to be unable to run steps."""
@@ -141,6 +148,64 @@ class DaskLauncher(Launcher):
 
     async def look(self, member: Member) -> NodeConnection:
         return await self._here.look(member)
+
+    # --- orders ---
+
+    async def on_each(self, todo: Mapping[Handle, Awaitable[None]]) -> None:
+        """Wait for orders, except on workers that are slower than the others.
+
+        Such a worker is frozen, has a step that holds the GIL, or serves another program, which can all take hours.
+        """
+        workers = cast(Mapping[WorkerHandle, Awaitable[None]], todo)
+        orders = {w: self._node.background.spawn(_after(w.backlog, work)) for w, work in workers.items()}
+        pending = {order for worker, order in orders.items() if not worker.backlog} or set(orders.values())
+        has_answer = has_failed = False
+        try:
+            while pending:
+                timeout_s = _BLOCKED_S if has_answer else None
+                done, pending = await asyncio.wait(pending, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+                if not done:
+                    break
+                has_answer = True
+            has_failed = True
+            await all_done([order for order in orders.values() if order.done()])
+            has_failed = False
+        finally:
+            for worker, order in orders.items():
+                if not order.done():
+                    self._avoid_until(order, worker, may_fail=has_failed)
+
+    def _avoid_until(self, order: asyncio.Future[None], worker: WorkerHandle, *, may_fail: bool = False) -> None:
+        """Give a worker no steps until it has carried out an order.
+
+        Args:
+            may_fail: Whether the order has failed on other workers, so that the program knows.
+        """
+
+        async def catch_up() -> None:
+            try:
+                with suppress(Exception) if may_fail else nullcontext():
+                    await order
+                await self._say_ready(worker)  # It may have turned out to lack a module.
+            except Exception as error:  # noqa: BLE001  # whatever it is, the worker may have outdated functions
+                self._give_up(worker, str(error))
+            if worker.backlog is backlog:
+                worker.backlog = None
+                self._on_ready(worker)
+
+        backlog = worker.backlog = self._node.background.spawn(catch_up())
+        if self.connection is not None:
+            self.connection.takers.discard(worker.address)
+
+    def _on_ready(self, worker: WorkerHandle) -> None:
+        if worker.alive and self.connection is not None:
+            self.connection.takers.add(worker.address)
+            self._pool.worker_ready(worker)
+            self._update_router()
+
+    def _can_start(self, name: NodeName, function: FunctionName) -> bool:
+        worker = self.worker(name)
+        return worker is not None and not worker.backlog and not worker.problem_with((function,))
 
     # --- the scheduler ---
 
@@ -185,6 +250,9 @@ class DaskLauncher(Launcher):
     def _on_started(self, _: Connection, number: int, address: str) -> None:
         self._pool.started(number, address)
 
+    def _on_blocked(self, _: Connection, address: str, number: int) -> None:
+        self._pool.blocked(number, address)
+
     def _on_recalled(self, _: Connection, number: int) -> None:
         self._pool.recalled(number)
 
@@ -215,8 +283,15 @@ class DaskLauncher(Launcher):
         preparing = self._node.background.spawn(self._prepare(worker))
         self._preparing.add(preparing)
         preparing.add_done_callback(self._preparing.discard)
+        self._node.background.spawn(self._avoid_if_slow(worker, preparing))
 
-    def _on_left(self, _: Connection, address: str) -> None:
+    async def _avoid_if_slow(self, worker: WorkerHandle, preparing: asyncio.Future[None]) -> None:
+        while not (await asyncio.wait((preparing,), timeout=_JOINING_S))[0]:
+            if not worker.backlog and any(other.is_ready for other in self.all_workers.values()):
+                self._avoid_until(preparing, worker)
+
+    def _on_left(self, connection: Connection, address: str) -> None:
+        connection.takers.discard(address)
         worker = self.all_workers.pop(address, None)
         if worker is not None:
             worker.leave()
@@ -232,12 +307,20 @@ class DaskLauncher(Launcher):
             await worker.open()
             if not worker.problem:
                 await self._send_functions(worker)
-        except MpregError as error:
-            worker.problem = str(error)
-            if self.handles.get(worker.spec.name) is worker:
-                del self.handles[worker.spec.name]
+                worker.is_ready = True
+        except Exception as error:  # noqa: BLE001  # otherwise, its tasks would wait for it forever
+            worker.problem = str(error) or type(error).__name__
+        if worker.problem:
+            self._give_up(worker, worker.problem)
+        elif not worker.backlog:
+            self._on_ready(worker)
+
+    def _give_up(self, worker: WorkerHandle, problem: str) -> None:
+        worker.problem, worker.is_ready = worker.problem or problem, False
+        if self.handles.get(worker.spec.name) is worker:
+            del self.handles[worker.spec.name]
         self.on_load()
-        if worker.problem and worker.alive:
+        if worker.alive:
             self._warn(worker, f"cannot run steps: {worker.problem}")
 
     async def _send_functions(self, worker: WorkerHandle) -> None:
@@ -251,7 +334,11 @@ class DaskLauncher(Launcher):
             await worker.relocate(Location.here())
         await self.registry.register_matching(worker, given)
         await worker.compare_libraries(self._libraries)
-        await worker.call("ready", len(unimportable), 0 if (cache := self._entry_spec.cache) is None else cache[1])
+        await self._say_ready(worker)
+
+    async def _say_ready(self, worker: WorkerHandle) -> None:
+        if not worker.problem:
+            await worker.call("ready", len(unimportable), 0 if (cache := self._entry_spec.cache) is None else cache[1])
 
     def _warn(self, worker: WorkerHandle, text: str) -> None:
         if (worker.machine, text) not in self._warned:  # A machine can have many workers.
@@ -277,11 +364,19 @@ class DaskLauncher(Launcher):
         if self.by_reference or code in self._compared:
             return
         self._compared.add(code)
-        found = _libraries_of(function)
+        await self._compare(_libraries_of(function))
+
+    async def compare_libraries_of(self, values: Iterable[Any]) -> None:
+        """Do the same for the libraries that define the classes of arguments."""
+        if kinds := [kind for kind in set(map(type, values)) if kind not in self._argument_types]:
+            self._argument_types.update(kinds)
+            await self._compare({name.partition(".")[0] for name in map(module_of, kinds) if is_library(name)})
+
+    async def _compare(self, found: set[str]) -> None:
         if new := found - self._libraries - sys.stdlib_module_names - {agent.PACKAGE}:
             self._libraries |= new
             ready = [worker for worker in self.all_workers.values() if self.handles.get(worker.spec.name) is worker]
-            await all_done(worker.compare_libraries(new) for worker in ready)
+            await self.on_each({worker: worker.compare_libraries(new) for worker in ready})
 
     @property
     def members(self) -> list[Member]:
@@ -313,6 +408,16 @@ class DaskLauncher(Launcher):
         self.on_load()
 
 
+async def _after(earlier: asyncio.Future[None] | None, order: Awaitable[None]) -> None:
+    try:
+        if earlier is not None:
+            await asyncio.wait((earlier,))
+    except asyncio.CancelledError:
+        asyncio.ensure_future(order).cancel()  # Otherwise, Python warns that it was never awaited.
+        raise
+    await order
+
+
 def _kind_of(function: Any) -> object:
     """Return what determines the libraries of a callable, apart from its variables."""
     while type(function) is partial:
@@ -326,43 +431,3 @@ def _libraries_of(function: Any) -> set[str]:
     imports = [mentions(each.__code__).imports for each in parts.references if type(each) is FunctionType]
     names = {name.partition(".")[0] for found in imports for level, name, _ in found if not level}
     return parts.libraries | set(filter(would_be_library, names))
-
-
-class PoolWatch(StatusWatch):
-    """The status of the workers, as far as the steps of this program are concerned."""
-
-    def __init__(self, name: str, launcher: DaskLauncher) -> None:
-        super().__init__(launcher.look)
-        self._name, self._launcher = name, launcher
-        launcher.on_load = self.changed
-
-    def members(self) -> Iterable[Member]:
-        """Return no nodes, because the pool knows the status of all workers."""
-        return ()
-
-    def status(self) -> ClusterStatus:
-        workers = {worker.address: worker for worker in tuple(self._launcher.all_workers.values())}
-        members = [member for member in self._launcher.members if member.url in workers]
-        names = frozenset(member.name for member in members)
-        own = self._launcher.own
-        lives = {} if own is None else dict(own.lives)
-        nodes = [
-            NodeStatus(
-                member.name,
-                lives.get(member.name, Life.ALIVE),
-                heard=not worker.problem,
-                resources=member.resources,
-                functions=tuple(FunctionStatus(info.name, info.signature) for info in member.functions),
-                slots=member.slots,
-                running=worker.running,
-                ended=worker.ended,
-                connected=names - {member.name},
-            )
-            for member in members
-            for worker in [workers[member.url]]
-        ]
-        specs = [] if own is None else [own.specs[name] for name in lives if name not in names]
-        nodes += [NodeStatus(s.name, lives[s.name], resources=tuple(sorted(s.resources)), slots=s.slots) for s in specs]
-        can_change = own is not None and not self.closed
-        can_pause = can_change and own is not None and own.processes
-        return ClusterStatus(self._name, "DaskCluster", not self.closed, tuple(nodes), (), can_change, can_pause)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import warnings
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
@@ -14,6 +14,7 @@ from mpreg_lab.cluster.sent_functions import SentFunctions
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import ClusterError, ConnectionLostError, FunctionError
 from mpreg_lab.node.functions import BUILTINS, describe, function_name
+from mpreg_lab.node.gauge import Gauge
 from mpreg_lab.node.module_copies import Differences
 from mpreg_lab.protocol.libraries import version_of
 from mpreg_lab.protocol.messages import FunctionInfo, Member, Register
@@ -31,6 +32,16 @@ _LEAVES_S = 5.0
 """How long after a failed order the scheduler may take to report that its worker has left."""
 
 
+class Usage(NamedTuple):
+    """What the process of a worker uses, for all programs. See `NodeStatus`."""
+
+    cpu_percent: float
+    memory_bytes: int
+    memory_limit_bytes: int
+    results_bytes: int
+    spilled_bytes: int
+
+
 class WorkerHandle(Handle):
     """A worker. It belongs to its Dask cluster, so `stop` leaves it running.
 
@@ -44,6 +55,9 @@ class WorkerHandle(Handle):
         problems: Why it cannot run some functions.
         running: The number of chains that it has started and not ended.
         ended: The number of calls that have ended.
+        is_ready: Whether it has received all functions after joining.
+        backlog: The last of its orders that the program has not waited for. It gets no steps until that has ended.
+        usage, steps_per_s: None: not measured yet.
     """
 
     alive = True
@@ -60,6 +74,11 @@ class WorkerHandle(Handle):
         self.machine = self.problem = ""
         self.problems: dict[FunctionName, str] = {}
         self.running = self.ended = 0
+        self.is_ready = False
+        self.backlog: asyncio.Future[None] | None = None
+        self.usage: Usage | None = None
+        self.gauge = Gauge()
+        self.steps_per_s: float | None = None
         self._connection, self._start, self._warn = connection, start, warn
         self._infos: dict[FunctionName, FunctionInfo] = dict(BUILTIN_INFOS)
         self._compared: set[str] = set()
@@ -74,6 +93,10 @@ class WorkerHandle(Handle):
     def member(self) -> Member:
         spec = self.spec
         return Member(spec.name, self.address, tuple(sorted(spec.resources)), tuple(self._infos.values()), spec.slots)
+
+    def problem_with(self, functions: Iterable[FunctionName]) -> str:
+        """Return why it cannot run these functions. Empty: it can."""
+        return self.problem or next(filter(None, map(self.problems.get, functions)), "")
 
     async def introduce(self, members: Sequence[Member], left: Sequence[Member]) -> None:
         """Do nothing, because Dask connects its workers."""
@@ -184,7 +207,8 @@ class WorkerHandle(Handle):
         )
         if changes != self._changes:
             self._changes = changes
-            await self.call("relocate", changes)
+            if not await self.call("relocate", changes):
+                self._warn(self, f"lacks the notebook's working directory {changes.directory}, so steps begin in /")
 
     async def reload_modules(self) -> None:
         if problem := await self.call("reload"):

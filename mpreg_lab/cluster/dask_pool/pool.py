@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -39,6 +40,7 @@ from mpreg_lab.protocol.libraries import unimportable
 from mpreg_lab.protocol.messages import (
     Call,
     CallFailed,
+    CallHandedBack,
     CallReturned,
     Calls,
     CallStarted,
@@ -55,6 +57,7 @@ from mpreg_lab.workflow.scheduler import lost_in_progress
 
 from .connection import Connection, agent, done
 from .members import BUILTIN_INFOS, WorkerHandle
+from .repeated import keep_a_while
 from .wire import Frame, payload_of, stored
 
 _BATCH = 500
@@ -84,6 +87,7 @@ class Members(Protocol):
     def members(self) -> list[Member]: ...
     async def connected(self) -> Connection: ...
     async def compare_libraries(self, function: Any) -> None: ...
+    async def compare_libraries_of(self, values: Iterable[Any]) -> None: ...
 
 
 @dataclass(eq=False)
@@ -117,8 +121,13 @@ class _Task:
 
     Attributes:
         calls: Those that have not ended or been cancelled.
+        number: That of the message in which it has arrived.
+        marked, parts: See `RepeatedParts.take_from`.
         key: That of its present task in Dask. Empty: it has none.
         addresses: The workers that this task is restricted to. Empty: any.
+        avoids: Whether it is restricted only because other workers could not run it.
+        resources: Those that it needs.
+        blocked_on: The addresses of the workers on which it has waited for another program.
         worker: The worker that has claimed it.
         queued_s: The time from its arrival to its claim.
     """
@@ -131,6 +140,12 @@ class _Task:
     settings: str
     arrived_s: float
     as_code: int
+    number: int
+    marked: dict[int, Call] = field(default_factory=dict)
+    parts: dict[int, list[Any]] = field(default_factory=dict)
+    avoids: bool = False
+    resources: frozenset[str] = frozenset()
+    blocked_on: frozenset[str] = frozenset()
     key: tuple[Any, ...] = ()
     addresses: tuple[str, ...] = ()
     frame: Frame = b""
@@ -153,6 +168,9 @@ class DaskPool:
         self._by_call: dict[tuple[RunId, int], _Task] = {}
         self._submitted: dict[int, _Task] = {}
         self._unsent: deque[_Task] = deque()
+        self._held: list[_Task] = []
+        """Those that only workers with a backlog can run."""
+        self._handed_back: dict[RunId, set[tuple[int, int, NodeName, bool]]] = {}
         self._idle: deque[tuple[Any, int]] = deque()
         """The keys and sizes of the idle results that have not been moved to disk, the oldest first."""
         self._idle_bytes = 0
@@ -185,7 +203,17 @@ class DaskPool:
             inputs = {name: values.get(name) or _Value(run, name) for name in chain.inputs}
             for value in inputs.values():
                 value.uses += 1
-            task = _Task(run, report, chain, deque(chain.calls), inputs, message.settings, now_s, len(unimportable))
+            task = _Task(
+                run,
+                report,
+                chain,
+                deque(chain.calls),
+                inputs,
+                message.settings,
+                now_s,
+                len(unimportable),
+                message.number,
+            )
             for call in chain.calls:
                 self._by_call[run, call.key] = task
                 for name in call.discards:
@@ -237,6 +265,7 @@ class DaskPool:
 
     def discard(self, run: RunId) -> None:
         self._values.pop(run, None)
+        self._handed_back.pop(run, None)
 
     def _put_aside(self, values: Iterable[_Value]) -> None:
         """Move results that no step waits for to disk, except the newest. Dask would wait until its memory is full."""
@@ -289,7 +318,8 @@ class DaskPool:
             futures = {name: value.future for name, value in task.inputs.items() if value.is_stored}
             values = {n: v.payload for n, v in task.inputs.items() if n not in futures and v.payload is not None}
             held = dict.fromkeys(futures, RemoteResult(POOL, RunId(""), StepName("")))
-            chains = (Chain(tuple(task.calls)),)
+            chains = (Chain(tuple([task.marked.get(call.key, call) for call in task.calls])),)
+            parts = [part for call in task.calls for part in task.parts.get(call.key, ())]
             calls = Calls(task.run, chains, values, held, number=task.as_code, settings=task.settings)
             try:
                 task.frame = connection.wire.dump(calls)
@@ -299,7 +329,7 @@ class DaskPool:
                 continue
             # Steps that use large results come first, so that these results can leave the memory.
             priority = any(value.payload is None for value in task.inputs.values())
-            graphs.setdefault((*where, priority), []).append((task, list(futures.values())))
+            graphs.setdefault((*where, priority), []).append((task, [*futures.values(), *parts]))
         for (resources, workers, priority), graph in graphs.items():
             keys = [(_group(task), connection.session, next(self._numbers)) for task, _ in graph]
             submitted = connection.submit(
@@ -322,7 +352,9 @@ class DaskPool:
                 force_setattr(call, "arguments", _packed_again(call.arguments))
         if task.calls and task.calls[0].function == SENT_FUNCTION and task.calls[0].arguments.is_loaded:
             await self._members.compare_libraries(task.calls[0].arguments.value()[0][0])
-        for value in task.inputs.values():
+        await self._members.compare_libraries_of(_arguments_of(task))
+        task.marked, task.parts = await connection.repeated.take_from(task.calls)
+        for value in tuple(task.inputs.values()):
             if value.payload is None:
                 continue
             if value.as_code != len(unimportable):
@@ -330,15 +362,7 @@ class DaskPool:
             with suppress(CannotTravelError):  # The frame reports it.
                 limit_bytes = _REPEATED_BYTES if value.uses > 1 else INLINE_BYTES
                 if not value.is_stored and value.payload.size_bytes > limit_bytes:
-                    value.future = await self._store(connection, value.payload)
-
-    async def _store(self, connection: Connection, payload: Payload) -> Any:
-        key = (f"argument-{runtime.token_hex(4)}", connection.session, next(self._numbers))
-        if self._members.all_workers:
-            with suppress(OSError, KeyError):  # The worker has just left.
-                return (await connection.client.scatter({key: stored(payload)}, timeout=1))[key]
-        # Without workers, only a task can hold a value. The scheduler then keeps a copy.
-        return connection.hold(key, stored(payload))
+                    value.future = await connection.store(stored(value.payload))
 
     def _has_inputs(self, task: _Task) -> bool:
         """Return whether the results that a chain needs still exist. If not, the entry node decides what happens."""
@@ -374,17 +398,23 @@ class DaskPool:
                 )
                 return None
         workers = self._members.all_workers.values()
-        if names is None and not any(worker.problem or worker.problems for worker in workers):
+        task.avoids, task.resources = False, resources
+        if names is None and not task.blocked_on and not any(w.problem or w.problems or w.backlog for w in workers):
             return resources, ()
         suitable = [w for w in workers if resources <= w.spec.resources and (names is None or w.spec.name in names)]
-        problems = {
-            w: why for w in suitable if (why := w.problem or next(filter(None, map(w.problems.get, functions)), ""))
-        }
-        if names is None and not problems:
+        problems = {worker: why for worker in suitable if (why := worker.problem_with(functions))}
+        able = tuple([worker.address for worker in suitable if worker not in problems and not worker.backlog])
+        able = tuple([address for address in able if address not in task.blocked_on]) or able
+        if names is None and len(able) == len(suitable):
             return resources, ()
-        if able := tuple([worker.address for worker in suitable if worker not in problems]):
-            task.alone_since_s = None
+        if able:
+            task.alone_since_s, task.avoids = None, names is None or len(able) < len(suitable)
             return resources, able
+        if self._hand_back(task, is_absent=not suitable):
+            return None
+        if len(problems) < len(suitable):
+            self._held.append(task)
+            return None
         if problems:
             worker, why = next(iter(problems.items()))
             self._fail(task, RoutingError(f"step {step!r} cannot run on {worker}: {why}", step=step))
@@ -399,6 +429,22 @@ class DaskPool:
             )
             self._fail(task, error)
         return None
+
+    def _hand_back(self, task: _Task, *, is_absent: bool) -> bool:
+        """Let the entry node place a step again whose worker cannot run it. Return False if it has done so before.
+
+        For a limit per node, it chooses another worker. A worker that the user has named is chosen again.
+        """
+        call, node = task.calls[0], task.chain.node
+        if node is None or len(task.chain.calls) > 1:
+            return False
+        before = self._handed_back.setdefault(task.run, set())
+        if (event := (call.key, call.attempt, node, is_absent)) in before:
+            return False
+        before.add(event)
+        self._end(task)
+        self._report(task, [CallHandedBack(call.key, call.attempt, task.number)])
+        return True
 
     async def _watch(self, number: int, future: Any) -> None:
         """Handle the end of a task whose outcomes have not arrived."""
@@ -464,8 +510,24 @@ class DaskPool:
             self._end(task)
         self._report(task, current)
 
+    def worker_ready(self, worker: WorkerHandle) -> None:
+        """Give a worker that has joined or caught up its share of the tasks that are restricted to others."""
+        self._release_held()
+        waiting = [
+            t for t in self._submitted.values() if t.avoids and not t.worker and worker.address not in t.addresses
+        ]
+        if waiting and not worker.problem and self._connection is not None:
+            for task in waiting[-math.ceil(len(waiting) / (len(waiting[-1].addresses) + 1)) :]:
+                self._connection.tell(agent.RECALL, key=task.key)
+
+    def _release_held(self) -> None:
+        held, self._held = self._held, []
+        for task in held:
+            self._enqueue(task)
+
     def worker_left(self, worker: WorkerHandle) -> None:
         """Handle the end of a worker. If it was retired, Dask has moved its results."""
+        self._release_held()
         self._report_lost_results()
         for task in list(self._submitted.values()):
             if task.worker is worker:
@@ -473,6 +535,16 @@ class DaskPool:
             elif task.worker is None and worker.address in task.addresses and self._connection is not None:
                 # It needs other addresses. Only the scheduler knows whether it has started in the meantime.
                 self._connection.tell(agent.RECALL, key=task.key)
+
+    def blocked(self, number: int, address: str) -> None:
+        """Move a task that waits for the steps of another program, unless it has tried all its workers."""
+        if (task := self._submitted.get(number)) is None or self._connection is None:
+            return
+        task.blocked_on |= {address}
+        addresses = {*(task.addresses or self._members.all_workers)}.difference(task.blocked_on)
+        others = [worker for worker in self._members.all_workers.values() if worker.address in addresses]
+        if any(worker.is_ready and not worker.backlog and task.resources <= worker.spec.resources for worker in others):
+            self._connection.tell(agent.RECALL, key=task.key)
 
     def recalled(self, number: int) -> None:
         """Submit a task again that the scheduler has withdrawn before its start."""
@@ -512,7 +584,9 @@ class DaskPool:
         while task.calls:
             self._forget_call(task, task.calls.pop())
         self._withdraw(task)
-        task.inputs = {}
+        if task.parts:
+            keep_a_while(task.parts)
+        task.inputs, task.marked, task.parts = {}, {}, {}
         if task.worker is not None:
             task.worker.running -= 1
             task.worker = None
@@ -542,6 +616,14 @@ def _group(task: _Task) -> str:
     """Return the first part of a key. Dask measures durations by its name, and queues large groups without inputs."""
     function = task.calls[0].function
     return f"{'call' if function in INTERNAL else function}-{hash(task.run) & 0xFFFFFFFF:08x}"
+
+
+def _arguments_of(task: _Task) -> list[Any]:
+    """Return the arguments of a chain that exist as objects in this process."""
+    found = [value.payload.value() for value in task.inputs.values() if value.payload and value.payload.is_loaded]
+    for args, kwargs in [call.arguments.value() for call in task.calls if call.arguments.is_loaded]:
+        found += [*args, *kwargs.values()]
+    return found
 
 
 def _packed_again(payload: Payload) -> Payload:

@@ -26,6 +26,8 @@ class PoolRouter(Router):
         self._on_named: Collection[str] = ()
         self._present: tuple[NodeName, ...] = ()
         self._turn = 0
+        self.can_start: Callable[[NodeName, FunctionName], bool] = lambda *_: True
+        """Returns whether a worker has neither a problem with a function nor a backlog."""
         self._first: tuple[FunctionName, frozenset[Resource], NodeName | None] = FunctionName(""), frozenset(), None
         """What the first step of the chain that is being placed needs."""
 
@@ -76,6 +78,7 @@ class PoolRouter(Router):
         """Choose the worker here, because Dask knows no limit per worker. Without a suitable one, return the pool."""
         self.choose(step)
         capable = [name for name in self.capable(step) if name in self._present] or [POOL]
+        capable = [name for name in capable if self.can_start(name, step.function)] or capable
         if not (free := [name for name in capable if not is_full(name)]):
             self._refused = True
             return None

@@ -6,8 +6,11 @@ turns, and each finds its own. Other programs run their steps at the same time.
 
 from __future__ import annotations
 
+import asyncio
 import multiprocessing
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
+from concurrent.futures import Future
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -70,7 +73,7 @@ class Turns:
         self.state: ProcessState | None = None
         self._lock = runtime.Lock()
         self._active: set[Tenant] = set()
-        self._waiting: list[tuple[Tenant, runtime.Event]] = []
+        self._waiting: list[tuple[Tenant, Future[None]]] = []
         self._last: Tenant | None = None
         self._applied = Changes()
         self._before = Changes()
@@ -97,12 +100,36 @@ class Turns:
         Args:
             digests: Places that it needs from now on.
         """
-        turn = runtime.Event()
+        self.request(tenant, digests).result()
+
+    @asynccontextmanager
+    async def entered(self, tenant: Tenant, *, assigns: bool = False) -> AsyncIterator[None]:
+        """Like `enter` and `leave`, but it can be cancelled."""
+        turn = self.request(tenant)
+        try:
+            await asyncio.wrap_future(turn)
+            yield
+        finally:
+            self.give_up(tenant, turn, has_assigned=assigns)
+
+    def give_up(self, tenant: Tenant, turn: Future[None], *, has_assigned: bool = False) -> None:
+        """Undo `request`, whether or not the turn has come."""
+        with self._lock:
+            if not turn.done():
+                self._waiting.remove((tenant, turn))
+                self._admit()
+                return
+        self.leave(tenant, has_assigned=has_assigned)
+
+    def request(self, tenant: Tenant, digests: Mapping[Place, str] | None = None) -> Future[None]:
+        """Like `enter`, but return a future instead of waiting."""
+        turn: Future[None] = Future()
+        turn.set_running_or_notify_cancel()  # Only `give_up` ends the wait.
         with self._lock:
             tenant.digests.update(digests or ())
             self._waiting.append((tenant, turn))
             self._admit()
-        turn.wait()
+        return turn
 
     def leave(self, tenant: Tenant, *, has_assigned: bool = False) -> None:
         """Undo `enter`.
@@ -121,9 +148,11 @@ class Turns:
     def remove(self, tenant: Tenant) -> None:
         """Undo the changes of a program that has ended, unless others need them."""
         with self._lock:
-            if self._last is tenant and self._active <= {tenant}:
+            self._active.discard(tenant)  # Its steps are cancelled, but one that waits in C code can go on for hours.
+            if self._last is tenant and not self._active:
                 self._last = None
                 self._apply(Changes())
+            self._admit()
 
     def _admit(self) -> None:
         """Admit those that disturb no active program, and none that has waited longer."""
@@ -140,7 +169,7 @@ class Turns:
             self._last = tenant
             self._active.add(tenant)
             tenant.active += 1
-            turn.set()
+            turn.set_result(None)
 
     def _apply(self, changes: Changes) -> None:
         if self.state is None or changes == self._applied:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import importlib.util
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
+from pathlib import Path
 from typing import Any, cast
 
 import distributed
@@ -37,6 +40,7 @@ from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.step_context import lend_while_waiting
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 
+from .repeated import put_back
 from .turns import Changes, Tenant, turns
 from .wire import Frame, Stored, Wire, payload_of, stored, wires
 
@@ -50,6 +54,9 @@ _LARGEST_CACHED_BYTES = 1 << 30
 """A cached result passes through the scheduler as one message."""
 _ENTRY = NodeName("")
 """The entry node, by a name that no worker has."""
+_BLOCKED_S = 3.0
+"""After this wait for the steps of another program, a task is offered to other workers."""
+_LOOK_S = 0.1
 _RECENT_S = 1.0
 """How long a loaded input is kept for further steps that use items of it."""
 
@@ -201,7 +208,9 @@ class WorkerSession:
         found = [self._functions.get(call.function) for call in chain]
         if None in found:
             return
-        loaded = [(value, self._input(value)) for value in inputs]
+        if parts := inputs[len(calls.held) :]:
+            chain = put_back(chain, iter(parts))
+        loaded = [(value, self._input(value)) for value in inputs[: len(calls.held)]]
         values = calls.values | {name: payload for name, (_, payload) in zip(calls.held, loaded, strict=True)}
         job = Job(
             calls.run,
@@ -218,16 +227,27 @@ class WorkerSession:
             if self._is_closed or key[2] in self._tasks:
                 return
             self._tasks[key[2]] = self._dispatcher.tasks[job] = task
-        turns.enter(self._tenant)
+        turn = turns.request(self._tenant)
         try:
-            if self._claim(task):
+            if self._await_turn(turn, key) and self._claim(task):
                 self._execute(task, is_async=all(each is not None and each[1] for each in found))
         finally:
-            turns.leave(self._tenant)
+            turns.give_up(self._tenant, turn)
             with self._lock:
                 del self._tasks[key[2]], self._dispatcher.tasks[job]
             job.report = None  # It refers to the job, which must not keep its values until the next garbage collection.
             self._keep_loaded(loaded)
+
+    def _await_turn(self, turn: Future[None], key: tuple[Any, ...]) -> bool:
+        """Wait for the steps of other programs. Return False if the task is released in the meantime."""
+        told_s = runtime.monotonic()
+        while not turn.done() and not wait((turn,), _LOOK_S).done:
+            if self._is_closed or getattr(self._worker.state.tasks.get(key), "state", None) != "executing":
+                return False
+            if runtime.monotonic() >= told_s + _BLOCKED_S:
+                told_s = runtime.monotonic()
+                self._send(("blocked", key[2]))
+        return True
 
     def _claim(self, task: _Task) -> bool:
         async def claim() -> Any:
@@ -335,7 +355,9 @@ class WorkerSession:
             self._executor.stop()
         self._ready.set()
         turns.remove(self._tenant)
-        runtime.Thread(target=self._loop.stop, name="mpreg-dask-worker-ends", daemon=True).start()
+        runtime.Thread(
+            target=_end, args=(self._loop, not self._has_program), name="mpreg-dask-worker-ends", daemon=True
+        ).start()
 
     # --- orders of the program ---
 
@@ -351,13 +373,11 @@ class WorkerSession:
     async def _on_register(self, frame: Frame) -> str:
         """Load functions, classes or variables. Return why that is not possible."""
         message = self._wire.load(frame)
-        await asyncio.to_thread(turns.enter, self._tenant)
         try:
-            functions, _ = await load_functions(message)
+            async with turns.entered(self._tenant, assigns=True):
+                functions, _ = await load_functions(message)
         except MpregError as error:
             return str(error.__cause__ or error).removeprefix("the value cannot be loaded here: ")
-        finally:
-            turns.leave(self._tenant, has_assigned=True)
         for name, function in functions.items():
             self._functions.register(function, name=name)
         return ""
@@ -389,11 +409,13 @@ class WorkerSession:
             return str(error)
         return ""
 
-    async def _on_relocate(self, changes: Changes) -> None:
+    async def _on_relocate(self, changes: Changes) -> bool:
+        """Return whether the working directory exists here."""
         if not self._has_program:
             self._tenant.changes = changes
-            await asyncio.to_thread(turns.enter, self._tenant)
-            turns.leave(self._tenant)
+            async with turns.entered(self._tenant):
+                pass
+        return changes.directory is None or await asyncio.to_thread(Path(changes.directory).is_dir)
 
     async def _on_versions(self, libraries: Sequence[str]) -> list[str | None]:
         """Return the version of each library. None: it is not installed."""
@@ -407,3 +429,9 @@ class WorkerSession:
         reply, asked = self._wire.load(frame), self._entry.asked.get(u)
         if asked is not None and not asked.done():
             asked.set_result(reply)
+
+
+def _end(loop: LoopThread, collects: bool) -> None:
+    loop.stop()
+    if collects:  # A function and its variables refer to each other, and an idle worker would keep them.
+        gc.collect()
