@@ -16,6 +16,7 @@ from mpreg_lab.errors import (
     ConnectionLostError,
     MpregError,
     NodeLostError,
+    RemoteError,
     RoutingError,
     RunCancelledError,
     StepNotFinishedError,
@@ -291,8 +292,11 @@ class Player:
         self._note(f"{self.program.name} gets {error!r:.150} from {what}")
         lineage = [earlier for call in calls for earlier in call.lineage]
         if isinstance(error, ExceptionGroup):
+            is_lost = any(isinstance(part, ConnectionLostError) for part in error.exceptions)
             for part in error.exceptions:
-                self._check_error(what, part, calls)
+                # Exceptions arrive at the end of a workflow. If it is lost, only their types and texts are known.
+                is_text = is_lost and isinstance(part, RemoteError) and part.type_name == PlannedError.__name__
+                self._check_error(what, PlannedError(*part.args) if is_text else part, calls)
             return
         if isinstance(error, PlannedError):
             explained = any(call.work.fails and error.args == (call.work.tag,) for call in lineage)
