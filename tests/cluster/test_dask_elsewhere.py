@@ -23,6 +23,7 @@ from mpreg_lab.errors import (
     RunCancelledError,
     StepTimeoutError,
 )
+from mpreg_lab.protocol import shared_memory
 from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
 
 pytestmark = pytest.mark.dask
@@ -133,6 +134,24 @@ def test_an_array_of_separate_calls_is_stored_once_for_each_content(dask):
         assert [future.result() for future in futures] == [1] * 6 + [2] * 6
         client = cluster._launcher.connection.client.id
     assert len([event for _, event in dask.scheduler.get_events(client) if event["action"] == "scatter"]) == 2
+
+
+def test_steps_map_a_large_input_that_is_used_again_and_may_still_modify_it(dask):
+    def change(table):
+        table[0] += 1
+        return table[0], table[-1]
+
+    with DaskCluster(dask) as cluster:
+        name = next(iter(cluster.nodes))
+        cluster.register(lambda: np.ones(20_000_000, np.uint8), name="load")
+        cluster.register(change)
+        steps = [Step(step, "change", (Ref("table"),), node=name) for step in "abcd"]
+        cluster.register(lambda *_: shared_memory.held_bytes(), name="held")
+        last = Step("held", "held", tuple(map(Ref, ("table", *"abcd"))), node=name)
+        run = cluster.run(Workflow([Step("table", "load", node=name), *steps, last]))
+        assert [run[step] for step in "abcd"] == [(2, 1)] * 4
+        assert run["held"] >= 20_000_000 * shared_memory.available()
+        assert (run["table"] == 1).all()
 
 
 def test_the_status_has_the_processor_memory_and_spilled_data_of_workers(dask):

@@ -40,6 +40,7 @@ from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.step_context import lend_while_waiting
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 
+from .mapped import MappedInputs
 from .repeated import put_back
 from .turns import Changes, Tenant, turns
 from .wire import Frame, Stored, Wire, payload_of, stored, wires
@@ -194,6 +195,7 @@ class WorkerSession:
         self._as_code = 0
         """The number of modules that tasks must contain as code."""
         self._async_steps = 0
+        self._mapped = MappedInputs(worker)
         self._recent: deque[tuple[Stored, Payload]] = deque(maxlen=2)
         self._is_closed = False
 
@@ -208,6 +210,7 @@ class WorkerSession:
         found = [self._functions.get(call.function) for call in chain]
         if None in found:
             return
+        inputs = [self._mapped.of(key, value, is_buffer=i >= len(calls.held)) for i, value in enumerate(inputs)]
         if parts := inputs[len(calls.held) :]:
             chain = put_back(chain, iter(parts))
         loaded = [(value, self._input(value)) for value in inputs[: len(calls.held)]]
