@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from concurrent.futures import Future
 from functools import partial
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -92,15 +91,8 @@ class GrowingRun(OpenRun):
         known = {*record.table.names, *(group.name for group in record.groups)}
         return tuple([name for name in self._growth.returns if name in known])
 
-    def loadable_results(self) -> dict[str, Any]:
-        """Return the requested results that are in this process, in the order of `results`."""
-        there = super().loadable_results()
-        groups = {group.name: self.record.present(group).steps for group in self.record.groups}
-        found: dict[str, Any] = {}
-        for name in self._growth.returns:
-            if all(step in there for step in groups.get(name, (name,))):
-                found[str(name)] = [there[step] for step in groups[name]] if name in groups else there[name]
-        return found
+    def _names_here(self) -> Iterable[str]:
+        return filter(self._are_here, self._returned)
 
     def _rerun(self, keep: tuple[StepName, ...], from_step: str | None, timeout: float | None) -> Future[Run]:
         earlier = {step: (self, step) for step in keep}

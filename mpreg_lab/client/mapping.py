@@ -58,11 +58,8 @@ class MapRun(RowRun):
             self.close()
         super().cancel()
 
-    def loadable_results(self) -> dict[str, Any]:
-        """Return the list of all results, if they are in this process."""
-        there = super().loadable_results()
-        groups = [group for group in map(self.record.present, self.record.groups) if there.keys() >= set(group.steps)]
-        return {str(group.name): [there[step] for step in group.steps] for group in groups}
+    def _names_here(self) -> Iterable[str]:
+        return [group.name for group in self.record.groups if self._are_here(group.name)]
 
 
 class MapResults(Iterator[Any]):

@@ -185,12 +185,19 @@ class RowRun(Run):
         """Whether the outcome of a step has arrived."""
         return key not in self._unfinished
 
-    def loadable_results(self) -> dict[str, Any]:
-        """Return the results that are in this process."""
-        try:
-            return {str(name): self._own(name) for name in tuple(self._record.table.names) if name in self._payloads}
-        except Exception:  # noqa: BLE001  # unpickling: a user's class
-            return {}
+    def _names_here(self) -> Iterable[str]:
+        """Return the steps whose results are in this process, except large ones that other steps have used."""
+        table, payloads = self._record.table, self._payloads.copy()
+        used = {need for needs in tuple(table.needs) for need in needs}
+        return [
+            name
+            for key, name in enumerate(tuple(table.names))
+            if name in payloads and not (key in used and self._is_large(payloads[name]))
+        ]
+
+    def _are_here(self, name: StepName) -> bool:
+        """Whether the result of a step is in this process, or those of all steps of a fan-out are."""
+        return all(step in self._payloads for step in self._steps_of(name))
 
     def _has_result(self, step: StepName) -> bool:
         key = self._names.get(step, -1)

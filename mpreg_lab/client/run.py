@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from copy import deepcopy
 from functools import partial
@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from mpreg_lab import files, runtime, terminal
 from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.engine.driver import LIVE_S
+from mpreg_lab.engine.memory import SMALL_BYTES
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import (
     DebugError,
@@ -63,7 +64,7 @@ from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepStatus
 
 from .blocking import hide_internal_frames, in_a_thread, wait, wait_async
 from .frontend import frontend
-from .saved_run import SavedRun
+from .saved_run import SavedRun, Unavailable
 
 if TYPE_CHECKING:
     from mpreg_lab.workflow.events import Event
@@ -187,14 +188,36 @@ class Run(SavedRun):
 
         While the run is in progress, or if it failed, the results of the steps that have succeeded.
         """
+        return by_name({name: self._noted(name, self._item(name)) for name in self._returned if self._is_there(name)})
+
+    def _is_there(self, name: StepName) -> bool:
+        """Whether a step has a result, or all steps of a fan-out have."""
+        return name in self._payloads or all(map(self._has_result, self._steps_of(name)))
+
+    def _steps_of(self, name: StepName) -> Sequence[StepName]:
+        """Return the steps of a fan-out that were not left out, or else the step itself."""
         record = self.record
-        found: dict[str, Any] = {}
-        for name in self._returned:
-            if name in self._payloads:
-                found[name] = self._noted(name, self._own(name))
-            elif all(map(self._has_result, record.present(group).steps if (group := record.group(name)) else (name,))):
-                found[name] = self._noted(name, self._item(name))
-        return by_name(found)
+        return (name,) if (group := record.group(name)) is None else record.present(group).steps
+
+    def _names_here(self) -> Iterable[str]:
+        return filter(self._is_there, self._returned)
+
+    def _shown(self, name: str) -> Any:
+        step = StepName(name)
+        if step in self._values:
+            return self._values[step]
+        if step not in self._payloads and self.record.group(step) is not None:
+            return list(map(self._shown, self._steps_of(step)))
+        try:
+            payload = self._payloads.get(step)
+            # The run would keep the caller's copy in memory, while the payload can move to disk.
+            return payload.copy() if payload is not None and self._is_large(payload) else self._result(step)
+        except Exception as error:  # noqa: BLE001  # a view must appear, also if the step has failed when it ran again
+            return Unavailable(error)
+
+    def _is_large(self, payload: Payload) -> bool:
+        size_bytes = payload.memory_bytes if payload.is_loaded else payload.size_bytes
+        return self.copies_results and size_bytes >= SMALL_BYTES
 
     @property
     def _returned(self) -> tuple[StepName, ...]:

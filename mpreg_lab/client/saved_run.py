@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import logging
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from os import PathLike
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import files, runtime
-from mpreg_lab.errors import DebugError, SavedRunError, UnknownStepError, require
+from mpreg_lab.errors import DebugError, MpregError, SavedRunError, UnknownStepError, require
 from mpreg_lab.protocol.messages import Message, RunDone, RunUpdate
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import RunId, StepName
@@ -38,6 +39,18 @@ AnyPath = str | PathLike[str] | None
 
 DRAWING = runtime.RLock()
 """Held while results are rendered, because matplotlib cannot draw a figure on two threads at once."""
+
+_logger = logging.getLogger("mpreg_lab.client")
+
+
+class Unavailable:
+    """Stands in views for a result that cannot be loaded."""
+
+    def __init__(self, error: Exception) -> None:
+        self._cause = str(error)
+
+    def __repr__(self) -> str:
+        return self._cause
 
 
 class SavedRun:
@@ -86,6 +99,8 @@ class SavedRun:
             SavedRunError: If the result was not saved.
         """
         name = self._step_with(name) if isinstance(name, tuple) else self.record.known(name)
+        if name in self._results:
+            return self._results[name]
         results = self.results
         if name in results:
             return results[name]
@@ -140,10 +155,10 @@ class SavedRun:
         Raises:
             UnknownStepError: If the run has no fan-out of this name.
         """
-        known = results_of_steps(self.record, self.loadable_results())
         if fan_out is None:
-            return sweep_frame(self.record, known)
+            return sweep_frame(self.record, results_of_steps(self.record, self.shown_results()))
         group = self._fan_out(fan_out)
+        known = results_of_steps(self.record, self.loadable_results())
         found: dict[StepName, Any] = {}
         for step in group.steps:
             if self.record.steps[step].status.succeeded:
@@ -251,7 +266,7 @@ class SavedRun:
     def to_html(self, path: AnyPath = None) -> str:
         """Return a report with the date, source, results, tables and figures, as one HTML document for any browser."""
         with DRAWING:
-            return _written(run_page(self._still, self.loadable_results(), self._source_text), path)
+            return _written(run_page(self._still, self.shown_results(), self._source_text), path)
 
     def to_mermaid(self, path: AnyPath = None) -> str:
         """Return the dependency graph with the status of the steps, as a Mermaid flowchart for Markdown pages."""
@@ -270,7 +285,7 @@ class SavedRun:
 
         Results that JSON supports are saved completely. Others, such as DataFrames, are saved as previews.
         """
-        return _written(to_json(self._still, self.loadable_results()), path)
+        return _written(to_json(self._still, self.shown_results()), path)
 
     def __repr__(self) -> str:
         return self._text("SavedRun")
@@ -280,9 +295,9 @@ class SavedRun:
 
     def _repr_mimebundle_(self, **_: Any) -> dict[str, str]:
         if self.plain:
-            return {"text/plain": run_text(self._still, self.loadable_results())}
+            return {"text/plain": run_text(self._still, self.shown_results())}
         with DRAWING:
-            return {"text/plain": repr(self), "text/html": run_html(self._still, self.loadable_results())}
+            return {"text/plain": repr(self), "text/html": run_html(self._still, self.shown_results())}
 
     def _call_of(self, name: str | None, function: Callable[..., Any] | None) -> StepCall:
         """Return the call of a step. See `debug`."""
@@ -305,11 +320,28 @@ class SavedRun:
         return (failed or steps)[0]
 
     def loadable_results(self) -> dict[str, Any]:
-        """Return the results, or an empty dict if the class of one of them cannot be loaded here."""
-        try:
-            return self.results
-        except Exception:  # noqa: BLE001  # unpickling: a user's class
-            return {}
+        """Return the results, except those that cannot be loaded here. A warning names each of these."""
+        found = {}
+        for name in self._names_here():
+            try:
+                found[str(name)] = self[name]
+            except MpregError as error:
+                _logger.warning("the result of %r is left out: %s", str(name), error)
+        return by_name(found)
+
+    def shown_results(self) -> dict[str, Any]:
+        """Return the results for a view, which must not modify them. The run keeps no large ones because of this.
+
+        A result that cannot be loaded here is replaced by an object that shows the cause.
+        """
+        return {str(name): self._shown(name) for name in self._names_here()}
+
+    def _names_here(self) -> Iterable[str]:
+        """Return the steps and fan-outs whose results views show."""
+        return tuple(self._results)
+
+    def _shown(self, name: str) -> Any:
+        return self._results[name]
 
     def _fan_out(self, name: str) -> Group:
         name = self.record.known(name)
@@ -365,9 +397,20 @@ class OtherRun(SavedRun):
 
     @property
     def results(self) -> dict[str, Any]:
-        payloads, self._payloads = self._payloads, {}
-        self._results |= {name: payload.value() for name, payload in payloads.items()}
-        return super().results
+        return by_name({str(name): payload.value() for name, payload in self._payloads.items()})
+
+    def __getitem__(self, name: str | tuple[Any, ...]) -> Any:
+        payload = self._payloads.get(StepName(name)) if isinstance(name, str) else None
+        return super().__getitem__(name) if payload is None else payload.value()
+
+    def _names_here(self) -> Iterable[str]:
+        return tuple(self._payloads)
+
+    def _shown(self, name: str) -> Any:
+        try:
+            return self[name]
+        except MpregError as error:
+            return Unavailable(error)
 
     def on_change(self, callback: Callable[[OtherRun], object]) -> None:
         """Call `callback(run)` on the event loop of the cluster after each change, and once when the run has ended."""
@@ -380,7 +423,7 @@ class OtherRun(SavedRun):
         elif isinstance(message, RunUpdate):
             table = self.record.table
             ended = [(key, value) for key, value in message.ended.items() if table.status[key].succeeded]
-            self._payloads |= {table.names[key]: value for key, value in ended if value is not None}
+            self._payloads = self._payloads | {table.names[key]: value for key, value in ended if value is not None}
         for callback in tuple(self._on_change):
             callback(self)
 

@@ -8,7 +8,7 @@ import contextvars
 import shlex
 import threading
 import weakref
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from html import escape
 from queue import SimpleQueue
@@ -280,7 +280,7 @@ class RunFeed:
             # If a view is slow, skip to the latest record.
             if self._snapshots.empty():
                 self._show(snapshot, None)
-        self._show(self._run.record, self._run.loadable_results())
+        self._show(self._run.record, self._run.shown_results())
         del self._run  # The run refers to this object, and would only be freed by the garbage collector.
         self._over.set()
 
@@ -476,8 +476,8 @@ class _CallsOfLibrary(OpenRun):
     def __repr__(self) -> str:
         return self._text("OpenRun")
 
-    def loadable_results(self) -> dict[str, Any]:
-        return {}
+    def _names_here(self) -> Iterable[str]:
+        return ()
 
     def _is_cancelled(self, record: RunRecord) -> bool:
         # Libraries only cancel calls after an error, a timeout or an interrupt.

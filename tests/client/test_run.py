@@ -176,6 +176,19 @@ def test_a_result_that_cannot_be_unpickled_is_an_error():
         run["b"]
 
 
+def test_a_result_that_cannot_be_unpickled_is_named_and_does_not_hide_the_others(caplog):
+    run = Run(RunId("r"), validate(Workflow([Step("good", "f"), Step("bad", "f")])), Client())
+    tell(run, Finished(1.0, "good", "n1"), Finished(1.0, "bad", "n1"))
+    run.finish(RunDone(run.id, {"good": Payload(4711), "bad": Payload.packed(b"no pickle")}))
+
+    html = run._repr_mimebundle_()["text/html"]
+
+    assert "4711" in html
+    assert "the value cannot be loaded here" in html
+    assert run.loadable_results() == {"good": 4711}
+    assert "'bad' is left out: the value cannot be loaded here" in caplog.text
+
+
 # --- failures -----------------------------------------------------------------------------------------------------
 
 

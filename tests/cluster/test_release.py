@@ -67,6 +67,19 @@ def test_intermediate_results_move_to_disk_and_stay_readable(cluster):
     assert (again["total"], again.record.steps["load 1"].status) == (run["total"], "reused")
 
 
+def test_showing_a_run_keeps_no_copy_of_its_large_results(cluster):
+    run = cluster.run(Workflow([Step("a", "load", (7,)), Step("b", "last", (Ref("a"),))], returns=["a", "b"]))
+    with cluster.open_run() as grown:
+        cluster.submit("last", cluster.submit("load", 7))
+
+    shown = run.shown_results()
+    copy = weakref.ref(shown["a"])
+    assert (shown.pop("a")[0], shown, copy()) == (7, {"b": 7}, None)
+    assert grown.shown_results() == {"last": 7}
+    assert "array([7." in run._repr_mimebundle_()["text/html"]
+    assert "a" not in run._values
+
+
 def test_only_returned_results_are_kept_on_request(cluster):
     run = cluster.run(reduction(4, returns=["total", "load 3"]), keep="returned")
 
