@@ -142,10 +142,10 @@ if sys.platform == "win32":
                 self._unsent.put(data)
 
         def pause(self) -> None:
-            if not self._paused:  # Windows counts how often a process was suspended.
-                self._paused = [self.pid, *processes.descendants(self.pid)]
-                for pid in self._paused:
-                    processes.pause(pid)
+            processes.pause(self.pid)  # first, so that it starts no further processes
+            self._paused = [self.pid, *processes.descendants(self.pid)]
+            for pid in self._paused:
+                processes.pause(pid)
 
         def resume(self) -> None:
             while self._paused:

@@ -77,7 +77,7 @@ class TemporaryFile:
 
     def write_at(self, data: memoryview, offset: int) -> int:
         """Write the start of the data or all of it, and return the number of bytes."""
-        if hasattr(os, "pwrite"):  # Forks share the position in the file.
+        if sys.platform != "win32" and hasattr(os, "pwrite"):  # Forks share the position in the file.
             return os.pwrite(self.descriptor, data[:_MOST_BYTES], offset)
         with self._lock:
             self._file.seek(offset)
@@ -85,7 +85,7 @@ class TemporaryFile:
 
     def read_into(self, buffer: memoryview, offset: int) -> int:
         """Fill the start of the buffer or all of it, and return the number of bytes."""
-        if hasattr(os, "preadv"):
+        if sys.platform != "win32" and hasattr(os, "preadv"):
             return os.preadv(self.descriptor, [buffer[:_MOST_BYTES]], offset)
         with self._lock:
             self._file.seek(offset)

@@ -34,11 +34,13 @@ class LockFile:
         """Lock the file. Return False if another lock prevents that."""
         if sys.platform == "win32":
             return windows.lock(self._descriptor, shared=shared, wait=wait)
-        try:
-            fcntl.flock(self._descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | (0 if wait else fcntl.LOCK_NB))
-        except BlockingIOError:
-            return False
-        return True
+        else:  # noqa: RET505 - mypy skips only this branch on Windows
+            kind = (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | (0 if wait else fcntl.LOCK_NB)
+            try:
+                fcntl.flock(self._descriptor, kind)
+            except BlockingIOError:
+                return False
+            return True
 
     def close(self) -> None:
         """Release the lock, if it is held, and close the file."""

@@ -17,6 +17,11 @@ State = Literal["working", "idle", "paused", "unknown"]
 
 _STATES: dict[str, State] = {"R": "working", "D": "working", "T": "paused", "t": "paused"}
 _ENDED = frozenset("ZXx")
+_suspended: set[tuple[int, float]] = set()
+"""The ids and start times of the processes that this one has suspended on Windows.
+
+Windows counts suspensions, and reports one only as long as no other program has started a thread in the process.
+"""
 
 
 class Activity(NamedTuple):
@@ -66,7 +71,7 @@ def _from_psutil(pid: int) -> Activity | None:
     if status in (library.STATUS_ZOMBIE, library.STATUS_DEAD):
         return None
     # Windows and macOS also call a process "running" if all of its threads sleep.
-    state: State = "paused" if status == library.STATUS_STOPPED else "unknown"
+    state: State = "paused" if status == library.STATUS_STOPPED or (pid, started_s) in _suspended else "unknown"
     return Activity(state, round(started_s * 1000), round((used.user + used.system) * 1000))
 
 
@@ -100,9 +105,9 @@ def kill(pid: int) -> None:
 
 
 def pause(pid: int) -> None:
-    """Suspend a process that is not suspended, unless it has ended."""
+    """Suspend a process, unless it has ended."""
     if sys.platform == "win32":
-        _control(pid, "suspend")
+        _suspend(pid, wanted=True)
     else:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGSTOP)
@@ -111,16 +116,23 @@ def pause(pid: int) -> None:
 def resume(pid: int) -> None:
     """Let a process continue, unless it has ended."""
     if sys.platform == "win32":
-        _control(pid, "resume")
+        _suspend(pid, wanted=False)
     else:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGCONT)
 
 
-def _control(pid: int, method: str) -> None:
+def _suspend(pid: int, *, wanted: bool) -> None:
     library = psutil(needed_for="pause()")
     with suppress(library.NoSuchProcess, library.AccessDenied):  # Access to a process that is ending is denied.
-        getattr(library.Process(pid), method)()
+        process = library.Process(pid)
+        key = pid, process.create_time()
+        if wanted and key not in _suspended:
+            process.suspend()
+            _suspended.add(key)
+        elif not wanted and key in _suspended:
+            process.resume()
+            _suspended.discard(key)
 
 
 def is_root() -> bool:

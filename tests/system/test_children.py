@@ -53,6 +53,7 @@ async def test_writing_to_a_paused_child_does_not_wait_and_one_resume_is_enough(
         await output.readline()
         child.pause()
         child.pause()
+        until(lambda: processes.activity(child.pid).state == "paused")
 
         child.write(line)
         child.resume()

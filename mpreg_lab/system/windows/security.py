@@ -67,7 +67,7 @@ def user() -> str:
         _read_token(token, _TOKEN_USER, found, ctypes.sizeof(found), byref(DWORD()))
     finally:
         close_handle(token)
-    return _text_of(found[0])
+    return _text_of(found[0] or 0)
 
 
 @functools.cache
