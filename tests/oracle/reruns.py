@@ -83,7 +83,8 @@ def check_plan(run: Any, plan: Any) -> None:
         equal.setdefault((step.cache and step.cache.key) or name, []).append(name)
     unlisted = "dependent" if "dependent" in states.values() else "current"
     for names in equal.values():  # Any one of several equal steps runs.
-        said = {str(states.get(name, unlisted)) for name in names}
+        # A fan-out over an outdated result is listed as one step.
+        said = {str(states.get(name) or states.get(name.partition("[")[0], unlisted)) for name in names}
         has_run = any(steps[name].status == "done" for name in names)
         if said == {"current"} if has_run else "outdated" in said:
             name, state = names[0], "current" if has_run else "outdated"
