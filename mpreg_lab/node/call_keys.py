@@ -78,7 +78,7 @@ class _Reading:
     read: ReadOnce = field(default_factory=ReadOnce)
     is_checked: bool = False
     """Whether they were read again after a step."""
-    described: set[tuple[str, bytes]] = field(default_factory=set)
+    described: set[tuple[object, ...]] = field(default_factory=set)
     """The lines of the workflow and the digests of their parts that were reported to the entry node."""
     lock: runtime.RLock = field(default_factory=runtime.RLock)
 
@@ -161,7 +161,7 @@ class CallKey:
 
     def described(self, line: str, *, again: bool) -> tuple[KeyPart, ...]:
         """Return the parts except the arguments. Empty if they were returned for this line and run, unless `again`."""
-        same = line, combined(*[digest for _, digest in self._own], *self._apart.values())
+        same = line, *[digest for _, digest in self._own], *self._apart.values()
         if same in self._reading.described and not again:
             return ()
         if not again:  # The entry node keeps only the parts of calls that succeed.

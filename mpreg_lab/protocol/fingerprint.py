@@ -133,11 +133,8 @@ class ReadOnce:
 
 def combined(*digests: bytes | str) -> bytes:
     """Return one digest for a sequence of digests and words."""
-    found = new_hash()
-    for item in digests:
-        data = item if isinstance(item, bytes) else item.encode(errors="surrogatepass")
-        found.update(b"%d:%b" % (len(data), data))
-    return bytes(found.digest())
+    data = [item if isinstance(item, bytes) else item.encode("utf-8", "surrogatepass") for item in digests]
+    return digest_of(b"".join([b"%d:%b" % (len(item), item) for item in data]))
 
 
 def trailer_of(found: Fingerprint) -> bytes:

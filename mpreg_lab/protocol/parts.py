@@ -152,7 +152,7 @@ class Parts:
             data: Replaces the digest of its fingerprint.
         """
         numbers = [str(self._numbers[id(reference)]) for reference in part.fingerprint.references]
-        return combined(part.name, data or part.fingerprint.digest, *numbers)
+        return _combined(part.name, data or part.fingerprint.digest, *numbers)
 
     def state(self) -> State:
         """Return a value that is equal to an earlier one if no part has changed. It keeps no data alive."""
@@ -277,6 +277,8 @@ class Parts:
 
 
 _MISSING: Any = object()
+_combined = functools.lru_cache(4096)(combined)
+"""The steps of a fan-out have mostly the same parts."""
 
 
 @functools.lru_cache(4096)

@@ -90,7 +90,8 @@ def content_of(path: Path) -> memoryview:
             size_bytes = os.fstat(file.fileno()).st_size
             if size_bytes >= LARGE_BYTES and len(_paths) < _MOST_MAPPINGS:
                 return _mapped(path, file.fileno(), size_bytes) or memoryview(file.readall())
-            return memoryview(file.readall())
+            # `readall` takes three more system calls, and other threads take over at each.
+            return memoryview(file.read(size_bytes) if size_bytes < LARGE_BYTES else file.readall())
     except FileNotFoundError:
         return memoryview(b"")
 
