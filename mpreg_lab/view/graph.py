@@ -506,7 +506,10 @@ def svg(scene: Scene, record: RunRecord, *, title: str = "Workflow", states: Seq
     height = _number(scene.height + _LEGEND_PX * bool(legend) + 2 * _MARGIN)
     counts = [Counter(states[step] for step in node.steps) for node in scene.nodes]
     description = f"Dependency graph of {counted(len(states), 'step')}{f': {_states(total)}' if total else ''}"
-    waits = ['class="e"' if all(map(_has_result, count)) else 'class="e w"' for count in counts]
+    has_results = [all(map(_has_result, count)) for count in counts]
+    # With `on_error`, a step can succeed although some of its inputs have failed.
+    is_partial = record.partial
+    waits = [not (has_results[edge.source] or (is_partial and has_results[edge.target])) for edge in scene.edges]
     parts = [
         '<svg xmlns="http://www.w3.org/2000/svg" role="img" aria-labelledby="t d" '
         f'width="{width}" height="{height}" viewBox="{-_MARGIN:g} {-_MARGIN:g} {width} {height}">',
@@ -514,7 +517,7 @@ def svg(scene: Scene, record: RunRecord, *, title: str = "Workflow", states: Seq
         f"<style>{_STYLE}{_colours(counts)}</style>",
         '<defs><marker id="a" viewBox="0 0 8 8" refX="7" refY="4" markerWidth="8" markerHeight="8" '
         f'markerUnits="userSpaceOnUse" orient="auto"><path d="M0 .5L7.5 4L0 7.5Z" fill="{EDGE}"/></marker></defs>',
-        *(f'<path {waits[edge.source]} d="{edge.path}"/>' for edge in scene.edges),
+        *(f'<path class="e{" w" * w}" d="{edge.path}"/>' for edge, w in zip(scene.edges, waits, strict=True)),
         *(_svg_node(node, count, record, states) for node, count in zip(scene.nodes, counts, strict=True)),
         *legend,
         "</svg>",

@@ -20,7 +20,7 @@ from .graph import page_scene, svg
 from .legend import shown_states
 from .outlook import FRESHNESS_MARK, Outlook, reason_rows
 from .reasons import reason_of, reasons_line
-from .state import headline, planned, took
+from .state import headline, partial_line, planned, took
 from .style import MARK, clip, counted, duration, line, listed
 from .tables import data_frame, event_rows, labelled_results
 from .values import PICTURES, POLICY, Preview, data_uri, is_picture, rendered, result_preview
@@ -39,6 +39,7 @@ _CHARTED = 2000
 _TEXT = 2000
 """The maximum number of characters of a result, of a traceback, and of the output of a step."""
 _MONO = "margin:4px 0;white-space:pre-wrap"
+_WARNING = "margin:4px 0;padding:4px 8px;border-left:3px solid #e69f00;background:rgb(230 159 0/16%)"
 
 
 _PAGE = """<!doctype html>
@@ -130,6 +131,7 @@ def run_html(
     head = outlook.headline if outlook else headline(record) if begun else planned(record)
     parts = [
         f"<div><b>{escape(head)}</b>{time}</div>",
+        f'<div style="{_WARNING}">{escape(lacking)}</div>' if (lacking := partial_line(record)) else "",
         _why(record) if begun else "",
         _graph(record, outlook) if steps else "",
         _reasons(record, outlook.reasons) if outlook else "",

@@ -13,8 +13,9 @@ from typing import Any
 import msgspec
 
 from mpreg_lab.types import FunctionName, NodeName, StepName
-from mpreg_lab.workflow.record import Attempt, Progress, RunRecord, RunStatus, StepRecord, StepStatus
+from mpreg_lab.workflow.record import Attempt, Fallback, Progress, RunRecord, RunStatus, StepRecord, StepStatus
 from mpreg_lab.workflow.text import plain
+from mpreg_lab.workflow.throttles import spacing_s
 
 from .charts import Latency, Timeline, fault_before, latency, timeline
 from .failures import FailureGroup, failure_groups
@@ -22,7 +23,7 @@ from .graph import box_tally, group_status
 from .layout import neighbours, topological
 from .legend import outdated_results
 from .reasons import cache_texts, changed_lines, reason_of, reasons_line
-from .style import clip, counted, duration, line
+from .style import clip, counted, duration, line, listed
 from .tables import EventRow, attempts, event_rows, labelled_results, results_of_steps, usage_texts
 from .values import PICTURES, Preview, is_picture, result_preview
 
@@ -55,6 +56,18 @@ def took(record: RunRecord) -> str:
         return ""
     total = f" ({duration(record.earlier_s + record.duration_s)} with the earlier runs)" if record.earlier_s else ""
     return duration(record.duration_s) + total
+
+
+def partial_line(record: RunRecord) -> str:
+    """Return what the results of a run lack because it has gone on after failures. Empty if they are complete."""
+    table = record.table
+    counts = Counter((table.status[row], _instead(each)) for row, each in table.fallback.copy().items())
+    texts = [
+        f"{counted(n, 'failed step' if status is StepStatus.FAILED else 'dependent step')} {how}"
+        for (status, how), n in counts.most_common()
+    ]
+    texts += [f"{counted(n, 'failed call')} replaced by the exception"] if (n := record.failed_calls) else []
+    return f"Partial results: {listed(texts, 4)}" if texts and record.status is RunStatus.DONE else ""
 
 
 def planned(record: RunRecord) -> str:
@@ -96,6 +109,8 @@ class RunState(msgspec.Struct, frozen=True):
     now_s: float
     duration_s: float | None
     took: str
+    partial: str
+    """See `partial_line`."""
     left_s: float | None
     at_least: bool
     steps: StepStates
@@ -212,6 +227,7 @@ def state(
             now_s=record.now_s,
             duration_s=record.duration_s,
             took=took(record),
+            partial=partial_line(record),
             left_s=None if rest is None else round(rest.left_s, 3),
             at_least=rest is not None and rest.at_least,
             steps=StepStates(
@@ -280,7 +296,7 @@ def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, obje
         attempts=tuple(_attempt(record, *each) for each in attempts(step)) if step.earlier else (),
         usage=usage,
         waits_for=line(step.waits_for),
-        instead=_instead(step),
+        instead="" if step.fallback is None else _instead(step.fallback),
         why=reason_of(step),
         cache=tuple([(title, clip(text, limit)) for title, text in cache_texts(step)]),
         changes=clip(changed_lines(step), limit),
@@ -288,10 +304,8 @@ def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, obje
     )
 
 
-def _instead(step: StepRecord) -> str:
-    if step.fallback is None:
-        return ""
-    return "left out" if step.fallback.is_left_out else f"replaced by {line(repr(step.fallback.value), 80)}"
+def _instead(fallback: Fallback) -> str:
+    return "left out" if fallback.is_left_out else f"replaced by {line(repr(fallback.value), 80)}"
 
 
 def _attempt(record: RunRecord, number: int, attempt: Attempt | StepRecord) -> AttemptDetail:
@@ -340,7 +354,8 @@ def estimate(record: RunRecord) -> Estimate | None:
 
     Each step is assumed to take the average time of its function. The estimate is the longest of three times: the
     longest remaining chain, the remaining work divided by the maximum number of parallel steps so far, and the time
-    that the remaining steps of a function need at its recent pace. The pace includes rate limits and overhead.
+    that the remaining steps of a function need at its recent pace. The pace includes limits and overhead, and is at
+    most the rate that the steps wait for.
     """
     if record.status is not RunStatus.RUNNING:
         return None
@@ -366,6 +381,8 @@ def estimate(record: RunRecord) -> Estimate | None:
     at_once = max(1, most_at_once(record.steps.values(), record.now_s))
     waiting = Counter(table.functions[row] for row in left_s)
     paced_s = max(count * _pace_s(ends_s[function], at_once) for function, count in waiting.items())
+    held = Counter((table.functions[row], text) for row, text in table.waits_for.copy().items())
+    paced_s = max([paced_s, *(count * spacing_s(text) for (_, text), count in held.items())])
     longest_s = max(sum(left_s.values()) / at_once, _longest_chain_s(table.needs, rest, left_s), paced_s)
     return Estimate(longest_s, record.can_grow or len(left_s) < len(rest))
 

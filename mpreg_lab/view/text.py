@@ -19,7 +19,7 @@ from .failures import FailureGroup, failure_groups
 from .graph import Fold, boxes, edges_between, folds, group_status
 from .layout import Edge, layers, neighbours
 from .reasons import reasons_line
-from .state import headline, took
+from .state import headline, partial_line, took
 from .style import ANSI, MARK, clip, counted, duration, line, listed
 from .tables import labelled_results
 from .values import Preview, result_preview
@@ -41,7 +41,7 @@ def run_text(record: RunRecord, results: Mapping[str, object], width: int = 80, 
     width = max(60, width)
     time = "" if record.duration_s is None else f" in {took(record)}"
     sections = [
-        [headline(record) + time, *wrap(reasons_line(record), width)],
+        [headline(record) + time, *wrap(partial_line(record), width), *wrap(reasons_line(record), width)],
         _graph(record, width),
         *(_error(record, group, width) for group in failure_groups(record)),
         *(

@@ -588,8 +588,8 @@ export class GraphTab {
   updateEdges() {
     this.scene.edges.forEach(({ source, target }, i) => {
       const edge = this.edges[i];
-      const status = this.boxes[source].status;
-      const isWaiting = !status || !SUCCEEDED.has(status);
+      // With `on_error`, a step can succeed although some of its inputs have failed.
+      const isWaiting = ![source, target].some((box) => SUCCEEDED.has(this.boxes[box].status ?? "waiting"));
       let kind = "plain";
       if (edge.isHighlighted) kind = "highlighted";
       else if (edge.isCritical) kind = "critical";

@@ -108,6 +108,7 @@ export class RunView {
     this.kernelNote = element("div", { class: "mpreg-kernel-note", role: "status", hidden: true });
     this.reasons = element("div", { class: "mpreg-reasons", hidden: true });
     this.reasonsText = "";
+    this.partial = element("div", { class: "mpreg-partial", hidden: true });
     this.progress = PROGRESS.map((status) => element("i", { class: `mpreg-${status}` }));
     this.tabButtons = TAB_NAMES.map((name) =>
       createButton("mpreg-tab", name, () => this.selectTab(name), { role: "tab" }),
@@ -152,6 +153,7 @@ export class RunView {
       ),
       this.reasons,
       element("div", { class: "mpreg-progress", "aria-hidden": "true" }, ...this.progress),
+      this.partial,
       this.kernelNote,
       this.bar,
       this.main,
@@ -225,14 +227,17 @@ export class RunView {
   }
 
   updateHeader() {
-    const { status, headline, took, progress, steps } = this.state;
+    const { status, headline, took, partial, progress, steps } = this.state;
     const counts = { ...this.state.counts };
     // The completed part of a running step counts as done.
     const share = Object.values(progress).reduce((sum, step) => sum + (step.share ?? 0), 0);
     counts.done = (counts.done ?? 0) + share;
     counts.running = Math.max(0, (counts.running ?? 0) - share);
     const isRunning = status === "running";
-    this.statusMark.replaceChildren(statusMark(this.scene.marks, runStatus(this.state)));
+    // The triangle is a warning sign.
+    this.statusMark.replaceChildren(statusMark(this.scene.marks, partial ? "outdated" : runStatus(this.state)));
+    setText(this.partial, partial);
+    this.partial.hidden = !partial;
     setText(this.headline, headline);
     if (this.reasonsText !== this.detail.reasons) this.reasons.replaceChildren(withCode(this.detail.reasons));
     this.reasonsText = this.detail.reasons;

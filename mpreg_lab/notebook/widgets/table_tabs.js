@@ -20,6 +20,8 @@ const MAX_ERROR_LENGTH = 200;
  */
 const STEP_COLUMNS = [
   { name: "Status", kind: "", text: (run, step) => run.state.steps.status[step] },
+  { name: "Waits for", kind: "", text: (run, step) => run.detail.steps[step]?.waits_for ?? "" },
+  { name: "Result", kind: "", text: (run, step) => run.detail.steps[step]?.instead ?? "" },
   { name: "Function", kind: "", text: (run, step) => run.scene.steps[step].function },
   { name: "Node", kind: "", text: (run, step) => run.state.steps.node[step] ?? "" },
   { name: "Resources", kind: "", text: (run, step) => run.scene.steps[step].resources.join(", ") },
