@@ -112,7 +112,10 @@ class Mapping:
         self._returns_exceptions = return_exceptions
         if return_exceptions:
             # The result of a chunk can contain exceptions, and must not be cached.
-            self._options |= {"on_error": SKIP} if self._chunksize == 1 else {"on_error": SKIP, "always_run": True}
+            self._options |= {
+                "on_error": SKIP,
+                **({"always_run": True} if self._chunksize > 1 and client.caches else {}),
+            }
         self._buffered = None if buffersize is None else buffersize * chunksize
         self._max_failures: float | None = None
         """With a buffer, failures are counted here, because no run has all calls."""

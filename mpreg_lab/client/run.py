@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from copy import deepcopy
@@ -44,6 +45,7 @@ from mpreg_lab.protocol.mpreg import raised
 from mpreg_lab.protocol.payload import Payload, add_note, loaded_error, message_of
 from mpreg_lab.step_context import CurrentStep, cancel_with_step
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
+from mpreg_lab.view.row_texts import alignment_warnings
 from mpreg_lab.view.style import listed
 from mpreg_lab.workflow.export import python_script
 from mpreg_lab.workflow.fallbacks import LeftOutError, fallbacks_for, with_fallbacks
@@ -358,7 +360,7 @@ class Run(SavedRun):
             if first is not None and (good := sum(record.steps[step].status.succeeded for step in group.steps)):
                 return (
                     f"{good:,} of {len(group.steps):,} steps of {group.name!r} have results: run.frame({group.name!r})"
-                    '. To go on without the others, add | on_error("skip") or | on_error(None), in a Step on_error=...'
+                    '. To go on without the others, add | on_error("skip") or | on_error(None) (in a Step: on_error=)'
                 )
         return ""
 
@@ -394,6 +396,9 @@ class Run(SavedRun):
             raise _goes_on(timeout)
         if (exception := self.exception) is not None:
             raise self._as_it_came(exception)
+        if self.record.table.fallback:
+            for text in alignment_warnings(self.record.table)[:1]:
+                warnings.warn(text, stacklevel=2)
         return self
 
     def join(self, timeout: float | None = None) -> bool:

@@ -6,7 +6,7 @@ import asyncio
 import os
 import re
 import sys
-from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from types import MappingProxyType
@@ -153,6 +153,10 @@ class Handle(Protocol):
 
     def record_fault(self, fault: FaultNote) -> None:
         """Record a fault, at a time of the loop, with the runs that the node coordinates for this process, if any."""
+        return
+
+    def forget_faults(self, nodes: Collection[NodeName]) -> None:
+        """Do not record the faults of these nodes with later runs."""
         return
 
     async def relocate(self, location: Location) -> None:

@@ -121,7 +121,7 @@ class Caller:
                 function, call = _with_fallbacks(function, call, printed)
             cached = None if call.caching is None else self._cached_call(job, call, function)
             if cached is not None and (found := cached.find_now()) is not None:
-                return self._cached(job, call, found, began_s, cached)
+                return self._cached(job, call, found, began_s, cached, printed)
             value = invoke(
                 function,
                 self._arguments(job, call, printed)
@@ -157,7 +157,7 @@ class Caller:
                 function, call = _with_fallbacks(function, call, printed)
             cached = None if call.caching is None else self._cached_call(job, call, function)
             if cached is not None and (found := await cached.find()) is not None:
-                return self._cached(job, call, found, began_s, cached)
+                return self._cached(job, call, found, began_s, cached, printed)
             value = await invoke_async(
                 function,
                 self._arguments(job, call, printed)
@@ -209,7 +209,9 @@ class Caller:
             raise NotCachedError(f"step {call.step!r} is not cached: node {self._node!r} has no cache", step=call.step)
         return None
 
-    def _cached(self, job: Job, call: Call, found: Payload, began_s: float, cached: CachedCall) -> CallReturned:
+    def _cached(
+        self, job: Job, call: Call, found: Payload, began_s: float, cached: CachedCall, printed: Printed
+    ) -> CallReturned:
         self._discard_inputs(job, call)
         job.values[call.step] = found
         self._memory.add(found, job.run)
@@ -217,7 +219,16 @@ class Caller:
         value, usage = (None, Usage(out_bytes=found.size_bytes)) if large else (found, None)
         waited_s, found_s = began_s - job.arrived_s, runtime.monotonic() - began_s
         return CallReturned(
-            call.key, call.attempt, waited_s, found_s, 0.0, value, cached=True, usage=usage, lookup=cached.lookup()
+            call.key,
+            call.attempt,
+            waited_s,
+            found_s,
+            0.0,
+            value,
+            printed.take(),
+            cached=True,
+            usage=usage,
+            lookup=cached.lookup(),
         )
 
     def _arguments(self, job: Job, call: Call, printed: Printed) -> Arguments:

@@ -194,6 +194,11 @@ class ClientRuns:
             for served in list(self._served.values()):
                 served.run.note(fault)
 
+    def forget_faults(self, nodes: Collection[NodeName]) -> None:
+        """Do not record the faults of these nodes with later runs."""
+        with self._lock:
+            self._faults = tuple([fault for fault in self._faults if set(nodes).isdisjoint(fault.nodes)])
+
     def take_outcomes(self, run: RunId, node: NodeName, outcomes: Sequence[Outcome]) -> None:
         """Process the outcomes of calls that a node has executed."""
         with self._lock:

@@ -48,13 +48,18 @@ def _has_group(error: BaseException | None) -> bool:
 
 
 def error_lines(
-    error: BaseException, cell: str = "", lines: Mapping[StepName, int] | None = None, run: Run | None = None
+    error: BaseException,
+    cell: str = "",
+    lines: Mapping[StepName, int] | None = None,
+    run: Run | None = None,
+    variable: str = "run",
 ) -> list[str]:
     """Return the lines to display for an error of a workflow cell.
 
     Args:
         cell: The text of the cell. lines: The line of each step in the cell.
         run: The failed run, if there is one.
+        variable: The variable that has the run.
     """
     lines = lines or {}
     if isinstance(error, EmptyWorkflowError):
@@ -62,7 +67,7 @@ def error_lines(
     if isinstance(error, NotationError):
         return [_title(error, "the workflow is invalid"), "", *format_error(error).split("\n")]
     if run is not None and run.record.failed:
-        return _failed(run, cell, lines)
+        return _failed(run, cell, lines, variable)
     if isinstance(error, KeyboardInterrupt):
         return [_title(error, "the run was cancelled"), "", _kept(run)]
     if isinstance(error, (RunCancelledError, RunTimeoutError)):
@@ -71,7 +76,7 @@ def error_lines(
     return [_title(error, plain(str(error))), *_mark(cell, lines, step or ""), *_elsewhere(error)]
 
 
-def _failed(run: Run, cell: str, lines: Mapping[StepName, int]) -> list[str]:
+def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: str) -> list[str]:
     failed = run.record.failed
     error = run.exception
     shown = []
@@ -82,10 +87,11 @@ def _failed(run: Run, cell: str, lines: Mapping[StepName, int]) -> list[str]:
         shown += [*_failed_step(run, StepRecord(run.record.table, group.steps[0]), cell, lines), ""]
         shown += [*group.others, ""] if group.others else []
     if others := sum(len(group.steps) for group in groups[_SHOWN:]):
-        shown += [f"... and {others} more: run.record.failed", ""]
+        shown += [f"... and {others} more: {variable}.record.failed", ""]
     if skipped := run.record.skipped:
         shown.append(f"Skipped as a result: {listed((plain(step.name) for step in skipped), 8)}")
-    return [*shown, _kept(run), *filter(None, [plain(run.advice)])]
+    advice = plain(run.advice).replace(" run.frame(", f" {variable}.frame(", 1)
+    return [*shown, _kept(run), *filter(None, advice.split(". ", 1))]
 
 
 def _failed_step(run: Run, step: StepRecord, cell: str, lines: Mapping[StepName, int]) -> list[str]:

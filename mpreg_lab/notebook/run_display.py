@@ -443,7 +443,7 @@ def watch(
     if run.done and (error := run.exception):
         if not notebook.silent and (run.record.failed or run.status is RunStatus.CANCELLED):
             show_end(run, live)
-        raise displayed_as(error, error_lines(error, *cell, run)) from None
+        raise displayed_as(error, error_lines(error, *cell, run, out or "run")) from None
     if run.done and live:
         live.wait(LAST_LOOK_S)
     return None if settings.current.view == "none" else run

@@ -15,7 +15,6 @@ import msgspec
 from mpreg_lab.types import FunctionName, NodeName, StepName
 from mpreg_lab.workflow.record import Attempt, Fallback, Progress, RunRecord, RunStatus, StepRecord, StepStatus
 from mpreg_lab.workflow.text import plain
-from mpreg_lab.workflow.throttles import spacing_s
 
 from .charts import Latency, Timeline, fault_before, latency, timeline
 from .failures import FailureGroup, failure_groups
@@ -23,6 +22,7 @@ from .graph import box_tally, group_status
 from .layout import neighbours, topological
 from .legend import outdated_results
 from .reasons import cache_texts, changed_lines, reason_of, reasons_line
+from .row_texts import alignment_warnings, spacing_s
 from .style import clip, counted, duration, line, listed
 from .tables import EventRow, attempts, event_rows, labelled_results, results_of_steps, usage_texts
 from .values import PICTURES, Preview, is_picture, result_preview
@@ -67,7 +67,10 @@ def partial_line(record: RunRecord) -> str:
         for (status, how), n in counts.most_common()
     ]
     texts += [f"{counted(n, 'failed call')} replaced by the exception"] if (n := record.failed_calls) else []
-    return f"Partial results: {listed(texts, 4)}" if texts and record.status is RunStatus.DONE else ""
+    if not texts or record.status is not RunStatus.DONE:
+        return ""
+    doubts = "".join(f". Check {line(text, 400)}" for text in alignment_warnings(table)[:1])
+    return f"Partial results: {listed(texts, 4)}{doubts}"
 
 
 def planned(record: RunRecord) -> str:

@@ -141,7 +141,7 @@ def listed(texts: Iterable[str], limit: int, noun: str = "") -> str:
     """Return the first texts and the number of the others: `a, b and 3 more`, or `a, b and 3 more steps`."""
     every = list(texts)
     more = len(every) - limit
-    rest = f" and {counted(more, f'more {noun}') if noun else f'{more} more'}" if more > 0 else ""
+    rest = f" and {counted(more, f'more {noun}') if noun else f'{more:,} more'}" if more > 0 else ""
     return ", ".join(every[:limit]) + rest
 
 

@@ -11,7 +11,6 @@ the start of the function and its end. An attempt therefore enters the window wh
 from __future__ import annotations
 
 import math
-import re
 from bisect import bisect_left, bisect_right, insort
 from collections import Counter
 from collections.abc import Callable
@@ -31,8 +30,6 @@ _MARGIN = 0.08
 _LONGEST_MARGIN_S = 1.0
 _MOST_IDLE = 1000
 """With more keys than this, those that have no effect any more are forgotten."""
-_NUMBER = r"(\d+(?:\.\d+)?(?:e[+-]\d+)?)"
-_RATE = re.compile(rf"rate\({_NUMBER}(?:, per={_NUMBER})?\)")
 
 
 class Throttle(NamedTuple):
@@ -56,12 +53,6 @@ class Throttle(NamedTuple):
         assert self.rate is not None
         count = max(1, math.floor(self.rate))
         return count, count * self.per_s / self.rate
-
-
-def spacing_s(waits_for: str) -> float:
-    """Return the time between two starts that the text of a Throttle requires. 0 for a text without a rate."""
-    found = _RATE.search(waits_for)
-    return 0.0 if found is None or not float(found[1]) else float(found[2] or 1) / float(found[1])
 
 
 def throttle_of(step: Step) -> Throttle | None:

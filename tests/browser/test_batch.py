@@ -20,18 +20,24 @@ async def fetch(i):
 def plot(pages): return Figure()
 async def forever(): await asyncio.Event().wait()
 """
-BATCH = "%%mpreg_workflow\npages = [fetch(i) for i in range(250)]\nfig = plot(pages)\ntotal = sum(pages)\nfig, total"
+BATCH = """%%mpreg_workflow -o batch
+pages = [fetch(i) for i in range(250)]
+fig = plot(pages)
+total = sum(pages)
+fig, total"""
 DETACHED = "%%mpreg_workflow --detach -o run\nx = forever()"
+PARTIAL = "%%mpreg_workflow\nratios = [divmod(1, i) | on_error(None) for i in range(3)]"
 
 
 def test_a_batch_with_equal_errors_is_inspected_and_repaired(lab: Lab):
-    lab.open("batch.ipynb", notebook_of([SETUP, BATCH, "broken = False", DETACHED, "run"]))
+    lab.open("batch.ipynb", notebook_of([SETUP, BATCH, "broken = False", DETACHED, "run", "%mpreg scale 2", PARTIAL]))
     lab.run_cell(0)
     assert not lab.run_cell(1)
     view = lab.output(1).locator(".mpreg-run")
 
     expect(view.locator(".mpreg-failure")).to_have_text(["pages[7] (i=7) and 24 moreOSError: page 7 is missing"])
     assert lab.output(1).inner_text().count("Traceback (most recent call last)") == 1
+    expect(lab.output(1)).to_contain_text("batch.frame('pages')")
 
     view.get_by_role("tab", name="Timeline").click()
     expect(view.locator(".mpreg-lane-load path")).to_have_count(2)
@@ -59,3 +65,7 @@ def test_a_batch_with_equal_errors_is_inspected_and_repaired(lab: Lab):
     lab.output(4).get_by_role("button", name="Cancel").click()
     for cell in (3, 4):
         expect(lab.output(cell).locator(".mpreg-headline")).to_have_text(["1 step: 1 cancelled"])
+
+    expect(lab.output(5)).to_contain_text("2 nodes")
+    expect(lab.output(6).locator(".mpreg-partial")).to_have_text("Partial results: 1 failed step replaced by None")
+    expect(lab.output(6).locator(".mpreg-head-mark .mpreg-done")).to_have_count(0)

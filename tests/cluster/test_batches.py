@@ -14,6 +14,9 @@ import pytest
 
 from mpreg_lab import Client, Group, LocalCluster, Ref, Step, Workflow, current_step, parse_workflow
 from mpreg_lab.errors import InvalidStepError, NodeLostError, RunFailedError, StepTimeoutError
+from mpreg_lab.view.html import run_html
+from mpreg_lab.view.state import state
+from mpreg_lab.view.text import run_text
 from mpreg_lab.workflow.record import RunStatus, StepStatus
 from tests.cluster.ledger import until
 from tests.limited_service import LimitedService
@@ -221,6 +224,16 @@ def test_lists_made_from_the_good_items_are_never_paired_wrongly_without_a_messa
     assert warned == {"best", "both"}
     refused = {name for name, error in run.errors.items() if "2 of 7 results were left out" in str(error)}
     assert refused == {"through_a_step", "in_an_expression", "neighbours"}
+
+
+def test_views_and_a_warning_say_what_a_partial_run_lacks_and_which_step_may_be_wrong(cluster):
+    text = 'ys = [tenfold(x) | on_error("skip") for x in xs]\nboth = together(xs, ys) | cache()'
+    for _ in ("computed", "cached"):
+        with pytest.warns(UserWarning, match="step 'both': 2 of 7 results were left out"):
+            run = cluster.run(cell(text))
+
+    for shown in (state(run.record)["partial"], run_html(run.record, {}), run_text(run.record, {}, 300)):
+        assert "Partial results: 2 failed steps left out. Check step" in shown
 
 
 def test_a_fan_out_over_a_result_skips_items_too(cluster):

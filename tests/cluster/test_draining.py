@@ -137,6 +137,9 @@ def test_a_run_uses_added_nodes_and_outlives_their_removal(way, tmp_path):
         scaling.result(PATIENCE_S)
         assert sorted(run.wait().results.values()) == ["node-1"] * 4 + ["node-2", "node-3"]
         assert [node.name for node in cluster.status().nodes] == ["node-1"]
+        assert "node-3 stopped" not in [
+            fault.text for fault in cluster.run(Workflow([Step("s", "echo", (1,))])).record.faults
+        ]
         cluster.scale(2)
         assert cluster.run(Workflow([Step("s", "gated", (str(tmp_path),), node="node-2")]))["s"] == "node-2"
 

@@ -6,6 +6,7 @@ from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.view.state import Estimate, estimate, most_at_once, time_left
 from mpreg_lab.workflow.events import Ended, Event, Finished, Opened, Started, record_of
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepPlan
+from mpreg_lab.workflow.throttles import Throttle
 from tests.view.runs import fan, pipeline, plan, running
 
 
@@ -25,6 +26,13 @@ def test_a_chain_takes_as_long_as_its_steps():
     plans = [plan("a", "f"), plan("b", "f", "a"), plan("c", "f", "b")]
 
     assert estimate(record(plans, finished("a", 0.0, 4.0))) == Estimate(8.0, at_least=False)
+
+
+def test_steps_that_wait_for_a_rate_take_as_long_as_it_requires():
+    paced = record([plan(name, "f") for name in "abcd"], finished("a", 0.0, 0.001))
+    paced.table.waits_for |= dict.fromkeys((1, 2, 3), str(Throttle(5, False, "f", 0.5, 60, "f")))
+
+    assert time_left(paced) == 360
 
 
 def test_a_step_that_runs_has_only_the_rest_of_its_time_left():
