@@ -33,7 +33,7 @@ class ArgumentsKey:
             _ = each.state
 
     def _comparable(self, value: Any) -> Hashable:
-        kind = type(value)
+        kind: Any = type(value)
         if kind is tuple:
             return tuple(map(self._comparable, value))
         if kind in CONSTANTS or kind.__hash__ is not object.__hash__ or inspect.isroutine(value):

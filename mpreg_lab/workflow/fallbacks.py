@@ -266,7 +266,7 @@ def _aligned_zip(shortened: Shortened, /, *iterables: Any, strict: bool = False)
     first, columns = lists[0], []
     whole, good = first.lengths
     for items in iterables:
-        column = items if isinstance(items, Sized) else list(islice(items, whole + 1))
+        column: Any = items if isinstance(items, Sized) else list(islice(items, whole + 1))
         if type(column) is GoodItems or len(column) >= whole:
             columns.append(_with_gaps(column))
         elif len(column) == good and all(each.gaps == first.gaps for each in lists):
