@@ -103,6 +103,9 @@ class History:
         except DeadlockError as error:
             self._break(f"hangs: {error}")
         finally:
+            # The finalizer of a client refers to the loop and the network. They would keep this history forever.
+            loop, network = self._simulation.loop, self._simulation.network
+            loop.on_call = loop.on_request = network.on_frame = _ignore
             of_programs = [text for player in self._players for text in player.broken]
             of_programs += self._observer.broken if self._observer else []
             self.broken[:0] = [*checked_scheduler.take_violations(), *of_programs]
@@ -451,6 +454,10 @@ def simulate(scenario: Scenario, *, frames: bool = False) -> History:
     gc.collect()
     gc.freeze()
     return History(scenario, frames=frames).happen()
+
+
+def _ignore(*_: object) -> None:
+    """Replaces the observers of a history that has ended."""
 
 
 def _late(name: str) -> str:
