@@ -192,13 +192,14 @@ def _lab(options: argparse.Namespace) -> int:
     try:
         notebook, copied = tutorials.provide(folder)
     except OSError as exc:
-        raise UsageError(f"cannot copy the tutorials to {name}: {exc.strerror or exc}. Pass another directory") from exc
+        reason = os.strerror(exc.errno) if exc.errno else exc
+        raise UsageError(f"cannot copy the tutorials to {name}: {reason}. Pass another directory") from exc
     if copied:
         terminal.say(f"Copied the tutorials to {folder}. Existing files were kept.", sys.stdout)
     if not any(_ROOT_OPTION.match(word) for word in jupyter):
         # By default, JupyterLab only sees the folder of the notebook, and its links to ../docs lead nowhere.
         jupyter.insert(0, f"--ServerApp.root_dir={folder}")
-    return subprocess.call([sys.executable, "-m", "jupyter", "lab", str(notebook), *jupyter])
+    return subprocess.call([sys.executable, "-m", "jupyterlab", str(notebook), *jupyter])
 
 
 def _lab_arguments(directory: str, words: Sequence[str]) -> tuple[str | None, list[str]]:

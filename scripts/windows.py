@@ -30,7 +30,7 @@ _VERSION = "3.11"
 """With later versions, pandas and ipykernel call `VariantToString`, which Wine 8 does not have."""
 _FOR_QUICK = ("--editable=.[notebook,test]", "filelock", "hypothesis", "joblib", "pytest-timeout")
 _FOR_ALL = (
-    "--editable=.[dask,examples,notebook,test]",
+    "--editable=.[dask,examples,lab,test]",
     *("duckdb", "jsonschema", "nbval", "polars", "pyarrow", "pydantic", "trustme"),
 )
 """The libraries that the other checks add. Most of the extra `dev` is not needed."""
@@ -112,6 +112,11 @@ def _install_libraries(requirements: Sequence[str]) -> None:
     for link in site.glob("*mpreg_lab*.pth"):
         link.unlink()  # It has no drive letter.
     (site / "mpreg_lab.pth").write_text(_path(ROOT), encoding="utf-8")
+    # Dask waits until `time.time` repeats a value, as it does on Windows. In Wine, it is exact.
+    if (metrics := site / "distributed" / "metrics.py").exists():
+        text = metrics.read_text(encoding="utf-8").removesuffix(exact := "\ntime = timemod.time\n")
+        metrics.unlink()  # It is a link into the cache of uv.
+        metrics.write_text(text + exact, encoding="utf-8")
 
 
 def _wine(*command: str | Path) -> int:
@@ -150,8 +155,9 @@ def _environment() -> dict[str, str]:
     return inherited | {
         "WINEPREFIX": str(FOLDER / "wine"),
         "WINEDEBUG": "-all",
-        # No dialogs for crashes, .NET or HTML, no menu entries, and Microsoft's C library, which NumPy needs.
-        "WINEDLLOVERRIDES": "winedbg.exe,winemenubuilder.exe,mscoree,mshtml=d;ucrtbase=n,b",
+        # No mount manager, which triples the time of `os.stat`. No dialogs for crashes, .NET or HTML, and no menu
+        # entries. NumPy needs Microsoft's C library.
+        "WINEDLLOVERRIDES": "mountmgr.sys,winedbg.exe,winemenubuilder.exe,mscoree,mshtml=d;ucrtbase=n,b",
         "WINEPATH": f"{_path(_BASE)};{_path(_BASE / 'Library' / 'bin')}",
         # The code page is 1252.
         "LC_ALL": "C.UTF-8",

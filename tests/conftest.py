@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Iterator
+import sys
+from collections.abc import Callable, Iterator
 
 import pytest
 from hypothesis import settings
@@ -33,6 +34,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if excluded := [item for item in items if is_excluded(item.nodeid)]:
         items[:] = [item for item in items if not is_excluded(item.nodeid)]
         config.hook.pytest_deselected(items=excluded)
+
+
+if sys.platform == "win32":
+
+    def pytest_asyncio_loop_factories() -> dict[str, Callable[[], object]]:
+        """Run async tests on the loop that nodes use."""
+        from mpreg_lab.system import loops
+
+        return {"node": loops.new_loop}
 
 
 @pytest.fixture(autouse=True)

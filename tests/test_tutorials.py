@@ -19,7 +19,7 @@ def lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
 
     def run(*words: str) -> list[str]:
         assert main(["lab", *words, "--allow-root"]) == 0
-        return started[-1][4:-1]
+        return started[-1][3:-1]
 
     return run
 

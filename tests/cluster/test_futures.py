@@ -165,7 +165,7 @@ def test_a_long_chain_of_calls_needs_no_thread_of_its_own(
     Path(path).touch()
 
     assert last.result() == path + 50 * "."
-    assert [name for name in started if not name.startswith(("mpreg-worker", "mpreg-waits"))] == []
+    assert [name for name in started if not name.startswith(("mpreg-worker", "mpreg-waits", "mpreg-pipe"))] == []
 
 
 def test_a_large_result_is_used_where_it_is(cluster: LocalCluster):

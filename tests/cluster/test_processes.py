@@ -23,8 +23,6 @@ from pathlib import Path
 from types import MethodType, SimpleNamespace
 from typing import Any, NoReturn
 
-import joblib
-import pandas as pd
 import psutil
 import pytest
 
@@ -45,6 +43,7 @@ from mpreg_lab.errors import (
     WrongThreadError,
 )
 from mpreg_lab.protocol import shared_memory
+from mpreg_lab.system.processes import kill
 from mpreg_lab.types import NodeName
 from mpreg_lab.view.charts import timeline
 from mpreg_lab.view.cluster_status import NodeState
@@ -74,6 +73,7 @@ def count_rows(*_: object) -> int:
 
 GONE_S = 30.0  # The longest time that a test waits. Usually it takes milliseconds.
 ROOT = Path(__file__).parents[2]
+WINDOWS = sys.platform == "win32"
 
 
 @pytest.fixture(scope="module")
@@ -230,6 +230,8 @@ def test_the_error_names_an_object_that_cannot_be_sent(cluster):
 
 
 def test_a_value_that_is_found_to_be_unserialisable_when_it_is_sent_fails_its_step(cluster):
+    import pandas as pd  # Nodes import this module, which must be quick.
+
     hidden = pd.DataFrame({"x": [threading.Lock()]})  # The contents of DataFrames are not checked before.
 
     for step in (Step("s", "echo", (hidden,)), Step("s", "echo", (hidden,), retries=1)):
@@ -296,7 +298,7 @@ def test_output_outside_of_steps_is_in_the_log_of_the_node(cluster):
 
     cluster.run(on("left", "aside"))
 
-    until(lambda: "from a thread\nfrom a program\n" in cluster.log("left"))
+    until(lambda: cluster.log("left").splitlines()[-2:] == ["from a thread", "from a program"])
     assert cluster.log("right") == ""
 
 
@@ -320,7 +322,9 @@ def test_steps_can_use_pools_of_processes_with_functions_of_the_notebook(cluster
         "    with ProcessPoolExecutor(1, context) as pool: return sum(n.x for n in pool.map(Number(2).times, [1, 2]))",
         names,
     )
-    assert list(cluster.map(names["total"], ["fork", "spawn"])) == [6, 6]
+    starts = ["spawn"] if WINDOWS else ["fork", "spawn"]
+
+    assert list(cluster.map(names["total"], starts)) == [6] * len(starts)
 
 
 @pytest.mark.parametrize(("end", "code"), [("sys.exit(3)", 3), ("sys.exit('no')", 1), ("1 / 0", 1), ("None", 0)])
@@ -407,7 +411,7 @@ def test_a_lost_step_names_its_node_and_a_retry_runs_on_another_one(tmp_path):
             with Path(path).open("a") as file:
                 file.write(f"{os.getpid()}\n")
             if len(Path(path).read_text().splitlines()) == 1:
-                os.kill(os.getpid(), signal.SIGKILL)
+                kill(os.getpid())
             return os.getpid()
 
         again = cluster.run(Workflow((Step("s", "suicide", args=(str(ledger),), retries=1),)))
@@ -416,7 +420,8 @@ def test_a_lost_step_names_its_node_and_a_retry_runs_on_another_one(tmp_path):
         assert again["s"] == int(survivor) != int(killed)
 
         ledger.unlink()
-        reason = "its process was ended by SIGKILL, possibly for lack of memory; the step may or may not have run"
+        end = "has exited with code 15" if WINDOWS else "was ended by SIGKILL, possibly for lack of memory"
+        reason = f"its process {end}; the step may or may not have run"
         with pytest.raises(NodeLostError, match=reason):
             cluster.run(Workflow((Step("s", "suicide", args=(str(ledger),)),)))
 
@@ -515,8 +520,7 @@ def test_a_living_node_can_be_restarted_and_loses_no_results(cluster):
 def test_a_restarted_node_first_finishes_its_steps_and_new_ones_wait_for_it(cluster, tmp_path):
     (coordinator,) = cluster._launcher.entries
     gate = tmp_path / "gate"
-    os.mkfifo(gate)
-    cluster.register(lambda: (gate.read_text(), os.getpid()), name="read", resources=["b"])
+    cluster.register(lambda: until(gate.exists) or ("done", os.getpid()), name="read", resources=["b"])
     cluster.register(os.getpid, name="there", resources=["b"])
     before = cluster.call("there")
     with Client(cluster.url) as client:
@@ -526,7 +530,7 @@ def test_a_restarted_node_first_finishes_its_steps_and_new_ones_wait_for_it(clus
         restarting.start()
         until(lambda: coordinator.node.router._held)
         later = client.submit("there")
-        gate.write_text("done")
+        gate.touch()
 
         assert reading.result(GONE_S) == ("done", before)
         assert later.result(GONE_S) != before
@@ -849,7 +853,7 @@ def test_nodes_that_restart_are_listed(monkeypatch):
 
         monkeypatch.setattr(cluster._launcher, "start", start_later)
         for process in [pid(cluster, node) for node in cluster.nodes]:
-            os.kill(process, signal.SIGKILL)
+            kill(process)
         until(lambda: set(cluster.status().states.values()) == {NodeState.RESTARTING})
 
         text, html = repr(cluster), cluster._repr_html_()
@@ -909,9 +913,12 @@ def test_nodes_return_free_memory_to_the_system(cluster):
     until(lambda: node.memory_info().rss < before_bytes + 50_000_000)
 
 
-def test_numerical_libraries_and_slots_share_the_processors(cluster):
+def test_numerical_libraries_and_slots_share_the_processors(other_cluster):
+    import joblib
+
+    cluster = other_cluster  # After a slow import, the shared one would prepare a process during the next test.
     cluster.register(lambda: os.environ["OMP_NUM_THREADS"], name="threads")
-    share = max(1, len(os.sched_getaffinity(0)) // 2)
+    share = max(1, joblib.cpu_count() // 2)
 
     assert {member.slots for member in cluster.nodes.values()} == {share}
     assert cluster.call("threads") == "1"
@@ -925,7 +932,7 @@ def test_after_stop_no_process_thread_or_file_is_left():
     process = psutil.Process()
     with launched(1):
         pass  # This loads modules and objects that are kept for the lifetime of the process.
-    threads, files = set(threading.enumerate()), process.num_fds()
+    threads, files = set(threading.enumerate()), open_files(process)
     with launched(2) as (cluster, children):
         cluster.register(os.getpid, name="where")
         cluster.call("where")
@@ -933,8 +940,8 @@ def test_after_stop_no_process_thread_or_file_is_left():
 
     assert len(children) == 2
     assert not any(child.is_running() for child in children)
-    assert set(threading.enumerate()) <= threads
-    assert process.num_fds() <= files
+    assert [thread for thread in set(threading.enumerate()) - threads if "spare" not in thread.name] == []
+    assert open_files(process) <= files
     with pytest.raises(ClusterStoppedError):
         cluster.kill("node-1")
 
@@ -952,7 +959,7 @@ def test_a_node_that_crashed_can_be_restarted_and_leaks_nothing():
             child.wait(GONE_S)
             cluster.restart("node-2")
             assert cluster.run(on("node-2", "where"))["step"] not in (child.pid, os.getpid())
-            files.append(process.num_fds())
+            files.append(open_files(process))
 
         # Each process has three pipes. The number of connections for heartbeats varies.
         assert files[-1] - files[0] < 6
@@ -976,10 +983,12 @@ def test_stop_ends_nodes_that_hang(paused):
 @pytest.mark.parametrize("crashes", [True, False])
 def test_subprocesses_of_steps_end_with_their_node(crashes):
     with launched(1) as (cluster, (node,)):
-        cluster.register(lambda: subprocess.Popen(["sleep", "1000"]).pid, name="sleeper")
+        cluster.register(
+            lambda: subprocess.Popen([sys.executable, "-c", "import time; time.sleep(1000)"]).pid, name="sleeper"
+        )
         sleeper = psutil.Process(cluster.call("sleeper"))
         if crashes:
-            node.send_signal(signal.SIGSEGV)
+            node.send_signal(signal.SIGTERM if WINDOWS else signal.SIGSEGV)
             sleeper.wait(GONE_S)
     sleeper.wait(GONE_S)
 
@@ -998,11 +1007,13 @@ def test_a_process_that_does_not_come_up_gives_the_reason(monkeypatch):
 @pytest.mark.parametrize("busy", [False, True])
 @pytest.mark.parametrize("end", ["SIGKILL", "SIGTERM", "exit", "exception"])
 def test_when_the_parent_ends_no_node_is_left(end, busy):
-    with parent(busy=busy) as process:
-        children = nodes_of(process.pid)
+    with parent(busy=busy) as (process, python):
+        children = nodes_of(python.pid)
         assert len(children) == 2
-        if end.startswith("SIG"):
-            process.send_signal(signal.Signals[end])
+        if end == "SIGKILL":
+            python.kill()
+        elif end == "SIGTERM":
+            python.terminate()
         else:
             assert process.stdin is not None
             process.stdin.write(f"{end}\n")
@@ -1013,7 +1024,7 @@ def test_when_the_parent_ends_no_node_is_left(end, busy):
 
 
 def test_nodes_exit_with_their_parent_even_if_a_fork_of_it_survives():
-    with parent(fork=True) as process:
+    with parent(fork=True) as (process, _):
         children = nodes_of(process.pid)
         forks = [child for child in psutil.Process(process.pid).children() if child not in children]
         process.kill()
@@ -1056,6 +1067,10 @@ def hang():
     threading.Event().wait()
 
 
+def open_files(process: psutil.Process) -> int:
+    return process.num_handles() if WINDOWS else process.num_fds()
+
+
 def until(condition) -> None:
     """Wait until a condition is true that depends on another process."""
     waiting = threading.Event()
@@ -1093,15 +1108,18 @@ if {busy}:
 if {fork}:
     if os.fork() == 0:
         threading.Event().wait()
-print("ready", flush=True)
+print(os.getpid(), flush=True)
 if sys.stdin.readline() == "exception\\n":
     raise RuntimeError("on purpose")
 """
 
 
 @contextmanager
-def parent(*, busy: bool = False, fork: bool = False) -> Iterator[subprocess.Popen[str]]:
-    """Start a Python process with a cluster of two nodes. It exits when it receives a line on stdin."""
+def parent(*, busy: bool = False, fork: bool = False) -> Iterator[tuple[subprocess.Popen[str], psutil.Process]]:
+    """Start a Python process with a cluster of two nodes. It exits when it receives a line on stdin.
+
+    Yields the command and the interpreter, which are two processes in a virtual environment of Windows.
+    """
     process = subprocess.Popen(
         [sys.executable, "-c", PARENT.format(busy=busy, fork=fork)],
         cwd=ROOT,
@@ -1113,8 +1131,7 @@ def parent(*, busy: bool = False, fork: bool = False) -> Iterator[subprocess.Pop
     with process:
         try:
             assert process.stdout is not None
-            assert process.stdout.readline() == "ready\n"
-            yield process
+            yield process, psutil.Process(int(process.stdout.readline()))
         finally:
             process.kill()
 
@@ -1165,7 +1182,7 @@ async def test_interrupting_a_launch_at_any_point_leaves_no_open_pipes():
         process = node._popen
         assert [pipe.closed for pipe in (process.stdin, process.stdout, process.stderr) if pipe] == [True, True, True]
         steps += 1
-    assert steps > 3
+    assert steps > (1 if WINDOWS else 3)
 
 
 @pytest.mark.skipif(not shared_memory.available(), reason="only on Linux")

@@ -7,7 +7,6 @@ import os
 import re
 import signal
 import socket
-import stat
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -22,8 +21,10 @@ from mpreg_lab.cluster.base_cluster import status_text
 from mpreg_lab.cluster.standalone import StandaloneNode, read_token, run_node, write_token
 from mpreg_lab.errors import ClusterSpecError, ConnectError, MpregError, RoutingError
 from mpreg_lab.protocol.messages import Described, FunctionInfo, Member
+from mpreg_lab.system.permissions import others_can_use
 from mpreg_lab.transport import websocket
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, Secret
+from tests.platforms import open_to_all
 from tests.ports import free_port
 
 ROOT = Path(__file__).parents[2]
@@ -39,13 +40,34 @@ def _private():
 
 FUNCTIONS = {"gpu": [double], "": [anywhere]}
 """
+WINDOWS = sys.platform == "win32"
+UNTIL_FILE = """
+import pathlib, signal, sys, threading, time
+from mpreg_lab.cli import main
+
+def wait():
+    while not (files := list(pathlib.Path().glob("SIG*"))):
+        time.sleep(0.02)
+    signal.raise_signal(signal.Signals[files[0].name])
+
+threading.Thread(target=wait, daemon=True).start()
+sys.exit(main())
+"""
+"""Windows can only send Ctrl-C to all processes of a console, so this command raises a signal that a file names."""
+
+
+def send(number: signal.Signals, process: subprocess.Popen[str], folder: Path) -> None:
+    if WINDOWS:
+        (folder / number.name).touch()
+    else:
+        process.send_signal(number)
 
 
 @contextmanager
 def node(folder: Path, *words: str, **environment: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
     """Start `mpreg-lab node` in a separate process, and yield the process with its first line of output."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "mpreg_lab", "node", *words],
+        [sys.executable, *(("-c", UNTIL_FILE) if WINDOWS else ("-m", "mpreg_lab")), "node", *words],
         cwd=folder,
         env=os.environ | {"PYTHONPATH": str(ROOT)} | environment,
         stdout=subprocess.PIPE,
@@ -82,7 +104,7 @@ def test_a_node_joins_a_cluster_from_another_terminal_and_leaves_on_ctrl_c(folde
             assert cluster.call("double", 21) == 42
             assert cluster.nodes["guest"].resources == ("gpu",)
 
-            process.send_signal(signal.SIGINT)
+            send(signal.SIGINT, process, folder)
 
             assert process.wait() == 0
             assert process.stderr is not None
@@ -154,11 +176,11 @@ def test_the_first_node_prints_its_address_and_the_location_of_its_token(folder)
     with node(folder, "--functions", "offers:anywhere", "--name", "alone") as (process, line):
         path = Path(re.search(r"at ws://127.0.0.1:\d+\. .* Token file: (\S+)$", line)[1])  # type: ignore[index]
 
-        assert stat.S_IMODE(path.stat().st_mode) == 0o600
+        assert not others_can_use(path)
         with Client(url_in(line), token=read_token(path)) as client:
             assert client.call("anywhere") == "here"
             assert [member.name for member in client.members()] == ["alone"]
-        process.terminate()
+        send(signal.SIGTERM, process, folder)
 
         assert process.wait() == 0
         assert not path.exists()
@@ -187,7 +209,7 @@ def test_a_node_waits_for_the_address_that_it_joins_and_prints_one_message(folde
 
 def test_ctrl_c_stops_waiting_for_the_address(folder):
     with node(folder, "--join", f"ws://127.0.0.1:{free_port()}") as (process, _):
-        process.send_signal(signal.SIGINT)
+        send(signal.SIGINT, process, folder)
 
         assert process.wait() == 0
         assert process.stdout is not None
@@ -242,7 +264,7 @@ def test_status_fits_into_80_columns_with_long_names():
         (["node", "--functions", "missing"], "cannot load functions from 'missing': No module named 'missing'"),
         (["node", "--functions", "offers:none"], "'offers:none' offers no functions: none must be a function, a list"),
         (["node", "--join", "127.0.0.1:1"], "cannot reach '127.0.0.1:1': the address must start with"),
-        (["node", "--join", "ws://127.0.0.1:1", "--token-file", "none"], "cannot read a token from none: No such file"),
+        (["node", "--join", "ws://127.0.0.1:1", "--token-file", "none"], "cannot read a token from none: "),
         (["node", "--host", "0.0.0.0"], "cannot listen on 0.0.0.0, which other machines can reach, without TLS"),
         (["node", "--port", "99999"], "invalid address"),
         (["status"], "the following arguments are required: URL. mpreg-lab status --help lists the options"),
@@ -254,7 +276,7 @@ def test_invalid_arguments_print_one_line_and_exit_with_an_error(words, message,
     monkeypatch.chdir(folder)
     monkeypatch.syspath_prepend(folder)
     (folder / "open").write_text("token")
-    (folder / "open").chmod(0o644)
+    open_to_all(folder / "open")
 
     code = main(words)
 
@@ -293,12 +315,12 @@ def test_a_token_file_is_never_overwritten_and_not_used_if_others_can_read_it(tm
     write_token(path, Secret("abc"))
 
     assert read_token(path) == "abc"
-    assert stat.S_IMODE(path.stat().st_mode) == 0o600
+    assert not others_can_use(path)
     with pytest.raises(ClusterSpecError, match="File exists"):
         write_token(path, Secret("other"))
     path.write_text("")
     with pytest.raises(ClusterSpecError, match="is empty"):
         read_token(path)
-    path.chmod(0o640)
-    with pytest.raises(ClusterSpecError, match=f"chmod 600 {path}"):
+    open_to_all(path) if WINDOWS else path.chmod(0o640)
+    with pytest.raises(ClusterSpecError, match="icacls" if WINDOWS else f"chmod 600 {path}"):
         read_token(path)

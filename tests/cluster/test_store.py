@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import logging
 import os
-import signal
 import sqlite3
 import subprocess
 import sys
@@ -35,6 +34,7 @@ from mpreg_lab.store import CacheFolder
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.notation import parse_workflow
 from tests.cluster.launching import WAYS, launched
+from tests.platforms import open_to_all
 
 ROWS = 100_000
 WORKFLOW = Workflow(
@@ -133,7 +133,7 @@ def killed(store: Store, here: Functions, *arguments: str) -> None:
         wait_until(lambda: here.ledger.exists() and "train" in here.calls and store.size_bytes > 2 * 8 * ROWS)
         assert [run.status for run in store.runs] == ["running"]
         nodes = psutil.Process(process.pid).children(recursive=True)
-        process.send_signal(signal.SIGKILL)
+        process.kill()
     psutil.wait_procs(nodes, timeout=30)  # Otherwise, the old node could continue now.
     here.trained.touch()
 
@@ -547,7 +547,7 @@ def has_another_format(path: Path) -> None:
 
 def is_writable_by_others(path: Path) -> None:
     path.mkdir()
-    path.chmod(0o777)
+    open_to_all(path)
 
 
 class FullStore(Store):

@@ -34,7 +34,7 @@ from traitlets.config import Config
 from .describe import describe
 from .reruns import BrokenPromiseError, check_plan
 
-_HANGS_S = 30
+_HANGS_S = 180 if sys.platform == "win32" else 30  # In Wine, the import of a library can take a minute.
 
 
 def expect_cached(run: Any) -> None:

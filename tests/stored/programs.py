@@ -5,12 +5,12 @@ from __future__ import annotations
 import itertools
 import os
 import random
-import select
-import signal
 import sys
 import threading
+from pathlib import Path
 
 from mpreg_lab import LocalCluster, Ref, Run, Step, Store, Workflow
+from mpreg_lab.system.processes import kill
 
 SIZES = (10, 70_000, 200_000)
 FILE_EVENTS = {"open", "os.mkdir", "os.rename", "os.remove", "os.listdir", "sqlite3.connect"}
@@ -63,20 +63,20 @@ def die(folder: str, rng: random.Random, count: int) -> None:
     """Save runs until this program is killed, just before one of the operations on the files of the store."""
     last, operations = rng.randrange(5 * count), itertools.count()
 
-    def kill(event: str, arguments: tuple[object, ...]) -> None:
+    def kill_at_last(event: str, arguments: tuple[object, ...]) -> None:
         is_in_store = event == "fcntl.flock" or (event in FILE_EVENTS and folder in str(arguments[0]))
         if is_in_store and next(operations) == last:
-            os.kill(os.getpid(), signal.SIGKILL)
+            kill(os.getpid())
 
-    sys.addaudithook(kill)
+    sys.addaudithook(kill_at_last)
     write(folder, rng, sys.maxsize, "mortal")
 
 
 def read(folder: str, rng: random.Random, count: int) -> None:
-    """Check the store until the input is closed."""
+    """Check the store until there is a file with its name and the suffix `.finished`."""
     store = Store(folder)
     seen: set[str] = set()
-    while not select.select([sys.stdin], [], [], 0)[0]:
+    while not Path(f"{folder}.finished").exists():
         runs = [run for run in store.runs if not run.name.startswith("temporary")]
         assert seen <= {run.id for run in runs}, "a run has disappeared"
         seen |= {run.id for run in runs}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import signal
 import sqlite3
 import subprocess
 import sys
@@ -18,15 +17,17 @@ from mpreg_lab import LocalCluster, Run, Step, Store, Workflow
 from mpreg_lab.errors import DebugError, SavedRunError, StoreError
 from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.store.database import FORMAT
+from tests.platforms import KILLED
 from tests.stored.copies import FIXTURES, PYTHON, copy_of_store
 
 KILLED_BEFORE_COMMIT = """
-import os, signal, sqlite3, sys
+import os, sqlite3, sys
 from mpreg_lab import Store
+from mpreg_lab.system.processes import kill
 
 def connect(*args, connect=sqlite3.connect, **kwargs):
     db = connect(*args, **kwargs)
-    db.set_trace_callback(lambda statement: statement == "COMMIT" and os.kill(os.getpid(), signal.SIGKILL))
+    db.set_trace_callback(lambda statement: statement == "COMMIT" and kill(os.getpid()))
     return db
 
 sqlite3.connect = connect
@@ -69,7 +70,7 @@ def test_a_store_can_be_migrated_by_several_readers_at_once(tmp_path):
 def test_a_kill_during_a_migration_leaves_the_previous_format(tmp_path):
     folder = copy_of_store("ede5bb9", tmp_path)
     killed = subprocess.run([sys.executable, "-c", KILLED_BEFORE_COMMIT, folder], check=False)
-    assert (killed.returncode, query(folder, "PRAGMA user_version")) == (-signal.SIGKILL, [1])
+    assert (killed.returncode, query(folder, "PRAGMA user_version")) == (KILLED, [1])
     assert (len(Store(folder).runs), query(folder, "PRAGMA user_version")) == (5, [FORMAT])
 
 

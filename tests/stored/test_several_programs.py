@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import resource
-import signal
 import sqlite3
 import subprocess
 import sys
@@ -27,6 +25,7 @@ from mpreg_lab.store import KnownSteps, SavedChanges, StoreWriter, runs, writer
 from mpreg_lab.types import RunId
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import RunStatus, StepState, StepStatus
+from tests.platforms import KILLED
 from tests.stored.programs import expected, saved_results
 
 LARGE = bytes(range(256)) * 300
@@ -36,7 +35,7 @@ ECHO = Workflow([Step("data", "echo", (LARGE,))])
 
 def started(role, store, seed, count):
     command = [sys.executable, "-m", "tests.stored.programs", role, str(store.folder), str(seed), str(count)]
-    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
 def confirmed_by(program, exit_code=0):
@@ -51,11 +50,14 @@ def stress(store, seed, roles, deaths, count):
         reader, *writers = (
             stack.enter_context(started(role, store, f"{seed}-{i}", count)) for i, role in enumerate(["read", *roles])
         )
+        finished = store.folder.with_suffix(".finished")
+        stack.callback(finished.touch)  # The reader also ends if this test fails.
         confirmed = []
         for death in range(deaths):
-            confirmed += confirmed_by(started("die", store, f"{seed}-{death}", count), -signal.SIGKILL)
+            confirmed += confirmed_by(started("die", store, f"{seed}-{death}", count), KILLED)
         for program in writers:
             confirmed += confirmed_by(program)
+        finished.touch()
         confirmed_by(reader)
     with LocalCluster(1, store=store) as cluster:  # It removes the remains of the others.
         cluster.run(Workflow([Step("said", "echo", (1,))]))
@@ -248,6 +250,11 @@ def locked(store):
 
 @contextmanager
 def open_files(limit):
+    if sys.platform == "win32":  # Its limit is fixed.
+        yield
+        return
+    import resource
+
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, before[1]))
     try:

@@ -25,12 +25,14 @@ def test_brief_steps_have_durations():
     assert all(step.ran_s > 0 for step in steps)
 
 
-async def test_brief_steps_have_durations_on_the_event_loop_of_a_user():
-    run = InlineEngine({"work": work}).run(CHAIN)
-    async for _ in run:
-        pass
+def test_brief_steps_have_durations_on_the_event_loop_of_a_user():
+    async def run():
+        return [record async for record in InlineEngine({"work": work}).run(CHAIN)][-1]
 
-    assert all(step.ran_s > 0 for step in run.record.steps.values())
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        steps = runner.run(run()).steps.values()
+
+    assert all(step.ran_s > 0 for step in steps)
 
 
 def test_brief_waits_take_virtual_time():

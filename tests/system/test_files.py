@@ -1,6 +1,5 @@
 """Files that are in use, locks and permissions. The tests hold on every operating system."""
 
-import ctypes
 import os
 import subprocess
 import sys
@@ -19,17 +18,7 @@ from mpreg_lab.system import files, permissions
 from mpreg_lab.system.locks import LockFile
 from mpreg_lab.types import Secret
 from tests.cluster.ledger import until
-
-
-def open_to_all(path: Path) -> None:
-    if sys.platform == "win32":
-        descriptor, api = ctypes.c_void_p(), ctypes.WinDLL("advapi32")
-        assert api.ConvertStringSecurityDescriptorToSecurityDescriptorW(
-            "D:(A;OICI;FA;;;WD)", 1, ctypes.byref(descriptor), None
-        )
-        assert api.SetFileSecurityW(str(path), 4, descriptor)
-    else:
-        path.chmod(0o777)
+from tests.platforms import open_to_all
 
 
 def test_a_cached_result_that_is_in_use_can_be_replaced_and_removed(tmp_path: Path):

@@ -204,12 +204,13 @@ async def test_a_server_that_does_not_answer_is_an_error_after_the_timeout():
 def test_the_port_is_known_before_websockets_is_imported():
     code = (
         "import asyncio, sys\n"
+        "from mpreg_lab.system import loops\n"
         "from mpreg_lab.transport import websocket\n"
         "async def main():\n"
         "    listener = websocket.listen('ws://127.0.0.1:0', lambda _: None)\n"
         "    assert listener.url.rpartition(':')[2] != '0' and 'websockets' not in sys.modules\n"
         "    await listener.close()\n"
-        "asyncio.run(main())"
+        "loops.run(main())"
     )
     subprocess.run([sys.executable, "-c", code], check=True, timeout=30)
 
@@ -299,7 +300,8 @@ async def test_the_operating_system_checks_quiet_connections():
         checked = end._websocket.transport.get_extra_info("socket")  # type: ignore[attr-defined]
         assert checked.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
         # It would end the connection to a busy node on this machine, which does not read.
-        assert checked.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 0
+        if sys.platform == "linux":
+            assert checked.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 0
     for end in ends:
         await end.close()
     await listener.close()
