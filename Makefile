@@ -5,6 +5,7 @@
 #   make lock        takes up new library versions     make lab     the tutorials in JupyterLab
 #   make lite        the tutorials as a website, in which clusters run in the browser
 #   make bench       measures speed and memory beside other projects, for docs/measurements.md
+#   make windows     the demo, tests and tutorials on Python for Windows, with Wine
 #   make coverage    which lines the fast tests execute
 # PYTHON is the interpreter that creates the environment, VENV is its folder.
 
@@ -26,7 +27,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DELETE_ON_ERROR:
 .PHONY: check check-all check-slow format lint types javascript notebooks test coverage hunt oracle conformance kernels binder newest lock fmt execute images \
-	docs lite bench demo lab package clean
+	windows docs lite bench demo lab package clean
 
 # The tests come last, so that the last line of a good run is theirs.
 check: format lint javascript
@@ -97,6 +98,10 @@ conformance: $(READY)
 RELEASES ?= 7.0
 kernels: $(READY)
 	$(VENV)/bin/python scripts/kernels.py $(RELEASES)
+
+# Needs Wine and micromamba, see docs/platforms.md. `make windows PARTS="tests oracle"` selects parts; CI runs `quick`.
+windows: $(READY)
+	$(VENV)/bin/python scripts/windows.py check $(PARTS)
 
 # What Binder does, in an environment of its own, with the first tutorial.
 binder: $(READY)

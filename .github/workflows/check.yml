@@ -24,12 +24,43 @@ jobs:
       - uses: actions/checkout@v4
       # The checkout belongs to another user than that of the container, and tests call git.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # It installs actionlint, and Python for Windows, which runs in Wine.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - name: The commands of the README, and the slow checks
         run: .ci/run
 
-  actionlint:
-    runs-on: ubuntu-latest
-    timeout-minutes: 10
+  windows:
+    runs-on: windows-latest
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.14"] # The clocks of Python on Windows have changed in 3.13.
+    env:
+      PY_PYTHON: ${{ matrix.python }} # the version that `py` starts
     steps:
       - uses: actions/checkout@v4
-      - run: go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      # The commands of the README. Each is a step, because only the last command of a step decides whether it fails.
+      - run: py -m venv .venv
+      - run: .venv\Scripts\pip install -c constraints.txt -e .
+      - run: .venv\Scripts\mpreg-lab demo
+      - run: .venv\Scripts\pip install -c constraints.txt -e ".[dev]"
+      - run: .venv\Scripts\python scripts\portable.py
+
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - run: python3 -m venv .venv && .venv/bin/pip install -c constraints.txt -e . && .venv/bin/mpreg-lab demo
+      - run: .venv/bin/pip install -c constraints.txt -e ".[dev]"
+      - run: .venv/bin/python scripts/portable.py

@@ -19,6 +19,14 @@ def test_the_readme_has_exactly_the_two_commands_that_the_check_runs():
     assert all(len(command.splitlines()) == 1 for command in commands().values())
 
 
+def test_the_github_workflow_runs_the_commands_of_the_readme_for_windows():
+    workflow = (ROOT / ".github" / "workflows" / "check.yml").read_text(encoding="utf-8")
+    job = workflow[workflow.index("  windows:") : workflow.index("  macos:")]
+    lines = "".join(re.findall(r"^```bat\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)).splitlines()
+
+    assert lines == re.findall(r"- run: (.+)", job) != []
+
+
 def test_every_make_target_in_the_texts_exists():
     targets = set(re.findall(r"^(\w+):", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE))
     texts = README + (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
