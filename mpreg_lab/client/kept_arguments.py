@@ -5,7 +5,6 @@ It refers to the objects of the caller weakly. For small ones, it also keeps the
 
 from __future__ import annotations
 
-import weakref
 from contextlib import suppress
 from types import FunctionType, MethodType
 from typing import Any
@@ -17,19 +16,14 @@ from mpreg_lab.protocol.sizes import SCALARS, estimated_bytes
 from mpreg_lab.workflow.model import Ref, Step
 
 from .rows import Row
+from .weak import Watched, Weak, release_unused, weak_reference
 
 COPY_BYTES = 16 << 10
 """The copy of a smaller argument is kept."""
 _STRONG_BYTES = 256 << 10
-"""Lists, dicts, strings and so on have no weak references. Larger ones are released although the caller has them."""
+"""Smaller lists, dicts, strings and so on are kept, because their weak references must be checked regularly."""
 _TINY = SCALARS | {Ref}
-
-
-class _Weak(weakref.ref[Any]):
-    __slots__ = ()
-
-
-_RELEASED = _Weak(set())
+_WEAK = frozenset((Weak, Watched))
 
 
 def release_arguments(row: Row, *, were_pickled: bool) -> None:
@@ -43,7 +37,7 @@ def release_arguments(row: Row, *, were_pickled: bool) -> None:
     if _TINY.issuperset(map(type, values)):
         return
     kept = [value if type(value) in _TINY else _weakly(value) for value in values]
-    if _Weak not in map(type, kept):
+    if _WEAK.isdisjoint(map(type, kept)):
         return
     row.step = _with_values(step, kept)
     if sent is None or (were_pickled and not 0 < sent.packed_bytes < COPY_BYTES):
@@ -54,7 +48,7 @@ def release_arguments(row: Row, *, were_pickled: bool) -> None:
     elif sent.is_loaded:
         args, kwargs = sent.value()
         copies = zip(kept, values, (*args, *kwargs.values()), strict=True)
-        spares = [copy if type(each) is _Weak and _is_spare(copy, value) else None for each, value, copy in copies]
+        spares = [copy if type(each) is Weak and _is_spare(copy, value) else None for each, value, copy in copies]
         row.arguments = Payload((tuple(spares), {}))
 
 
@@ -63,7 +57,7 @@ def step_with_arguments(row: Row) -> Step | None:
     step, spares = row.step, row.arguments
     values = [*step.args, *step.kwargs.values()]
     for position, kept in enumerate(values):
-        if type(kept) is _Weak:
+        if type(kept) in _WEAK:
             values[position] = kept()
             if values[position] is None and spares is not None:
                 args, kwargs = spares.value()
@@ -76,9 +70,11 @@ def step_with_arguments(row: Row) -> Step | None:
 def _weakly(value: Any) -> Any:
     if type(value) is FunctionType and value.__closure__ is None:
         return value
-    if type(value).__weakrefoffset__:
-        return _Weak(value)
-    return value if estimated_bytes(value) < _STRONG_BYTES else _RELEASED
+    if not type(value).__weakrefoffset__:
+        if estimated_bytes(value) < _STRONG_BYTES:
+            return value
+        release_unused()  # Otherwise, many could accumulate before the next regular check.
+    return weak_reference(value)
 
 
 def _is_spare(copy: Any, original: Any) -> bool:

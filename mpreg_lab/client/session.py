@@ -37,6 +37,7 @@ from mpreg_lab.workflow.record import RunRecord, in_doubt
 
 from .rows import Row, RowRun
 from .run import Run
+from .weak import release_unused
 
 FIRST_PAUSE_S = 0.05
 _LONGEST_PAUSE_S = 2.0
@@ -488,6 +489,7 @@ class Session:
         if self._forgetting is not None:
             self._forgetting.cancel()
         self._forgetting = self.loop.call_later(_FORGET_S, self._forget_regularly)
+        release_unused()
         self._send_forgotten()
         for active in [active for active in list(self._active.values()) if isinstance(active.run, RowRun)]:
             active.run._tick()  # type: ignore[attr-defined]

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow, WorkflowError, parse_workflow
 from mpreg_lab.client import call_runs, mapping, shutdown
 from mpreg_lab.client.blocking import plain_wait
+from mpreg_lab.client.weak import release_unused
 from mpreg_lab.errors import (
     NodeLostError,
     RemoteError,
@@ -274,6 +275,26 @@ def test_a_future_keeps_neither_its_arguments_nor_its_inputs(cluster, without_co
     until(lambda: all(each() is None for each in gone))
     with pytest.raises(WorkflowError, match="its arguments were released"):
         futures[2].run.rerun()
+
+
+def test_calls_can_run_again_as_long_as_the_caller_has_their_large_list(cluster, without_collector):
+    items = [np.ones(100_000), 2]
+    futures = [cluster.submit(len, items) for _ in range(2)]
+    wait(futures)
+    release_unused()
+
+    assert futures[0].run.rerun()["len"] == 2
+
+
+def test_a_large_list_of_several_calls_is_released_with_the_last_reference_of_the_caller(cluster, without_collector):
+    items = [np.ones(100_000), 2]
+    gone = weakref.ref(items[0])
+    futures = [cluster.submit(len, items) for _ in range(2)]
+    wait(futures)
+
+    del items
+
+    until(lambda: gone() is None)
 
 
 def test_a_call_with_small_arguments_can_always_run_again(cluster, without_collector):
