@@ -122,7 +122,7 @@ class Notebook:
         for name in self.names.keys() - names:
             del self.names[name]
         for name in sys.modules.keys() - modules:
-            if name.partition(".")[0].endswith(f"_{seed}") and str(folder) in repr(sys.modules[name]):
+            if name.partition(".")[0].endswith(f"_{seed}") and repr(str(folder))[1:-1] in repr(sys.modules[name]):
                 del sys.modules[name]
         faulthandler.cancel_dump_traceback_later()
 

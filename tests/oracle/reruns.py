@@ -43,7 +43,7 @@ def content(path: str | Path) -> str | None:
 
 
 def contents(*folders: str) -> dict[str, str | None]:
-    return {str(path): content(path) for folder in folders for path in sorted(Path(folder).glob("*"))}
+    return {path.as_posix(): content(path) for folder in folders for path in sorted(Path(folder).glob("*"))}
 
 
 def check(run: Any, plan: Any, files: tuple[Any, Any], inputs: Callable[..., dict[str, Any]], memory: str) -> None:
