@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import sys
+from collections.abc import Callable
 from typing import Any
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.usage import has_own_process
 from mpreg_lab.errors import (
     FunctionError,
     MpregError,
@@ -44,7 +47,7 @@ async def load_functions(message: Register) -> tuple[dict[FunctionName, Function
             loop.call_soon_threadsafe(_settle, loaded, (value, runtime.thread_time() - began_s), error)
 
     # Not in the thread pool of the loop: Python waits for these threads at exit, and an import may never end.
-    runtime.Thread(target=load, name="mpreg-loads-functions", daemon=True).start()
+    runtime.Thread(target=_import_in, args=([load],), name="mpreg-loads-functions", daemon=True).start()
     try:
         functions, took_s = await loaded
     except UnserialisableResultError as exc:
@@ -55,6 +58,18 @@ async def load_functions(message: Register) -> tuple[dict[FunctionName, Function
     if not isinstance(functions, dict):
         raise FunctionError(f"only a dict of functions can be registered, not {functions!r:.60}")
     return {function_name(function, name): function for name, function in functions.items()}, took_s
+
+
+def _import_in(work: list[Callable[[], None]]) -> None:
+    """Call the function in a list, without keeping it. If it imports modules in a node process, never return.
+
+    A native library can take the thread that imports it for the main one. On Windows, the allocator of polars crashes
+    in later threads if that one has ended.
+    """
+    modules = len(sys.modules)
+    work.pop()()
+    if has_own_process() and len(sys.modules) > modules:
+        runtime.Event().wait()
 
 
 def _settle(loaded: asyncio.Future[Any], value: Any, error: MpregError | None) -> None:
