@@ -246,11 +246,11 @@ def test_a_map_over_a_cancelled_future_is_cancelled_there(cluster, tmp_path):
     cancelled = cluster.submit(wait_for, tmp_path / "go")
     results = cluster.map(str, [1, cancelled])
     cancelled.cancel()
-    (tmp_path / "go").touch()
 
     assert next(results) == "1"
     with pytest.raises(CancelledError):
         next(results)
+    (tmp_path / "go").touch()  # Only now, because a call that ends before its node learns of it has a result.
 
 
 def test_sizes_must_be_positive_integers(cluster):
