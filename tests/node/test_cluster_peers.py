@@ -183,7 +183,8 @@ def test_a_result_is_requested_for_a_limited_time_if_only_other_nodes_reach_its_
 def test_results_are_kept_after_a_lost_connection_but_not_after_the_death_of_the_requesting_node():
     async def scenario() -> None:
         async with Pair() as pair:
-            pair.a.sender.send_calls(B, Calls(RUN, ()))
+            # Not through its sender: a has no such run, and would let b discard its results when the link returns.
+            pair.a.peers.post(B, Calls(RUN, ()))
             pair.b.calls.values.put(RUN, STEP, VALUE)
             await pair.a.peers.ask(B, Announce("1", pair.a.member))  # When the reply arrives, b has received the calls.
             for wire in pair.wires:
