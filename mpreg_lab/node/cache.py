@@ -107,6 +107,8 @@ class Cache:
         serves_folder: Whether it reads and writes the folder for workers that have no access to it.
         limit_bytes: The size of the largest result that can be cached.
         answer_s: See ANSWER_S.
+        sends_at_once: Whether another node keeps all results, and worker threads can send them to it. A result then
+            arrives before the outcome of its step.
     """
 
     def __init__(
@@ -119,7 +121,7 @@ class Cache:
         self._loop = asyncio.get_running_loop()
         self._results = KeptResults()
         self.history = StepHistory(folder)
-        self.serves_folder = False
+        self.serves_folder = self.sends_at_once = False
         self.limit_bytes = _LARGEST_BYTES if folder is None else max(_LARGEST_BYTES, folder.max_bytes)
         self.answer_s = ANSWER_S
         if folder is not None:
@@ -194,6 +196,9 @@ class Cache:
         packed = (bytes(head), tuple(map(bytes, buffers)))
         if folder is not None:
             folder.put(key, packed)
+        if self.sends_at_once:
+            self._put(key, packed)
+            return None
         try:
             self._loop.call_soon_threadsafe(self._put, key, packed)
         except RuntimeError:

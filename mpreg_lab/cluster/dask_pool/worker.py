@@ -183,7 +183,7 @@ class WorkerSession:
         self._entry = _EntryNode(lambda message: self._send(("message", self._wire.dump(message))))
         name = NodeName(str(worker.name))
         cache = self._cache = Cache(name, cast(Any, self._entry), Background())
-        cache.answer_s = _ANSWER_S
+        cache.answer_s, cache.sends_at_once = _ANSWER_S, True
         self._executor = Executor(
             self._functions.get, _ANY_NUMBER, lambda *_: None, node=name, cache=cache, dispatcher=self._dispatcher
         )
