@@ -35,7 +35,7 @@ def other_pythons() -> dict[int, str]:
 
 
 def test_clusters_work_with_each_python(tmp_path: Path):
-    needed = ("anyio[trio]", "hypothesis", "ipykernel", "pytest-timeout", "pytest-xdist", "trustme")
+    needed = ("anyio[trio]", "filelock", "hypothesis", "ipykernel", "pytest-timeout", "pytest-xdist", "trustme")
     constraints = f"--constraint={ROOT / 'constraints.txt'}"
     # CI has options that make skipped tests fail. Some builds of Python lack shared memory.
     inside = os.environ | {"PYTEST_ADDOPTS": ""}
@@ -52,7 +52,7 @@ def test_clusters_work_with_each_python(tmp_path: Path):
 
 def test_dask_clusters_work_with_the_lowest_version_of_distributed(tmp_path: Path):
     [requirement] = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["dask"]
-    needed = ("hypothesis", "jupyter-client", "numpy", "pytest-timeout", "trustme")
+    needed = ("filelock", "hypothesis", "jupyter-client", "numpy", "pytest-timeout", "trustme")
     home = environment(tmp_path / "lowest", "test", requirement.replace(">=", "=="), *needed)
     tests = [home / "python", "-m", "pytest", "-q", "-p", "no:cacheprovider", "tests/cluster/test_dask_elsewhere.py"]
 
