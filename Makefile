@@ -26,7 +26,7 @@ LOCK := $(RUN) uv pip compile --quiet --universal --python-version 3.11 --all-ex
 unexport PYTHONDONTWRITEBYTECODE
 
 .DELETE_ON_ERROR:
-.PHONY: check check-all check-slow format lint types javascript notebooks test coverage hunt oracle conformance kernels binder newest lock fmt execute images \
+.PHONY: check check-all check-slow check-long format lint types javascript notebooks test coverage hunt oracle conformance kernels binder newest lock fmt execute images \
 	windows docs lite bench demo lab package clean
 
 # The tests come last, so that the last line of a good run is theirs.
@@ -34,14 +34,22 @@ check: format lint javascript
 	# mypy uses a single processor, and ends first.
 	$(MAKE) --jobs=2 types test
 
-check-all: check check-slow
+check-all: check check-slow check-long
 
-# What check-all has and check has not: also the tests with random inputs (hypothesis), with more of them.
+# The tests with the mark "slow", and those with random inputs (hypothesis), with more of them. They compute rather than
+# wait: browsers and kernels that share a processor only slow each other down. The order keeps the files of tests/browser
+# together, which share a browser.
+SLOW := $(ORDERED) -n 2 --durations=40 -m "slow or hypothesis" --hypothesis-profile=thorough
+# Together, these take six minutes, which CI does not have for each change.
+LONG_TESTS := $(addprefix tests/,test_environments.py::test_clusters_work_with_each_python oracle/test_programs.py \
+	browser/test_site.py browser/test_marimo.py docs/test_exercises.py docs/test_comparison.py conformance examples \
+	cluster/test_load.py benchmarks)
+
 check-slow: $(READY) $(NODE_READY) notebooks
-	# These tests compute rather than wait: browsers and kernels that share a processor only slow each other down. The
-	# order also keeps the files of tests/browser together, which share a browser.
-	$(ORDERED) -n 2 --durations=40 -m "slow or hypothesis" --hypothesis-profile=thorough \
-		tests/test_environments.py tests
+	$(SLOW) $(addprefix --deselect=,$(LONG_TESTS)) tests/test_environments.py tests
+
+check-long: $(READY) $(NODE_READY)
+	$(SLOW) $(LONG_TESTS)
 
 format: $(READY)
 	$(RUN) ruff format --check .

@@ -4,6 +4,8 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "0 3 * * 1"
 
 permissions:
   contents: read
@@ -30,7 +32,7 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - name: The commands of the README, and the slow checks
-        run: .ci/run
+        run: .ci/run ${{ github.event_name == 'schedule' && 'all' || '' }}
 
   windows:
     runs-on: windows-latest
