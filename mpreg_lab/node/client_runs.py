@@ -179,6 +179,8 @@ class ClientRuns:
                     for message in self._early.pop(peer):
                         self._on_append(peer, message)
         except Exception as error:
+            if isinstance(error, MpregError):
+                error.__traceback__ = None  # A client in this process would keep this node and its results with it.
             refused = RunDone(submit.u, refused=Payload(error))
             self._lock.send(partial(send or peer.post, refused), partial(peer.deliver, refused) if not send else None)
             if not isinstance(error, MpregError):

@@ -157,3 +157,11 @@ def test_keep_accepts_only_its_two_values():
     for keep in ("none", True, None, ["returned"]):
         with pytest.raises(WorkflowError, match='"all" or "returned"'):
             Workflow([], keep=keep)
+
+
+def test_a_refused_run_does_not_refer_to_the_node_that_has_refused_it(cluster):
+    run = cluster.submit(Workflow([Step("a", "echo", (1,), node="elsewhere")]))
+    run.join()
+
+    assert "not in the cluster" in str(run._refused)
+    assert run._refused.__traceback__ is None  # Its frames would keep the results of the node after it was killed.
