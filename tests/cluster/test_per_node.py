@@ -124,7 +124,7 @@ def test_counters_of_the_set_up_and_of_its_value_are_no_change(notebook):
         "@cluster.per_node\n"
         "def model():\n    global loads\n    loads += 1\n    events.append(Model())\n"
         "    note('load')\n    return Model()\n"
-        "def predict():\n    events.append('call')\n    model().predict()"
+        "def predict():\n    model().predict()\n    events.append('call')"
     )
     for _ in range(3):
         notebook.on_each("predict").wait()
