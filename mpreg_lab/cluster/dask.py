@@ -135,6 +135,18 @@ class DaskCluster(BaseCluster):
             self._loop.call(self._watch.measure(), doing="status()")
         return self._watch.status()
 
+    @hide_internal_frames
+    def __call__(self, graph: Any, keys: Any, **_: Any) -> Any:
+        """Compute a graph for `dask.compute(..., scheduler=cluster)`. Intermediate results stay on the workers.
+
+        Raises:
+            ClusterError: If the graph shuffles through files, and the workers may be on several machines.
+        """
+        from .dask_pool.graphs import compute
+
+        machines = {worker.machine for worker in tuple(self._launcher.all_workers.values())}
+        return compute(self, graph, keys, on_one_machine=self._launcher.own is not None or len(machines) == 1)
+
     # --- workers that this cluster has launched ---
 
     @hide_internal_frames

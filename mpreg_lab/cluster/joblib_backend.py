@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
 from multiprocessing import current_process
-from typing import Any
+from typing import Any, cast
 from weakref import WeakValueDictionary, proxy
 
 from joblib.parallel import (
@@ -99,7 +99,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             # This backend can belong to a `parallel_config`, which other Parallel objects use as well.
             raise FallbackToBackend(MpregBackend(cluster, self.nesting_level))
         # Tracebacks and runs can refer to this backend for longer than the cluster is needed.
-        self._cluster: Launched = proxy(self._find())
+        self._cluster = cast("Launched", proxy(self._find()))
         self._remote = self._cluster._registry.by_code
         self._max_nbytes = float("inf") if max_nbytes is None else max_nbytes
         self.parallel = parallel

@@ -251,6 +251,12 @@ class ClientRuns:
             for served in list(self._served.values()):
                 served.run.lose_results(places)
 
+    def partners(self, run: RunId, key: int) -> Sequence[int]:
+        """Return the other inputs of the step that uses a result. Empty unless exactly one step uses it."""
+        with self._lock:
+            served = self._served.get(run)
+            return () if served is None else served.run.partners(key)
+
     def reconcile(self, node: NodeName) -> None:
         """Let a node discard the values that it should no longer have. The orders may have been lost with a link."""
         if node in self._sender.used:

@@ -52,6 +52,8 @@ from .step_history import ALWAYS_RUNS, RunNotes, StepHistory
 
 _TOO_BRIEF_S = 0.00005
 """A faster step has no time to fill much memory, so its result is not measured."""
+_MANY_USERS = 4
+"""A pool runs fewer steps where their list is, instead of sending items to them."""
 _NO_ARGUMENTS = Payload(((), {}))
 
 
@@ -180,7 +182,26 @@ class RunCalls:
             if need not in keys and need not in self._fallbacks
         ]
         names += [shared.name for call in calls for shared in shared_by.get(call.key, ())]
-        return Chain(tuple(calls), tuple(dict.fromkeys(names)), tuple(first.resources), first.node)
+        return Chain(tuple(calls), tuple(dict.fromkeys(names)), tuple(first.resources), first.node, self._items(keys))
+
+    def _items(self, keys: Collection[int]) -> dict[StepName, tuple[int, ...]]:
+        """Return the items that a chain uses of large results with many dependents, unless it uses more of them."""
+        rows, values = self._rows, self._results.values
+        lists = {
+            self._name(need)
+            for key in keys
+            for need in rows.needs[key]
+            if (users := len(rows.dependents[need])) >= _MANY_USERS
+            and type(value := values.get(need)) is RemoteResult
+            and value.packed_bytes > INLINE_BYTES * users
+        }
+        used: dict[StepName, list[Any]] = {}
+        for key in keys if lists else ():
+            for name, positions in self._used_items(key).items():
+                used.setdefault(name, []).extend(positions)
+        return {
+            name: tuple(dict.fromkeys(at)) for name, at in used.items() if name in lists and {*map(type, at)} == {int}
+        }
 
     def _call(self, piece: Execute, fetches: tuple[StepName, ...] = ()) -> Call:
         key, step = piece.key, piece.step

@@ -13,6 +13,7 @@ from pathlib import Path, PurePosixPath
 from .library import psutil
 from .mappings import c_library
 
+_NETWORK_SYSTEMS = ("nfs", "cifs", "smb", "lustre", "gpfs", "beegfs", "ceph", "panfs", "wekafs", "afs", "9p", "fuse")
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 _OWN_MAPPING_BYTES = 4 << 20
 """Smaller blocks of memory are used again, which is faster. From this size, NumPy asks for huge pages."""
@@ -120,13 +121,21 @@ def return_large_blocks_at_once() -> None:
 
 def is_in_memory(folder: Path) -> bool:
     """Whether the files of a folder occupy memory, as in a tmpfs."""
+    return _file_system(folder) in ("tmpfs", "ramfs", "devtmpfs")
+
+
+def is_on_network(folder: Path) -> bool:
+    """Whether the files of a folder are probably on another machine. It is only known on Linux."""
+    return _file_system(folder).startswith(_NETWORK_SYSTEMS)
+
+
+def _file_system(folder: Path) -> str:
+    """Return the type of the file system of a folder. Empty: it is unknown."""
     if sys.platform != "linux":
-        return False
+        return ""
     device = folder.stat().st_dev
-    return any(
-        system[0] in ("tmpfs", "ramfs", "devtmpfs") and mount[2] == f"{os.major(device)}:{os.minor(device)}"
-        for mount, system in _mounts(Path("/"))
-    )
+    number = f"{os.major(device)}:{os.minor(device)}"
+    return next((system[0] for mount, system in _mounts(Path("/")) if mount[2] == number), "")
 
 
 def _control_groups(root: Path, controller: str) -> Iterator[Path]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any
 
 import distributed
@@ -23,42 +22,16 @@ from mpreg_lab.errors import (
     RunCancelledError,
     StepTimeoutError,
 )
-from mpreg_lab.protocol import shared_memory
+from tests.cluster.dask_clusters import LARGE, crash, dask_cluster, stored, tasks
 from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
 
 pytestmark = pytest.mark.dask
-
-LARGE = 200_000
-
-
-@contextmanager
-def dask_cluster(workers: int, **options: Any) -> Iterator[Any]:
-    """Start workers with one thread each. They are in this process, but all values reach them as bytes."""
-    options = {"protocol": "tcp://", "host": "127.0.0.1", "silence_logs": 50, "dashboard_address": None} | options
-    options["scheduler_kwargs"] = {"dashboard": False, "dashboard_address": "127.0.0.1:0"}
-    with distributed.LocalCluster(n_workers=workers, threads_per_worker=1, processes=False, **options) as dask:
-        yield dask
 
 
 @pytest.fixture(scope="module")
 def dask() -> Iterator[Any]:
     with dask_cluster(2) as dask:
         yield dask
-
-
-def crash(dask: Any, name: str) -> None:
-    """End a worker without moving its results."""
-    worker = next(worker for worker in dask.workers.values() if str(worker.name) == name)
-    asyncio.run_coroutine_threadsafe(worker.close(executor_wait=False), dask.loop.asyncio_loop).result()
-
-
-def tasks(dask: Any) -> list[Any]:
-    """Return the keys of all tasks and values. Earlier versions of Dask also list a key for each session."""
-    return [key for key in dict(dask.scheduler.tasks) if key[0] != "session"]
-
-
-def stored(dask: Any) -> list[Any]:
-    return [key for key, task in dict(dask.scheduler.tasks).items() if task.who_has]
 
 
 def large(ledger: Ledger):
@@ -96,62 +69,6 @@ def test_two_programs_have_their_own_functions_and_results(dask):
         first.stop()
         assert second.call("load")[0] == 2
     until(lambda: not tasks(dask))
-
-
-def test_results_stay_on_the_workers_until_their_run_is_dropped(dask):
-    with DaskCluster(dask) as cluster:
-        cluster.register(np.ones, name="ones")
-        cluster.register(np.sum, name="total")
-        run = cluster.run(Workflow([Step("a", "ones", (LARGE,)), Step("b", "total", (Ref("a"),))]))
-        assert run["b"] == LARGE
-        assert [key[0].split("-")[0] for key in stored(dask) if len(key) == 4] == ["result"]
-        assert run["a"].shape == (LARGE,)
-
-        future = cluster.submit(np.ones, LARGE)
-        assert cluster.submit(np.sum, future).result() == LARGE
-        del future
-        until(lambda: len(stored(dask)) == 1)
-
-
-def test_a_shared_argument_moves_once_to_each_worker(dask):
-    table = np.arange(LARGE)
-    before = sum(worker.transfer_outgoing_bytes_total for worker in dask.workers.values())
-    with DaskCluster(dask) as cluster:
-        assert list(cluster.map(np.take, [table] * 40, range(40))) == [*range(40)]
-        until(lambda: not tasks(dask))
-    sent = [event for event in dask.scheduler.get_events("all") if event[1].get("action") == "scatter"]
-    assert len([event for event in sent if event[1]["client"] == sent[-1][1]["client"]]) == 1
-    assert sum(worker.transfer_outgoing_bytes_total for worker in dask.workers.values()) - before < 1.1 * table.nbytes
-
-
-def test_an_array_of_separate_calls_is_stored_once_for_each_content(dask):
-    table = np.zeros(LARGE)
-    with DaskCluster(dask) as cluster:
-        futures = []
-        for _ in range(2):
-            table += 1
-            futures += [cluster.submit(lambda rows, i, other: rows[i] + len(other), table, i, []) for i in range(6)]
-        assert [future.result() for future in futures] == [1] * 6 + [2] * 6
-        client = cluster._launcher.connection.client.id
-    assert len([event for _, event in dask.scheduler.get_events(client) if event["action"] == "scatter"]) == 2
-
-
-def test_steps_map_a_large_input_that_is_used_again_and_may_still_modify_it(dask):
-    def change(table):
-        table[0] += 1
-        return table[0], table[-1]
-
-    with DaskCluster(dask) as cluster:
-        name = next(iter(cluster.nodes))
-        cluster.register(lambda: np.ones(20_000_000, np.uint8), name="load")
-        cluster.register(change)
-        steps = [Step(step, "change", (Ref("table"),), node=name) for step in "abcd"]
-        cluster.register(lambda *_: shared_memory.held_bytes(), name="held")
-        last = Step("held", "held", tuple(map(Ref, ("table", *"abcd"))), node=name)
-        run = cluster.run(Workflow([Step("table", "load", node=name), *steps, last]))
-        assert [run[step] for step in "abcd"] == [(2, 1)] * 4
-        assert run["held"] >= 20_000_000 * shared_memory.available()
-        assert (run["table"] == 1).all()
 
 
 def test_the_status_has_the_processor_memory_and_spilled_data_of_workers(dask):

@@ -7,5 +7,7 @@
     cluster view <- watch.py <-usage--------  agent.Relay
     FunctionRegistry -> launcher.py -orders------------------------->  agent.call -> worker.py
 
+On a worker, `mapped.py` and `items.py` provide the large inputs of steps. `partners.py` keeps them from moving.
+
 Importing the modules of this package imports `distributed`.
 """

@@ -16,18 +16,23 @@ import sys
 import sysconfig
 import tempfile
 import zipfile
+from collections.abc import Callable
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Any
 
 import distributed
+from distributed.protocol.serialize import dask_deserialize, dask_serialize, to_serialize
 
 NAME = __name__
 """Differs between versions of this module, which can share a cluster."""
-OPEN, CLAIM, USAGE, REPORT, TELL, DROP, RECALL, SPILL = (
-    f"{NAME}_{verb}" for verb in ("open", "claim", "usage", "report", "tell", "drop", "recall", "spill")
+OPEN, CLAIM, USAGE, REPORT, TELL, DROP, RECALL, SPILL, ITEMS, GO_ON = (
+    f"{NAME}_{verb}"
+    for verb in ("open", "claim", "usage", "report", "tell", "drop", "recall", "spill", "items", "go_on")
 )
 PACKAGE = "mpreg_lab"
+DISK_BYTES = f"{PACKAGE}_disk_bytes"
+"""The metric of a worker for the values that it has written to disk without Dask."""
 LIBRARIES = ("msgspec", "xxhash")
 """The libraries that a worker needs besides those of Dask."""
 READY_S = 5.0
@@ -43,7 +48,7 @@ class Relay(distributed.SchedulerPlugin):
         self._scheduler = scheduler
         self._clients: dict[str, str] = {}
         scheduler.handlers.update({OPEN: self._open, CLAIM: self._claim, USAGE: self._usage})
-        told = {REPORT: self._report, DROP: self._drop, RECALL: self._recall, SPILL: self._spill}
+        told = {REPORT: self._report, DROP: self._drop, RECALL: self._recall, SPILL: self._spill, GO_ON: self._go_on}
         scheduler.stream_handlers.update(told)
 
     def add_worker(self, scheduler: Any, worker: str) -> None:
@@ -73,11 +78,12 @@ class Relay(distributed.SchedulerPlugin):
 
     def _usage(self) -> dict[str, tuple[float, int, int, int, int]]:
         """Return what each worker has reported with its last heartbeat. See `members.Usage`."""
-        return {
-            address: (each.metrics.get("cpu", 0.0), used.process, each.memory_limit or 0, used.managed, used.spilled)
-            for address, each in self._scheduler.workers.items()
-            for used in [each.memory]
-        }
+        found = {}
+        for address, each in self._scheduler.workers.items():
+            used, mapped = each.memory, each.metrics.get(DISK_BYTES, 0)
+            results = max(0, used.managed - mapped), used.spilled + mapped
+            found[address] = each.metrics.get("cpu", 0.0), used.process, each.memory_limit or 0, *results
+        return found
 
     def _claim(self, key: Any, worker: str) -> list[int] | bool:
         """Return the cancelled calls of a task that may start, False if it must not, True if it must run elsewhere."""
@@ -114,6 +120,10 @@ class Relay(distributed.SchedulerPlugin):
             for worker in () if task is None else task.who_has or ():
                 self._tell(worker.address, key[1], "spill", key)
 
+    def _go_on(self, client: str, session: str, tasks: Any) -> None:
+        for worker, number in tasks:
+            self._tell(worker, session, "go_on", number)
+
     def _report(self, worker: str, session: str, event: Any, stored: Any) -> None:
         if worker not in self._scheduler.workers:
             return
@@ -145,6 +155,17 @@ def _described(worker: Any) -> tuple[str, str, int, list[str]]:
     return worker.address, str(worker.name), worker.nthreads, sorted(held)
 
 
+class OnDisk:
+    """A value of a worker that is in a file. Dask counts it as small. Other processes receive the list of its parts."""
+
+    def __init__(self, read: Callable[[], list[bytes | memoryview]], size_bytes: int) -> None:
+        self.read, self.size_bytes = read, size_bytes
+
+
+dask_serialize.register(OnDisk, lambda value: ({}, value.read()))  # type: ignore[no-untyped-call]  # it has no hints
+dask_deserialize.register(OnDisk, lambda _, parts: [memoryview(part) for part in parts])  # type: ignore[no-untyped-call]
+
+
 class Sessions(distributed.WorkerPlugin):
     """The sessions of a worker. As a plugin, it also brings this module to workers before their first task."""
 
@@ -158,7 +179,17 @@ class Sessions(distributed.WorkerPlugin):
             if opening is not None and opening is not _CLOSED:
                 opening.add_done_callback(lambda _: opening.result() and getattr(opening.result(), verb)(*args))
 
-        worker.stream_handlers[TELL] = tell
+        async def items(session: str, run: str, wanted: Any) -> Any:
+            """See `items.fetch_items`. A worker that cannot run steps may still have lists, and sends all of them."""
+            if any(key not in worker.data for key, _ in wanted):
+                return None
+            values = [worker.data[key] for key, _ in wanted]
+            opening = _sessions_of(worker).get(session, _CLOSED)
+            if opening.done() and opening.result() is not None:
+                values = await asyncio.to_thread(opening.result().items, run, wanted, values)
+            return [*map(to_serialize, values)]
+
+        worker.stream_handlers[TELL], worker.handlers[ITEMS] = tell, items
 
     def teardown(self, worker: Any) -> None:
         for session in list(_sessions_of(worker)):

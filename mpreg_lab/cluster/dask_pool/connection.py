@@ -178,7 +178,7 @@ class Connection:
                 return (await self.client.scatter({key: value}, workers=[*self.takers], timeout=1))[key]
         # Without workers, only a task can hold a value. The scheduler then keeps a copy.
         with _any_size():
-            return self.client.submit(tuple, [*map(bytes, value)], key=key, pure=False)
+            return self.client.submit(list, [*map(bytes, value)], key=key, pure=False)
 
     async def usage(self) -> dict[str, Any]:
         """Return the fields of `members.Usage` for each worker, by address. Raises OSError without a scheduler."""

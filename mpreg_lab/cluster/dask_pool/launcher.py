@@ -253,6 +253,9 @@ class DaskLauncher(Launcher):
     def _on_blocked(self, _: Connection, address: str, number: int) -> None:
         self._pool.blocked(number, address)
 
+    def _on_waits(self, _: Connection, address: str, number: int) -> None:
+        self._pool.go_on(number, address)
+
     def _on_recalled(self, _: Connection, number: int) -> None:
         self._pool.recalled(number)
 

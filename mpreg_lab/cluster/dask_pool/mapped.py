@@ -1,64 +1,154 @@
-"""Moves large inputs that a worker uses again to shared memory. Each step then maps them, instead of copying them."""
+"""Moves the large inputs of steps to files. Each step then maps them, copy-on-write, instead of copying them.
+
+A result that stays readable goes to disk after its last use anyway. Workers without a local disk use shared memory,
+from the second use on.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import Any
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.disk import Disk
 from mpreg_lab.protocol import shared_memory
 from mpreg_lab.protocol.mappings import place_of
 from mpreg_lab.protocol.moved_values import MovedValue, NoRoomError
+from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.system.machine import is_on_network
+from mpreg_lab.types import RunId, StepName
 
-from .wire import Stored
+from .connection import agent
+from .wire import Stored, payload_of, stored
+
+if TYPE_CHECKING:
+    from .agent import OnDisk
+else:
+    OnDisk = agent.OnDisk
+
+__all__ = ["ChainValues", "Held", "MappedInputs", "OnDisk"]
+
+Held = Stored | OnDisk
+"""A value in the data of a worker."""
 
 
 class MappedInputs:
-    """Replaces values of a worker by equal ones in shared memory. Dask still sends, spills and releases them."""
+    """Replaces values of a worker by equal ones in files. Dask still sends, spills and releases them."""
+
+    @classmethod
+    def of_worker(cls, worker: Any) -> MappedInputs:
+        """Return the one that all sessions of a worker share. Must be called on the worker's loop."""
+        if __name__ not in vars(worker):
+            vars(worker)[__name__] = cls(worker)
+        found: MappedInputs = vars(worker)[__name__]
+        return found
 
     def __init__(self, worker: Any) -> None:
         self._worker = worker
         self._used: deque[Any] = deque(maxlen=64)
         self._moving = runtime.Lock()
+        self._disk: Disk | None = None
+        # Without `fast`, Dask must not spill. With `max_spill`, it must know all that is written.
+        may_spill = hasattr(worker.data, "fast") and not worker.memory_manager.max_spill
+        if may_spill and not is_on_network(Path(worker.local_directory)):
+            disk = self._disk = Disk(worker.local_directory)
+            worker.metrics = {**worker.metrics, agent.DISK_BYTES: lambda _: disk.size_bytes}
 
-    def of(self, task: Any, value: Stored, *, is_buffer: bool) -> Stored:
-        """Return an input of a task, perhaps in shared memory. Must be called on the thread of the task.
+    def read(self, run: RunId, key: Any, value: Held, *, is_buffer: bool = False) -> Stored:
+        """Return a value of the worker for a step, if possible in a file. Must not be called on the worker's loop.
 
         Args:
-            task: Its key.
+            key: Its key. None: Dask does not have it.
             is_buffer: Whether the value is a single part of some arguments, and has no head of its own.
         """
-        largest = max(value, key=len)
-        buffer_bytes = sum(map(len, value if is_buffer else value[1:]))
-        if buffer_bytes < max(shared_memory.SHARED_BYTES, len(largest)) or place_of(largest) is not None:
+        if isinstance(value, OnDisk):
+            return value.read()
+        if not _is_worth_moving(value, is_buffer=is_buffer):
             return value
         with self._moving:
-            key = self._on_loop(self._key_of(task, value))
-            if key is None:  # It was spilled, or another task has just moved it.
+            if not _is_worth_moving(value, is_buffer=is_buffer):  # Another step has just moved it.
                 return value
-            if key not in self._used:  # Moving takes as long as two copies.
+            # In place, because Dask refers to the inputs of a task until its end.
+            if (on_disk := self._to_disk(run, value)) is not None:
+                value[:] = on_disk.read()
+                asyncio.run_coroutine_threadsafe(self._replace(key, on_disk), self._worker.loop.asyncio_loop).result()
+            elif key in self._used:
+                with suppress(NoRoomError, MemoryError):
+                    value[:] = _parts_of(MovedValue(value[:1], value[1:], None, shared_memory.written))
+            elif key is not None:  # Moving there takes as long as two copies.
                 self._used.append(key)
-                return value
-            try:
-                head, buffers = MovedValue(value[:1], value[1:], None, shared_memory.written).read()
-            except (NoRoomError, MemoryError):
-                return value
-            moved = (head, *buffers)
-            self._on_loop(self._replace(key, moved))
-            return moved
+        return value
 
-    def _on_loop(self, work: Any) -> Any:
-        return asyncio.run_coroutine_threadsafe(work, self._worker.loop.asyncio_loop).result()
+    def keys_of(self, task: Any, inputs: list[Held]) -> list[Any]:
+        """Return the keys of those inputs of a task that may move. Must be called on the thread of the task."""
+        if not any(type(each) is list and _is_worth_moving(each, is_buffer=len(each) == 1) for each in inputs):
+            return [None] * len(inputs)
+
+        async def find() -> list[Any]:
+            needs = getattr(self._worker.state.tasks.get(task), "dependencies", ())
+            keys = {id(self._in_memory.get(need.key)): need.key for need in needs}
+            return [keys.get(id(each)) for each in inputs]
+
+        return asyncio.run_coroutine_threadsafe(find(), self._worker.loop.asyncio_loop).result()
+
+    def written(self, run: RunId, result: Payload) -> OnDisk | None:
+        """Write a packed result to disk. None: it is too small for that, or there is no room."""
+        if result.packed_bytes < shared_memory.SHARED_BYTES or not _is_worth_moving(value := stored(result)):
+            return None
+        with self._moving:
+            return self._to_disk(run, value)
+
+    def _to_disk(self, run: RunId, value: Stored) -> OnDisk | None:
+        if self._disk is not None:
+            with suppress(NoRoomError):
+                moved = MovedValue(value[:1], value[1:], None, partial(self._disk.write, run))
+                return OnDisk(partial(_parts_of, moved), moved.size_bytes)
+        return None
 
     @property
     def _in_memory(self) -> Any:
         return getattr(self._worker.data, "fast", self._worker.data)
 
-    async def _key_of(self, task: Any, value: Stored) -> Any:
-        needs = getattr(self._worker.state.tasks.get(task), "dependencies", ())
-        return next((need.key for need in needs if self._in_memory.get(need.key) is value), None)
-
-    async def _replace(self, key: Any, moved: Stored) -> None:
+    async def _replace(self, key: Any, value: OnDisk) -> None:
         if key in self._in_memory:
-            self._worker.data[key] = moved
+            self._worker.data[key] = value
+
+
+class ChainValues(dict[StepName, Payload]):
+    """The values of a chain. A large result moves to disk before the next step of the chain uses it.
+
+    Args:
+        last: The last step of the chain.
+    """
+
+    def __init__(self, values: dict[StepName, Payload], run: RunId, last: StepName, mapped: MappedInputs) -> None:
+        super().__init__(values)
+        self._run, self._last, self._mapped = run, last, mapped
+        self._on_disk: dict[StepName, OnDisk] = {}
+
+    def __setitem__(self, step: StepName, result: Payload) -> None:
+        if step != self._last and (on_disk := self._mapped.written(self._run, result)) is not None:
+            self._on_disk[step], result = on_disk, payload_of(on_disk.read())
+        super().__setitem__(step, result)
+
+    def for_dask(self, step: StepName) -> Held | None:
+        """Return a result as Dask keeps it, once. None: it was discarded."""
+        on_disk, result = self._on_disk.pop(step, None), self.get(step)
+        return None if result is None else on_disk or stored(result)
+
+
+def _parts_of(moved: MovedValue) -> Stored:
+    head, buffers = moved.read()
+    return [head, *buffers]
+
+
+def _is_worth_moving(value: Stored, *, is_buffer: bool = False) -> bool:
+    """Whether a value is large, mainly consists of buffers, and is not in a file yet."""
+    parts = value[:]  # Another thread may replace them.
+    largest = max(parts, key=len)
+    buffer_bytes = sum(map(len, parts if is_buffer else parts[1:]))
+    return buffer_bytes >= max(shared_memory.SHARED_BYTES, len(largest)) and place_of(largest) is None

@@ -10,11 +10,11 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import math
+import re
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
-from itertools import count
+from itertools import count, islice
 from typing import Any, Protocol
 from weakref import WeakSet
 
@@ -48,17 +48,19 @@ from mpreg_lab.protocol.messages import (
     Chain,
     Member,
     Outcome,
-    RemoteResult,
 )
 from mpreg_lab.protocol.payload import CannotTravelError, Payload
+from mpreg_lab.protocol.shared_memory import SHARED_BYTES
 from mpreg_lab.types import POOL, FunctionName, NodeName, RunId, StepName
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.scheduler import lost_in_progress
 
 from .connection import Connection, agent, done
 from .members import BUILTIN_INFOS, WorkerHandle
+from .partners import Partners
 from .repeated import keep_a_while
-from .wire import Frame, payload_of, stored
+from .tasks import Task, Value
+from .wire import Frame, payload_of, place_for, stored
 
 _BATCH = 500
 """The largest number of tasks in one graph. The loop is blocked while it is built."""
@@ -66,11 +68,14 @@ _REPEATED_BYTES = 2048
 """A value of several tasks is part of each of them up to this size."""
 _IDLE_BYTES = 16 << 20
 """Results of this total size stay in the memory of the workers although no step waits for them."""
+_PARTNER_BYTES = 4 << 20
+"""Moving a result of this size takes longer than recalling a task."""
 _SHARE = 2.0**-20
 """The amount of a resource that a task takes. Steps need resources, but do not consume them."""
 _MOST_ERRORS = 10
 """A chain fails if Dask has reported this many errors before its start."""
 _AGAIN_S = 0.02
+_WORD = re.compile(r"[^\W\d_]+(?:_[^\W\d_]+)*")
 _RETURN_S = 30.0
 """How long a step for a named worker waits until a worker of that name joins again."""
 
@@ -90,90 +95,26 @@ class Members(Protocol):
     async def compare_libraries_of(self, values: Iterable[Any]) -> None: ...
 
 
-@dataclass(eq=False)
-class _Value:
-    """A result or a shared argument. Dask releases it when neither its run nor a task refers to this object.
-
-    Attributes:
-        payload: The value, if this process has it.
-        future: The value, if Dask has it.
-        size_bytes: The size of a result that only Dask has.
-        uses: The number of chains that have needed it.
-        as_code: The number of modules that were sent as code when it was packed.
-    """
-
-    run: RunId
-    step: StepName
-    payload: Payload | None = None
-    future: Any = None
-    size_bytes: int = 0
-    uses: int = 0
-    as_code: int = field(default_factory=lambda: len(unimportable))
-
-    @property
-    def is_stored(self) -> bool:
-        return self.future is not None and self.future.status not in ("cancelled", "error")
-
-
-@dataclass(eq=False, slots=True)
-class _Task:
-    """A chain, from its arrival until its last outcome.
-
-    Attributes:
-        calls: Those that have not ended or been cancelled.
-        number: That of the message in which it has arrived.
-        marked, parts: See `RepeatedParts.take_from`.
-        key: That of its present task in Dask. Empty: it has none.
-        addresses: The workers that this task is restricted to. Empty: any.
-        avoids: Whether it is restricted only because other workers could not run it.
-        resources: Those that it needs.
-        blocked_on: The addresses of the workers on which it has waited for another program.
-        worker: The worker that has claimed it.
-        queued_s: The time from its arrival to its claim.
-    """
-
-    run: RunId
-    report: Report
-    chain: Chain
-    calls: deque[Call]
-    inputs: dict[StepName, _Value]
-    settings: str
-    arrived_s: float
-    as_code: int
-    number: int
-    marked: dict[int, Call] = field(default_factory=dict)
-    parts: dict[int, list[Any]] = field(default_factory=dict)
-    avoids: bool = False
-    resources: frozenset[str] = frozenset()
-    blocked_on: frozenset[str] = frozenset()
-    key: tuple[Any, ...] = ()
-    addresses: tuple[str, ...] = ()
-    frame: Frame = b""
-    future: Any = None
-    watcher: asyncio.Future[None] | None = None
-    worker: WorkerHandle | None = None
-    queued_s: float = 0.0
-    errors: int = 0
-    alone_since_s: float | None = None
-
-
 class DaskPool:
     """The calls and results that an entry node has on Dask. Must be used on its loop. Implements Workers."""
 
     def __init__(self, node: Node, members: Members) -> None:
         self._node, self._members = node, members
-        self._values: dict[RunId, dict[StepName, _Value]] = {}
-        self._results = WeakSet[_Value]()
+        self._values: dict[RunId, dict[StepName, Value]] = {}
+        self._results = WeakSet[Value]()
         """The results that only Dask has."""
-        self._by_call: dict[tuple[RunId, int], _Task] = {}
-        self._submitted: dict[int, _Task] = {}
-        self._unsent: deque[_Task] = deque()
-        self._held: list[_Task] = []
+        self._by_call: dict[tuple[RunId, int], Task] = {}
+        self._submitted: dict[int, Task] = {}
+        self._unsent: deque[Task] = deque()
+        self._held: list[Task] = []
         """Those that only workers with a backlog can run."""
         self._handed_back: dict[RunId, set[tuple[int, int, NodeName, bool]]] = {}
         self._idle: deque[tuple[Any, int]] = deque()
         """The keys and sizes of the idle results that have not been moved to disk, the oldest first."""
         self._idle_bytes = 0
+        self._partners = Partners(self._partners_of)
+        self._awaited: list[tuple[str, int]] = []
+        """The workers and numbers of tasks that wait until the steps that use their results have been submitted."""
         self._is_sending = False
         self._numbers = count()
         self._connection: Connection | None = None
@@ -192,7 +133,7 @@ class DaskPool:
         values = self._values.setdefault(run, {}) if message.chains else self._values.get(run, {})
         for name, payload in message.values.items():
             if name not in values or values[name].payload is not payload:
-                values[name] = _Value(run, name, payload)
+                values[name] = Value(run, name, payload)
         for name, place in message.held.items():
             if (found := self._values.get(place.run, {}).get(place.step)) is not None:
                 values[name] = found
@@ -200,10 +141,10 @@ class DaskPool:
             values.pop(name, None)
         self._put_aside([values[name] for name in message.idle if name in values])
         for chain in message.chains:
-            inputs = {name: values.get(name) or _Value(run, name) for name in chain.inputs}
+            inputs = {name: values.get(name) or Value(run, name) for name in chain.inputs}
             for value in inputs.values():
                 value.uses += 1
-            task = _Task(
+            task = Task(
                 run,
                 report,
                 chain,
@@ -267,7 +208,7 @@ class DaskPool:
         self._values.pop(run, None)
         self._handed_back.pop(run, None)
 
-    def _put_aside(self, values: Iterable[_Value]) -> None:
+    def _put_aside(self, values: Iterable[Value]) -> None:
         """Move results that no step waits for to disk, except the newest. Dask would wait until its memory is full."""
         for value in values:
             if value.payload is not None:
@@ -285,8 +226,11 @@ class DaskPool:
 
     # --- submitting ---
 
-    def _enqueue(self, task: _Task) -> None:
+    def _enqueue(self, task: Task) -> None:
         self._unsent.append(task)
+        self._send_soon()
+
+    def _send_soon(self) -> None:
         if not self._is_sending:
             self._is_sending = True
             self._node.background.spawn(self._send_all())
@@ -305,22 +249,26 @@ class DaskPool:
                 await asyncio.sleep(0)
         finally:
             self._is_sending = False
+            awaited, self._awaited = self._awaited, []
+            if awaited and self._connection is not None:
+                self._connection.tell(agent.GO_ON, session=self._connection.session, tasks=awaited)
 
-    async def _send(self, tasks: Sequence[_Task]) -> None:
+    async def _send(self, tasks: Sequence[Task]) -> None:
         connection = self._connection = await self._members.connected()
         if not connection.wire.by_reference:
             for task in tasks:
                 await self._prepare(connection, task)
-        graphs: dict[tuple[Any, ...], list[tuple[_Task, list[Any]]]] = {}
+        graphs: dict[tuple[Any, ...], list[tuple[Task, list[Any]]]] = {}
         for task in tasks:
             if not task.calls or not self._has_inputs(task) or (where := self._where(task)) is None:
                 continue
             futures = {name: value.future for name, value in task.inputs.items() if value.is_stored}
             values = {n: v.payload for n, v in task.inputs.items() if n not in futures and v.payload is not None}
-            held = dict.fromkeys(futures, RemoteResult(POOL, RunId(""), StepName("")))
+            items = {n: at for n, at in task.chain.items.items() if n in futures and task.inputs[n].payload is None}
+            held = {name: place_for(futures.pop(name).key if name in items else ()) for name in tuple(futures)}
             chains = (Chain(tuple([task.marked.get(call.key, call) for call in task.calls])),)
             parts = [part for call in task.calls for part in task.parts.get(call.key, ())]
-            calls = Calls(task.run, chains, values, held, number=task.as_code, settings=task.settings)
+            calls = Calls(task.run, chains, values, held, items, number=task.as_code, settings=task.settings)
             try:
                 task.frame = connection.wire.dump(calls)
             except UnserialisableResultError as error:
@@ -329,22 +277,25 @@ class DaskPool:
                 continue
             # Steps that use large results come first, so that these results can leave the memory.
             priority = any(value.payload is None for value in task.inputs.values())
-            graphs.setdefault((*where, priority), []).append((task, [*futures.values(), *parts]))
-        for (resources, workers, priority), graph in graphs.items():
+            # Dask would take the resources as a mere preference too.
+            near = task.near if not any(where) and task.near in connection.takers else ""
+            graphs.setdefault((*where, near, priority or bool(near)), []).append((task, [*futures.values(), *parts]))
+        for (resources, workers, near, priority), graph in graphs.items():
             keys = [(_group(task), connection.session, next(self._numbers)) for task, _ in graph]
             submitted = connection.submit(
                 [task.frame for task, _ in graph],
                 [inputs for _, inputs in graph],
                 key=keys,
                 resources=dict.fromkeys(resources, _SHARE) or None,
-                workers=list(workers) or None,
+                workers=[near] if near else list(workers) or None,
+                allow_other_workers=bool(near),
                 priority=int(priority),
             )
             for (task, _), key, future in zip(graph, keys, submitted, strict=True):
                 task.key, task.future, task.addresses, self._submitted[key[2]] = key, future, workers, task
                 task.watcher = self._node.background.spawn(self._watch(key[2], future))
 
-    async def _prepare(self, connection: Connection, task: _Task) -> None:
+    async def _prepare(self, connection: Connection, task: Task) -> None:
         """Give Dask the large values that a chain needs from this process."""
         if task.as_code != len(unimportable):  # A worker has joined that lacks a module of the user.
             task.as_code = len(unimportable)
@@ -362,9 +313,16 @@ class DaskPool:
             with suppress(CannotTravelError):  # The frame reports it.
                 limit_bytes = _REPEATED_BYTES if value.uses > 1 else INLINE_BYTES
                 if not value.is_stored and value.payload.size_bytes > limit_bytes:
+                    await self._make_room_for(value.payload, task.run)
                     value.future = await connection.store(stored(value.payload))
 
-    def _has_inputs(self, task: _Task) -> bool:
+    async def _make_room_for(self, payload: Payload, run: RunId) -> None:
+        """Let a large value leave this process's memory before it is sent. It is only kept in case Dask loses it."""
+        if payload.size_bytes >= SHARED_BYTES:
+            self._node.memory.idle(payload, run)
+            await self._node.memory.wait_async(lambda: False)
+
+    def _has_inputs(self, task: Task) -> bool:
         """Return whether the results that a chain needs still exist. If not, the entry node decides what happens."""
         lost = next((value for value in task.inputs.values() if value.payload is None and not value.is_stored), None)
         if lost is not None:
@@ -378,7 +336,7 @@ class DaskPool:
             self._fail(task, error)
         return lost is None
 
-    def _where(self, task: _Task) -> tuple[frozenset[str], tuple[str, ...]] | None:
+    def _where(self, task: Task) -> tuple[frozenset[str], tuple[str, ...]] | None:
         """Return the resources of a chain and the addresses of its workers, if it is restricted to some.
 
         Returns:
@@ -430,7 +388,7 @@ class DaskPool:
             self._fail(task, error)
         return None
 
-    def _hand_back(self, task: _Task, *, is_absent: bool) -> bool:
+    def _hand_back(self, task: Task, *, is_absent: bool) -> bool:
         """Let the entry node place a step again whose worker cannot run it. Return False if it has done so before.
 
         For a limit per node, it chooses another worker. A worker that the user has named is chosen again.
@@ -475,8 +433,34 @@ class DaskPool:
             task.worker, task.queued_s = worker, runtime.monotonic() - task.arrived_s
             worker.running += 1
             self._members.on_load()
+            self._let_follow(task, address)
             call = task.calls[0]
             self._report(task, [CallStarted(call.key, call.attempt, task.queued_s, worker.spec.name)])
+
+    def _let_follow(self, task: Task, address: str = "") -> None:
+        if self._partners:
+            has_backlog = len(self._submitted) > 2 * self._slots
+            for follower in self._partners.release(task, address if has_backlog else ""):
+                self._enqueue(follower)
+
+    def _find_partners(self, connection: Connection, task: Task) -> None:
+        """Handle a large result. Tasks like this one probably have large results too."""
+        # Dask has given the first of the waiting tasks to workers.
+        backlog = islice(self._submitted.values(), 2 * self._slots, None)
+        for follower in self._partners.find(task.key[0], backlog):
+            connection.tell(agent.RECALL, key=follower.key)
+
+    def _partners_of(self, task: Task) -> list[Task | None]:
+        return [self._by_call.get((task.run, key)) for key in self._node.runs.partners(task.run, task.calls[-1].key)]
+
+    @property
+    def _slots(self) -> int:
+        return sum(worker.spec.slots for worker in self._members.all_workers.values())
+
+    def go_on(self, number: int, address: str) -> None:
+        """Let a task end when the steps that have become ready are submitted. See `WorkerSession._await_users`."""
+        self._awaited.append((address, number))
+        self._send_soon()
 
     def take_outcomes(self, connection: Connection, number: int, frame: Frame, keys: Iterable[Any]) -> None:
         """Handle a report of a task, with the keys of the results that it has stored."""
@@ -498,11 +482,13 @@ class DaskPool:
                 if isinstance(outcome, CallFailed):
                     is_over = True
                 elif outcome.value is not None:
-                    values[call.step] = _Value(task.run, call.step, outcome.value)
+                    values[call.step] = Value(task.run, call.step, outcome.value)
                 elif call.step in futures:
                     size_bytes = 0 if outcome.usage is None else outcome.usage.out_bytes or 0
-                    values[call.step] = _Value(task.run, call.step, None, futures[call.step], size_bytes)
+                    values[call.step] = Value(task.run, call.step, None, futures[call.step], size_bytes)
                     self._results.add(values[call.step])
+                    if size_bytes >= _PARTNER_BYTES and not task.calls:
+                        self._find_partners(connection, task)
             elif isinstance(outcome, CallStarted) and task.calls[0] is task.chain.calls[0]:
                 continue  # Its claim was reported.
             current.append(outcome)
@@ -550,7 +536,8 @@ class DaskPool:
         """Submit a task again that the scheduler has withdrawn before its start."""
         if (task := self._submitted.get(number)) is not None:
             self._withdraw(task)
-            self._enqueue(task)
+            if not self._partners.keeps(task):
+                self._enqueue(task)
 
     def connection_lost(self, reason: str) -> None:
         """Fail all calls that Dask has. Their claims may have been made without a report."""
@@ -566,13 +553,13 @@ class DaskPool:
 
     # --- ends ---
 
-    def _lose(self, task: _Task, reason: str) -> None:
+    def _lose(self, task: Task, reason: str) -> None:
         if task.calls:
             call, name = task.calls[0], POOL if task.worker is None else task.worker.spec.name
             ran_s = runtime.monotonic() - task.arrived_s - task.queued_s if call is task.chain.calls[0] else 0.0
             self._fail(task, lost_in_progress(name, call.step, call.attempt, reason), ran_s if task.worker else 0.0)
 
-    def _fail(self, task: _Task, error: MpregError, ran_s: float | None = None) -> None:
+    def _fail(self, task: Task, error: MpregError, ran_s: float | None = None) -> None:
         """Fail the next call of a chain. Without `ran_s`, it has not started, and may be sent again."""
         if task.calls:
             call, waited_s = task.calls[0], runtime.monotonic() - task.arrived_s - (ran_s or 0.0)
@@ -580,10 +567,11 @@ class DaskPool:
             failed = CallFailed(call.key, call.attempt, max(0.0, waited_s), ran_s, 0.0, Payload(error), failure(error))
             self._report(task, [failed])
 
-    def _end(self, task: _Task) -> None:
+    def _end(self, task: Task) -> None:
         while task.calls:
             self._forget_call(task, task.calls.pop())
         self._withdraw(task)
+        self._let_follow(task)
         if task.parts:
             keep_a_while(task.parts)
         task.inputs, task.marked, task.parts = {}, {}, {}
@@ -592,7 +580,7 @@ class DaskPool:
             task.worker = None
             self._members.on_load()
 
-    def _withdraw(self, task: _Task) -> None:
+    def _withdraw(self, task: Task) -> None:
         """Release the task that Dask has for a chain."""
         if task.key:
             del self._submitted[task.key[2]]
@@ -603,22 +591,24 @@ class DaskPool:
             self._connection.wire.release(task.frame)
         task.key, task.frame, task.future, task.watcher = (), b"", None, None
 
-    def _forget_call(self, task: _Task, call: Call) -> None:
+    def _forget_call(self, task: Task, call: Call) -> None:
         if self._by_call.get((task.run, call.key)) is task:
             del self._by_call[task.run, call.key]
 
-    def _report(self, task: _Task, outcomes: Collection[Outcome]) -> None:
+    def _report(self, task: Task, outcomes: Collection[Outcome]) -> None:
         if outcomes:
             task.report(list(outcomes))
 
 
-def _group(task: _Task) -> str:
+def _group(task: Task) -> str:
     """Return the first part of a key. Dask measures durations by its name, and queues large groups without inputs."""
-    function = task.calls[0].function
-    return f"{'call' if function in INTERNAL else function}-{hash(task.run) & 0xFFFFFFFF:08x}"
+    call = task.calls[0]
+    # The steps of a function that is sent with them are named after it, or after their fan-out.
+    name = _WORD.match(call.step) if call.function in INTERNAL else None
+    return f"{name[0] if name else call.function}-{hash(task.run) & 0xFFFFFFFF:08x}"
 
 
-def _arguments_of(task: _Task) -> list[Any]:
+def _arguments_of(task: Task) -> list[Any]:
     """Return the arguments of a chain that exist as objects in this process."""
     found = [value.payload.value() for value in task.inputs.values() if value.payload and value.payload.is_loaded]
     for args, kwargs in [call.arguments.value() for call in task.calls if call.arguments.is_loaded]:
@@ -630,6 +620,6 @@ def _packed_again(payload: Payload) -> Payload:
     return Payload(payload.value()) if payload.is_loaded else payload
 
 
-def _not_run(task: _Task, why: str) -> RoutingError:
+def _not_run(task: Task, why: str) -> RoutingError:
     step = task.chain.calls[0].step
     return RoutingError(f"Dask could not run step {step!r}: {why}", step=step)

@@ -47,7 +47,7 @@ class RepeatedParts:
                 if call.arguments.size_bytes > INLINE_BYTES or _MARK in stored(call.arguments):
                     parts = [(part, await self._future_of(part)) for part in stored(call.arguments)]
                     if found := [future for _, future in parts if future is not None]:
-                        arguments = payload_of(tuple([part if future is None else _MARK for part, future in parts]))
+                        arguments = payload_of([part if future is None else _MARK for part, future in parts])
                         marked[call.key], futures[call.key] = replace(call, arguments=arguments), found
         return marked, futures
 
@@ -60,7 +60,7 @@ class RepeatedParts:
         if future is not None and future.status not in ("cancelled", "error"):
             return future
         if digest in self._seen or part == _MARK:
-            future = self._futures[digest] = await self._store((part,))
+            future = self._futures[digest] = await self._store([part])
             return future
         self._seen[digest] = None
         if len(self._seen) > _MOST_SEEN:
@@ -76,4 +76,4 @@ def keep_a_while(futures: object) -> None:
 def put_back(calls: Sequence[Call], inputs: Iterator[Stored]) -> tuple[Call, ...]:
     """Replace the marks in the arguments of calls by the inputs of their task."""
     parts = [[next(inputs)[0] if part == _MARK else part for part in stored(call.arguments)] for call in calls]
-    return tuple([replace(call, arguments=payload_of(tuple(own))) for call, own in zip(calls, parts, strict=True)])
+    return tuple([replace(call, arguments=payload_of(own)) for call, own in zip(calls, parts, strict=True)])

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import json
 from itertools import count
 from typing import Any
 
 from mpreg_lab.protocol import codec
-from mpreg_lab.protocol.messages import Message
+from mpreg_lab.protocol.messages import Message, RemoteResult
 from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.types import POOL, RunId, StepName
 
 Frame = bytes | int
-Stored = tuple[bytes | memoryview, ...]
+Stored = list[bytes | memoryview]
 """The head and the buffers of a packed value. Dask measures, sends and spills them without a copy."""
 
 wires: dict[str, Wire] = {}
@@ -53,12 +55,23 @@ class Wire:
             self._messages.pop(frame, None)
 
 
+def place_for(key: tuple[Any, ...]) -> RemoteResult:
+    """Return the key of a value as a field of a message."""
+    return RemoteResult(POOL, RunId(""), StepName(json.dumps(key)))
+
+
+def key_of(place: RemoteResult) -> tuple[Any, ...]:
+    """Undo `place_for`."""
+    return tuple(json.loads(place.step))
+
+
 def stored(payload: Payload) -> Stored:
     """Return a value as Dask keeps it. Raises CannotTravelError if it cannot be pickled."""
     head, buffers = payload.pack()
-    return (head, *buffers)
+    return [head, *buffers]
 
 
 def payload_of(value: Stored) -> Payload:
     """Undo `stored`."""
-    return Payload.packed(value[0], tuple(value[1:]))
+    head, *buffers = value
+    return Payload.packed(head, tuple(buffers))

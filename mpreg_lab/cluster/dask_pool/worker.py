@@ -6,7 +6,6 @@ import asyncio
 import gc
 import importlib.util
 import sys
-from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, wait
 from contextlib import suppress
@@ -37,13 +36,15 @@ from mpreg_lab.protocol.libraries import version_of
 from mpreg_lab.protocol.messages import CallFailed, CallReturned, Calls, CallsDone, Member, Message, Outcome
 from mpreg_lab.protocol.module_state import Place
 from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.protocol.shared_memory import SHARED_BYTES
 from mpreg_lab.step_context import lend_while_waiting
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 
-from .mapped import MappedInputs
+from .items import Fetched, Lists, fetch_items
+from .mapped import ChainValues, Held, MappedInputs, OnDisk
 from .repeated import put_back
 from .turns import Changes, Tenant, turns
-from .wire import Frame, Stored, Wire, payload_of, stored, wires
+from .wire import Frame, Stored, Wire, key_of, wires
 
 _ANY_NUMBER = 1 << 30
 """The slots of the executor. Dask limits the number of tasks."""
@@ -58,8 +59,8 @@ _ENTRY = NodeName("")
 _BLOCKED_S = 3.0
 """After this wait for the steps of another program, a task is offered to other workers."""
 _LOOK_S = 0.1
-_RECENT_S = 1.0
-"""How long a loaded input is kept for further steps that use items of it."""
+_USERS_S = 0.25
+"""The longest wait of a task for the program after a large result."""
 
 
 class _Task:
@@ -73,6 +74,8 @@ class _Task:
         """The number of calls that have been reported as ended."""
         self.is_over = False
         self.has_slot = True
+        self.stored_bytes = 0
+        self.may_end = runtime.Event()
 
     def check_over(self, *, failed: bool = False) -> None:
         """Let the thread return if no further outcome will be reported. The caller has the lock."""
@@ -163,14 +166,16 @@ class WorkerSession:
         is_own_process = session not in wires and runtime.current_thread() is runtime.main_thread()
         if is_own_process:
             turns.take_over_process(measures=worker.state.nthreads == 1)
-        loop = LoopThread("mpreg-dask-worker")
+        loop, mapped = LoopThread("mpreg-dask-worker"), MappedInputs.of_worker(worker)
 
         async def create() -> WorkerSession:
-            return cls(session, worker, agent, loop, is_own_process=is_own_process)
+            return cls(session, worker, agent, loop, mapped, is_own_process=is_own_process)
 
         return await asyncio.wrap_future(loop.spawn(create()))
 
-    def __init__(self, session: str, worker: Any, agent: Any, loop: LoopThread, *, is_own_process: bool) -> None:
+    def __init__(
+        self, session: str, worker: Any, agent: Any, loop: LoopThread, mapped: MappedInputs, *, is_own_process: bool
+    ) -> None:
         node_loops.add(loop.loop)
         self._session, self._worker, self._agent, self._loop = session, worker, agent, loop
         self._has_program = session in wires
@@ -195,30 +200,29 @@ class WorkerSession:
         self._as_code = 0
         """The number of modules that tasks must contain as code."""
         self._async_steps = 0
-        self._mapped = MappedInputs(worker)
-        self._recent: deque[tuple[Stored, Payload]] = deque(maxlen=2)
+        self._mapped = mapped
+        self._lists = Lists(mapped, loop, lambda: bool(self._tasks))
         self._is_closed = False
 
     # --- tasks ---
 
-    def run(self, key: tuple[Any, ...], frame: Frame, inputs: Sequence[Stored]) -> None:
+    def run(self, key: tuple[Any, ...], frame: Frame, inputs: list[Held]) -> None:
         """Execute a chain, unless it has been claimed before or this worker cannot execute it."""
         calls: Calls | None = self._wire.load(frame, again=True)
         if calls is None or not self._ready.wait(self._agent.READY_S) or calls.number < self._as_code:
             return
         chain = calls.chains[0].calls
         found = [self._functions.get(call.function) for call in chain]
-        if None in found:
+        if None in found or (ready := self._inputs(key, calls, inputs)) is None:
             return
-        inputs = [self._mapped.of(key, value, is_buffer=i >= len(calls.held)) for i, value in enumerate(inputs)]
-        if parts := inputs[len(calls.held) :]:
+        loaded, parts = ready
+        if parts:
             chain = put_back(chain, iter(parts))
-        loaded = [(value, self._input(value)) for value in inputs[: len(calls.held)]]
-        values = calls.values | {name: payload for name, (_, payload) in zip(calls.held, loaded, strict=True)}
+        values = calls.values | {name: payload for name, (_, payload) in loaded.items()}
         job = Job(
             calls.run,
             chain,
-            values,
+            ChainValues(values, calls.run, chain[-1].step, self._mapped),
             not self._wire.by_reference,
             origin=_ENTRY,
             direct=lambda: True,
@@ -234,23 +238,62 @@ class WorkerSession:
         try:
             if self._await_turn(turn, key) and self._claim(task):
                 self._execute(task, is_async=all(each is not None and each[1] for each in found))
+                self._await_users(task)
         finally:
             turns.give_up(self._tenant, turn)
             with self._lock:
                 del self._tasks[key[2]], self._dispatcher.tasks[job]
             job.report = None  # It refers to the job, which must not keep its values until the next garbage collection.
-            self._keep_loaded(loaded)
+            self._lists.keep(loaded.values())
+
+    def _inputs(
+        self, task: tuple[Any, ...], calls: Calls, inputs: list[Held]
+    ) -> tuple[dict[StepName, tuple[Held, Payload]], list[Stored]] | None:
+        """Return the results that a chain needs, and its repeated parts. None: it must be submitted again."""
+        names = [name for name in calls.held if name not in calls.items]
+        keyed = [*zip(self._mapped.keys_of(task, inputs), inputs, strict=True)]
+        found = dict(zip(names, keyed, strict=False))
+        if calls.items:
+            keys = {name: key_of(calls.held[name]) for name in calls.items}
+            if (fetched := self._fetch_items(task, calls, keys)) is None:
+                return None
+            found |= {name: (key if fetched[key][1] else None, fetched[key][0]) for name, key in keys.items()}
+        results = {name: (value, self._lists.payload(calls.run, key, value)) for name, (key, value) in found.items()}
+        return results, [self._mapped.read(calls.run, *each, is_buffer=True) for each in keyed[len(names) :]]
+
+    def _fetch_items(self, task: tuple[Any, ...], calls: Calls, keys: dict[StepName, Any]) -> Fetched | None:
+        wanted: dict[Any, set[int]] = {}
+        for name, key in keys.items():  # A result of an earlier run can have several names.
+            wanted.setdefault(key, set()).update(calls.items[name])
+        fetching = fetch_items(self._worker, self._agent.ITEMS, self._session, calls.run, wanted)
+        while not wait((fetching,), _LOOK_S).done:
+            if self._is_released(task):
+                fetching.cancel()
+                return None
+        return fetching.result()
+
+    def _is_released(self, task: tuple[Any, ...]) -> bool:
+        return self._is_closed or getattr(self._worker.state.tasks.get(task), "state", None) != "executing"
 
     def _await_turn(self, turn: Future[None], key: tuple[Any, ...]) -> bool:
         """Wait for the steps of other programs. Return False if the task is released in the meantime."""
         told_s = runtime.monotonic()
         while not turn.done() and not wait((turn,), _LOOK_S).done:
-            if self._is_closed or getattr(self._worker.state.tasks.get(key), "state", None) != "executing":
+            if self._is_released(key):
                 return False
             if runtime.monotonic() >= told_s + _BLOCKED_S:
                 told_s = runtime.monotonic()
                 self._send(("blocked", key[2]))
         return True
+
+    def _await_users(self, task: _Task) -> None:
+        """Keep the slot after a large result, until the program has submitted the steps that use it.
+
+        Otherwise, the worker would make further results in the meantime.
+        """
+        if task.stored_bytes >= SHARED_BYTES and task.has_slot:
+            self._send(("waits", task.key[2]))
+            task.may_end.wait(_USERS_S)
 
     def _claim(self, task: _Task) -> bool:
         async def claim() -> Any:
@@ -285,27 +328,12 @@ class WorkerSession:
         with self._lock:
             self._async_steps -= is_async
 
-    def _input(self, value: Stored) -> Payload:
-        return next((payload for known, payload in tuple(self._recent) if known is value), None) or payload_of(value)
-
-    def _keep_loaded(self, inputs: Iterable[tuple[Stored, Payload]]) -> None:
-        """Keep inputs that were unpickled to take items from them. Otherwise, each item would cost the whole list."""
-        for entry in inputs:
-            if entry[1].is_loaded and not any(entry[0] is known for known, _ in tuple(self._recent)):
-                self._recent.append(entry)
-                self._loop.call_soon(self._loop.loop.call_later, _RECENT_S, self._release_inputs)
-
-    def _release_inputs(self) -> None:
-        if self._tasks and self._recent:
-            self._loop.loop.call_later(_RECENT_S, self._release_inputs)
-        else:
-            self._recent.clear()
-
     def _report(self, task: _Task, run: RunId, outcomes: list[Outcome]) -> None:
         """Send outcomes to the program, and give large results to Dask. The caller has the lock."""
         job, failed = task.job, False
+        values = cast(ChainValues, job.values)
         results: dict[StepName, tuple[Any, ...]] = {}
-        data: dict[tuple[Any, ...], Stored] = {}
+        data: dict[tuple[Any, ...], Held] = {}
         for outcome in outcomes:
             failed |= isinstance(outcome, CallFailed)
             if not isinstance(outcome, CallReturned):
@@ -313,20 +341,24 @@ class WorkerSession:
             position, task.reported = task.reported, task.reported + 1
             step, follower = job.calls[position].step, job.calls[position + 1 : position + 2]
             is_discarded = any(step in call.discards for call in follower)
-            if outcome.value is None and not is_discarded and (value := job.values.get(step)) is not None:
+            if outcome.value is None and (value := values.for_dask(step)) is not None and not is_discarded:
                 key = results[step] = (f"result-{task.key[0]}", *task.key[1:], position)
-                data[key] = stored(value)
+                data[key] = value
+                if not follower:
+                    task.stored_bytes = job.values[step].packed_bytes
             if position:  # Only this call needed it.
                 job.values.pop(job.calls[position - 1].step, None)
         frame = self._wire.dump(CallsDone(run, tuple(outcomes)))
         self._send(("outcomes", task.key[2], frame, tuple(results.items())), data)
         task.check_over(failed=failed)
 
-    def _send(self, event: tuple[Any, ...], data: dict[Any, Stored] | None = None) -> None:
+    def _send(self, event: tuple[Any, ...], data: dict[Any, Held] | None = None) -> None:
         """Send an event to the program. It arrives before the end of the current task. Can be called on any thread."""
 
         def send() -> None:
             sizes = self._worker.update_data(data)["nbytes"] if data else {}
+            # The scheduler must know what a transfer costs.
+            sizes |= {key: value.size_bytes for key, value in (data or {}).items() if isinstance(value, OnDisk)}
             message = {"session": self._session, "event": event, "stored": tuple(sizes.items())}
             self._worker.batched_send({"op": self._agent.REPORT, **message})
 
@@ -342,12 +374,21 @@ class WorkerSession:
                 self._executor.cancel(task.job.run, keys)
                 task.check_over()
 
+    def go_on(self, number: int) -> None:
+        """Let a task end that waits in `_await_users`."""
+        if (task := self._tasks.get(number)) is not None:
+            task.may_end.set()
+
     def spill(self, key: tuple[Any, ...]) -> None:
         """Move a result to the disk of the worker, as Dask does when its memory fills."""
         in_memory = getattr(self._worker.data, "fast", None)  # Workers without a memory limit have no disk.
-        if in_memory is not None and key in in_memory:
+        if in_memory is not None and key in in_memory and not isinstance(in_memory[key], OnDisk):
             with suppress(Exception):  # Dask has logged why, such as a full disk. The result stays in memory.
                 in_memory.evict(key)
+
+    def items(self, run: RunId, wanted: Sequence[tuple[Any, Sequence[int]]], lists: Sequence[Held]) -> list[Held]:
+        """Return items of lists for another worker. Called on any thread."""
+        return [self._lists.items(run, key, each, at) for (key, at), each in zip(wanted, lists, strict=True)]
 
     def close(self) -> None:
         """Cancel all steps, because the program or the worker has ended."""

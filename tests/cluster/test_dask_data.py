@@ -1,0 +1,300 @@
+"""Large values on Dask: where they are kept, and which of them move."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Iterator
+from typing import Any
+
+import dask.array as da
+import dask.bag
+import dask.config
+import dask.dataframe as dd
+import numpy as np
+import pandas as pd
+import pytest
+from dask.base import compute
+from dask.delayed import delayed
+
+from mpreg_lab import DaskCluster, Ref, Step, Workflow, current_step, parse_workflow
+from mpreg_lab.cluster.dask_pool import pool, worker
+from mpreg_lab.cluster.dask_pool.mapped import OnDisk
+from mpreg_lab.engine import memory
+from mpreg_lab.errors import ClusterError, NodeLostError, ReferenceValueError
+from mpreg_lab.protocol import shared_memory
+from tests.cluster.dask_clusters import LARGE, crash, dask_cluster, stored, tasks
+from tests.cluster.ledger import Ledger, first_hangs, until
+
+pytestmark = pytest.mark.dask
+
+HUGE = 20_000_000
+
+
+@pytest.fixture(scope="module", name="dask")
+def two_workers() -> Iterator[Any]:
+    with dask_cluster(2) as dask:
+        dask.loop.add_callback(dask.scheduler.extensions["amm"].stop)  # It would drop copies at any time.
+        yield dask
+
+
+@pytest.fixture
+def cluster(dask: Any) -> Iterator[DaskCluster]:
+    with DaskCluster(dask) as cluster:
+        cluster.register(lambda: np.ones(HUGE, np.uint8), name="load")
+        cluster.register(change)
+        yield cluster
+    until(lambda: not tasks(dask))
+
+
+def change(table):
+    table[0] += 1
+    return int(table[0]), int(table[-1])
+
+
+def on_disk(dask: Any) -> list[Any]:
+    return [
+        key for each in dask.workers.values() for key, value in dict(each.data.fast.d).items() if type(value) is OnDisk
+    ]
+
+
+def results_on(dask: Any, name: str) -> list[Any]:
+    return [key for key in list(dask.workers[int(name)].data) if key[0].startswith("result")]
+
+
+def sent_bytes(dask: Any) -> int:
+    return sum(each.transfer_outgoing_bytes_total for each in dask.workers.values())
+
+
+def test_results_stay_on_the_workers_until_their_run_is_dropped(dask):
+    with DaskCluster(dask) as cluster:
+        cluster.register(np.ones, name="ones")
+        cluster.register(np.sum, name="total")
+        run = cluster.run(Workflow([Step("a", "ones", (LARGE,)), Step("b", "total", (Ref("a"),))]))
+        assert run["b"] == LARGE
+        assert [key[0].split("-")[0] for key in stored(dask) if len(key) == 4] == ["result"]
+        assert run["a"].shape == (LARGE,)
+
+        future = cluster.submit(np.ones, LARGE)
+        assert cluster.submit(np.sum, future).result() == LARGE
+        del future
+        until(lambda: len(stored(dask)) == 1)
+
+
+def test_a_shared_argument_moves_once_to_each_worker(dask):
+    table = np.arange(LARGE)
+    before = sum(worker.transfer_outgoing_bytes_total for worker in dask.workers.values())
+    with DaskCluster(dask) as cluster:
+        assert list(cluster.map(np.take, [table] * 40, range(40))) == [*range(40)]
+        until(lambda: not tasks(dask))
+    sent = [event for event in dask.scheduler.get_events("all") if event[1].get("action") == "scatter"]
+    assert len([event for event in sent if event[1]["client"] == sent[-1][1]["client"]]) == 1
+    assert sum(worker.transfer_outgoing_bytes_total for worker in dask.workers.values()) - before < 1.1 * table.nbytes
+
+
+def test_an_array_of_separate_calls_is_stored_once_for_each_content(dask):
+    table = np.zeros(LARGE)
+    with DaskCluster(dask) as cluster:
+        futures = []
+        for _ in range(2):
+            table += 1
+            futures += [cluster.submit(lambda rows, i, other: rows[i] + len(other), table, i, []) for i in range(6)]
+        assert [future.result() for future in futures] == [1] * 6 + [2] * 6
+        client = cluster._launcher.connection.client.id
+    assert len([event for _, event in dask.scheduler.get_events(client) if event["action"] == "scatter"]) == 2
+
+
+# --- inputs without copies ---
+
+
+def test_steps_map_a_large_input_from_disk_and_may_still_modify_it(dask, cluster):
+    steps = [Step(name, "change", (Ref("table"),), node="0") for name in "ab"]
+    cluster.register(lambda table, *_: change(table), name="later")
+    later = [Step(name, "later", tuple(map(Ref, ("table", "a", "b"))), node="1") for name in "cd"]
+    run = cluster.run(Workflow([Step("table", "load", node="0"), *steps, *later]))
+
+    assert [run[name] for name in "abcd"] == [(2, 1)] * 4
+    assert len(on_disk(dask)) == 2
+    until(lambda: all(node.spilled_bytes >= HUGE for node in cluster.status().nodes))
+    assert (run["table"] == 1).all()
+    del run
+    cluster.stop()
+    until(lambda: not any(each.metrics["mpreg_lab_disk_bytes"](each) for each in dask.workers.values()))
+
+
+def test_a_result_within_a_chain_is_written_once_and_stays_as_it_was(dask, cluster):
+    run = cluster.run(Workflow([Step("table", "load"), Step("changed", "change", (Ref("table"),))]))
+
+    assert run["changed"] == (2, 1)
+    [key] = on_disk(dask)
+    assert dask.scheduler.tasks[key].nbytes >= HUGE
+    assert (run["table"] == 1).all()
+    assert run.rerun(from_step="changed")["changed"] == (2, 1)
+
+
+@pytest.mark.parametrize("setting", [{"memory_limit": 0}, {"max_spill": "1GB"}])
+def test_workers_whose_disk_is_restricted_use_shared_memory(setting):
+    config = dask.config.set({"distributed.worker.memory.max-spill": setting.get("max_spill", False)})
+    with config, dask_cluster(1, memory_limit=setting.get("memory_limit", "auto")) as one, DaskCluster(one) as cluster:
+        cluster.register(lambda: np.ones(HUGE, np.uint8), name="load")
+        cluster.register(change)
+        cluster.register(lambda *_: shared_memory.held_bytes(), name="held")
+        steps = [Step(name, "change", (Ref("table"),)) for name in "abc"]
+        last = Step("held", "held", tuple(map(Ref, ("table", *"abc"))))
+        run = cluster.run(Workflow([Step("table", "load"), *steps, last]))
+
+        assert [run[name] for name in "abc"] == [(2, 1)] * 3
+        assert run["held"] >= HUGE * shared_memory.available()
+        assert (run["table"] == 1).all()
+        assert not one.workers[0].metrics.get("mpreg_lab_disk_bytes")
+
+
+def test_the_copy_of_a_large_argument_leaves_the_memory_of_the_notebook(cluster, monkeypatch, tmp_path):
+    monkeypatch.setattr(memory, "IDLE_BYTES", 0)
+    ledger, table = Ledger(tmp_path / "ledger"), np.ones(HUGE, np.uint8)
+    hang = first_hangs(ledger)
+    results = cluster.map(lambda table: (hang(), change(table))[1], [table] * 3)
+    table[:] = 7
+    until(lambda: ledger.starts)
+    use = cluster._launcher.entries[0].node.memory.use_per_node()
+    ledger.gate.touch()
+
+    assert (use.results_bytes, use.spilled_bytes) == (0, HUGE)
+    assert list(results) == [(2, 1)] * 3
+
+
+# --- items of lists ---
+
+
+@pytest.mark.parametrize("length", [LARGE, HUGE // 32])
+def test_a_fan_out_only_moves_the_items_that_a_worker_uses(dask, cluster, length):
+    cluster.register(lambda: [np.full(length, i) for i in range(6)], name="split")
+    steps = [Step(f"s{i}", "change", (Ref("parts")[i],), node=str(i % 2)) for i in (*range(6), -1)]
+    cluster.register(operator.is_, name="same")
+    pair = Step("pair", "same", (Ref("parts")[1], Ref("parts")[1]), node="1")
+    before = sent_bytes(dask)
+    run = cluster.run(Workflow([Step("parts", "split", node="0"), *steps, pair]))
+
+    assert [run[f"s{i}"] for i in (*range(6), -1)] == [(i + 1, i) for i in (*range(6), 5)]
+    assert run["pair"] is True
+    assert sent_bytes(dask) == before
+    assert not results_on(dask, "1")
+    assert [part[0] for part in run["parts"]] == [*range(6)]
+
+
+def test_a_cell_with_a_fan_out_over_a_large_list(dask, cluster):
+    cluster.register(lambda: [np.full(LARGE, i) for i in range(8)], name="split")
+    before = sent_bytes(dask)
+    run = cluster.run(parse_workflow("parts = split()\nends = [change(part) for part in parts]", {}).workflow)
+
+    assert run["ends"] == [(i + 1, i) for i in range(8)]
+    assert sent_bytes(dask) == before
+
+
+def test_a_missing_item_only_fails_its_step(cluster):
+    cluster.register(lambda: [np.full(LARGE, i) for i in range(4)], name="split")
+    steps = [Step(f"s{i}", "change", (Ref("parts")[i],), node="1") for i in range(5)]
+    run = cluster.run(Workflow([Step("parts", "split", node="0"), *steps]), check=False)
+
+    assert [run[f"s{i}"] for i in range(4)] == [(i + 1, i) for i in range(4)]
+    assert type(run.errors["s4"]) is ReferenceValueError
+    assert "a list of length 4" in str(run.errors["s4"])
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_steps_whose_list_is_lost_fail_unless_it_can_be_computed_again(tmp_path, retries):
+    ledger = Ledger(tmp_path / "ledger")
+    with dask_cluster(2) as dask, DaskCluster(dask) as cluster:
+        hang = first_hangs(ledger)
+        cluster.register(lambda: [np.full(LARGE, i) for i in range(4)], name="split")
+        cluster.register(lambda part: (hang(), part[0])[1], name="use")
+        steps = [Step(f"s{i}", "use", (Ref("parts")[i],), node="1") for i in range(4)]
+        run = cluster.submit(Workflow([Step("parts", "split", node="0", retries=retries), *steps]))
+        until(lambda: ledger.starts == 1)
+        crash(dask, "0")
+        until(lambda: "0" not in cluster.nodes)
+        if retries:
+            dask.workers.pop(0)
+            dask.sync(dask._correct_state)
+        ledger.gate.touch()
+        run.join()
+
+        assert len(run.errors) == (0 if retries else 3)
+        assert all(isinstance(error, NodeLostError) for error in run.errors.values())
+        assert all(run[f"s{i}"] == i for i in range(4) if f"s{i}" not in run.errors)
+
+
+# --- order and place ---
+
+
+def test_a_worker_that_has_made_a_large_result_is_told_to_go_on(cluster, monkeypatch):
+    monkeypatch.setattr(worker, "_USERS_S", 3600)
+    tables = [cluster.submit(np.ones, HUGE, np.uint8) for _ in range(3)]
+
+    assert [cluster.submit(change, table).result() for table in tables] == [(2, 1)] * 3
+
+
+@pytest.mark.parametrize("cancels", [False, True])
+def test_results_that_one_step_combines_are_made_on_one_worker(tmp_path, monkeypatch, cancels):
+    monkeypatch.setattr(pool, "_PARTNER_BYTES", LARGE)
+    gate = tmp_path / "gate"
+
+    def make(number):
+        until(lambda: not number or gate.exists())
+        return np.full(LARGE, int(current_step().node))
+
+    no_stealing = dask.config.set({"distributed.scheduler.work-stealing": False})
+    with no_stealing, dask_cluster(2) as two, DaskCluster(two) as cluster:
+        cluster.register(make)
+        cluster.register(lambda a, b: bool(a[0] == b[0]), name="together")
+        steps = [Step(f"m{i}", "make", (i,)) for i in range(40)]
+        steps += [Step(f"t{i}", "together", (Ref(f"m{i}"), Ref(f"m{i + 1}"))) for i in range(0, 40, 2)]
+        run = cluster.submit(Workflow(steps))
+        partners = cluster._launcher._pool._partners
+        until(lambda: len(waiting := [*partners._following.values()]) >= 6 and all(waiting))
+        numbers = [int(task.calls[0].step[1:]) // 2 * 2 for task in list(partners._following)]
+        if cancels:
+            run.cancel()
+        gate.touch()
+        run.join()
+
+        assert cancels or all(run[f"t{number}"] for number in numbers)
+        assert cancels or not run.errors
+        until(lambda: not partners and not partners._following)
+
+
+# --- graphs of Dask ---
+
+
+def test_only_the_wanted_results_of_a_graph_reach_the_notebook(dask, cluster):
+    tables = [delayed(np.full)(LARGE, i) for i in range(4)]
+    before = sent_bytes(dask)
+
+    assert compute([delayed(change)(table) for table in tables], scheduler=cluster) == ([(i + 1, i) for i in range(4)],)
+    assert sent_bytes(dask) - before < 4 * 8 * LARGE
+    until(lambda: not tasks(dask))
+
+
+def test_the_collections_of_dask_give_the_same_results_as_without_a_cluster(cluster):
+    frame = dd.from_pandas(pd.DataFrame({"k": [3, 1, 2, 1] * 5, "v": range(20)}), npartitions=2)
+    array, bag = da.arange(12, chunks=4), dask.bag.from_sequence(range(6), npartitions=2)
+
+    assert (array[::-1] * array).compute(scheduler=cluster).tolist() == [i * (11 - i) for i in range(12)]
+    assert array.persist(scheduler=cluster).sum().compute(scheduler=cluster) == 66
+    assert bag.map(lambda x: x * x).compute(scheduler=cluster) == [0, 1, 4, 9, 16, 25]
+    with dask.config.set(scheduler=cluster):
+        assert frame.shuffle("k").groupby("k").v.sum().compute().to_dict() == {1: 100, 2: 50, 3: 40}
+
+
+def test_a_graph_raises_the_exception_of_its_task(cluster):
+    with pytest.raises(ZeroDivisionError):
+        delayed(abs)(delayed(operator.truediv)(1, 0)).compute(scheduler=cluster)
+
+
+def test_a_shuffle_through_files_is_refused_on_several_machines(cluster):
+    next(iter(cluster._launcher.all_workers.values())).machine = "another"
+    frame = dd.from_pandas(pd.DataFrame({"k": [3, 1, 2, 1]}), npartitions=2)
+
+    with pytest.raises(ClusterError, match="shuffles through local files"):
+        frame.shuffle("k", shuffle_method="disk").compute(scheduler=cluster)
+    with dask.config.set({"dataframe.shuffle.method": "tasks"}):
+        assert sorted(frame.shuffle("k").compute(scheduler=cluster)["k"]) == [1, 1, 2, 3]
