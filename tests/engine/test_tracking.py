@@ -5,6 +5,7 @@ import ctypes
 import dataclasses
 import functools
 import glob
+import importlib.util
 import os
 import shutil
 import socket
@@ -454,6 +455,65 @@ def test_values_that_the_program_has_added_to_a_memoized_function_are_marked():
     assert "has kept in memory" in observe(lambda path: read(path), "data/b.csv").untracked[0]
     Path("data/b.csv").write_text("edited")
     assert "data/b.csv changed" in observe(lambda path: read(path), "data/b.csv").problem
+
+
+@pytest.mark.parametrize(
+    "opened",
+    [
+        lambda: duckdb.connect(where("duckdb"), read_only=True),
+        lambda: duckdb.connect().execute(f"attach '{where('duckdb')}' as shop (read_only); use shop"),
+    ],
+)
+def test_the_files_behind_the_stored_views_of_duckdb_are_inputs(opened):
+    with duckdb.connect(where("duckdb")) as database:
+        database.execute(f"create view first as select * from '{where('csv')}'")
+        database.execute(f"create view second as select * from read_csv('{where('csv', 'b')}')")
+
+    def total():
+        with opened() as database:
+            assert database.execute("select sum(x) from (from first union all from second)").fetchall() == [(2,)]
+
+    seen = observe(total)
+    assert (changes(seen), seen.untracked) == ([], ())
+    for name in "ab":
+        Path(f"data/{name}.csv").write_text("x\n2\n")
+    assert changes(seen) == ["data/a.csv changed", "data/b.csv changed"]
+
+
+def test_a_database_that_sqlite_attaches_is_an_input_or_is_said_not_to_be_tracked():
+    def named():
+        with closing(sqlite3.connect(":memory:")) as database:
+            database.execute("ATTACH DATABASE 'data/a.db' AS other")
+
+    def formatted():
+        with closing(sqlite3.connect(":memory:")) as database:
+            database.execute(f"ATTACH DATABASE '{where('db')}' AS other")
+
+    def bound():
+        with closing(sqlite3.connect(":memory:")) as database:
+            database.execute("attach ? as other", [where("db")])
+
+    with closing(sqlite3.connect(where("db"))) as database:
+        database.execute("create table sales (x)")
+
+    assert (observe(named).read, observe(named).untracked) == (("data/a.db",), ())
+    assert observe(formatted).untracked == observe(bound).untracked == ("a database that its query attaches",)
+    assert observe(lambda: "Attach the receipt").untracked == ()
+
+
+def test_a_module_that_is_loaded_from_a_path_is_an_input(monkeypatch):
+    def load():
+        spec = importlib.util.spec_from_file_location("settings", where("py"))
+        spec.loader.exec_module(importlib.util.module_from_spec(spec))
+
+    monkeypatch.setattr(sys, "dont_write_bytecode", False)
+    Path("data/a.py").write_text("RATE = 1")
+    from_source, from_bytecode = observe(load), observe(load)
+    assert changes(from_source) == changes(from_bytecode) == []
+    Path("data/a.py").write_text("RATE = 20")
+
+    assert [len(changes(seen)) for seen in (from_source, from_bytecode)] == [1, 1]
+    assert changes(from_source)[0].endswith("a.py changed")
 
 
 def test_duckdb_still_finds_the_variables_of_its_caller():

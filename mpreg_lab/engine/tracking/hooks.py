@@ -174,6 +174,19 @@ def _origin(frame: FrameType | None) -> Origin | None:
 def _on_event(event: str, args: tuple[Any, ...]) -> None:
     if _open and event in _EVENTS:
         report(_EVENTS[event], sys._getframe().f_back, *args)
+    elif _open and event == "exec" and (loader := _loader_behind(sys._getframe().f_back)) is not None:
+        report(_on_module, loader.f_back, *args)  # For an import, that is a frame of importlib, which does not count.
+
+
+def _loader_behind(frame: FrameType | None) -> FrameType | None:
+    """Return the frame of `exec_module`, if it has caused an event."""
+    outer = None if frame is None else frame.f_back
+    is_loader = outer is not None and outer.f_globals.get("__name__") == "importlib._bootstrap_external"
+    return outer if is_loader else None
+
+
+def _on_module(ledger: Ledger, origin: Origin, code: CodeType) -> None:
+    ledger.read(code.co_filename, own=origin.own)
 
 
 def _on_open(ledger: Ledger, origin: Origin, file: Any, _mode: object, flags: int) -> None:

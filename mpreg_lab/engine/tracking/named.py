@@ -22,6 +22,8 @@ from .native import literals_in
 _MOST_ITEMS, _MOST_TEXTS = 20_000, 1_000
 _LONGEST_PATH, _LONGEST_QUERY = 1_000, 100_000
 _QUERY = re.compile(r"\b(from|copy|attach)\b", re.I)
+_ATTACHES = re.compile(r"""(^|;)\s*attach\s+(database\s+)?($|[?:@$%{]|(['"])(?![^'"%{]+\4\s*as\b))""", re.I)
+"""Finds ATTACH with a path that is not in the text."""
 _NO_PATHS = frozenset((int, float, bool, complex, bytes, type(None), FunctionType, ModuleType))
 _OF_DATA = ("numpy", "pandas", "polars", "pyarrow", "scipy", "sklearn", "mpreg_lab")
 
@@ -35,6 +37,7 @@ class Named:
         memoized: The functions with `functools.cache`, except those that libraries define.
         is_container: Whether the texts are items or attributes of the values.
         has_unknown_sources: Whether there is a lazy table whose paths could not be found.
+        attaches: Whether a query attaches a database that it does not name.
     """
 
     def __init__(self, *values: Any) -> None:
@@ -42,7 +45,7 @@ class Named:
         self.sources: list[str] = []
         self.memoized: list[Any] = []
         self.is_container = not all(isinstance(value, (str, PurePath)) for value in values)
-        self.has_unknown_sources = False
+        self.has_unknown_sources = self.attaches = False
         todo, seen = [*values], set()
         for value in islice(todo, _MOST_ITEMS):
             if isinstance(value, str):
@@ -56,7 +59,10 @@ class Named:
 
     def _add_text(self, text: str) -> None:
         text = str.__str__(text)
-        found = [literal for literal, _ in literals_in(text)] if " " in text and _QUERY.search(text) else []
+        found = []
+        if " " in text and _QUERY.search(text):
+            found = [literal for literal, _ in literals_in(text)]
+            self.attaches |= _ATTACHES.search(text) is not None
         for each in (text, *found):
             if 0 < len(each) < _LONGEST_PATH and each.isprintable():
                 self.texts[os.path.expanduser(each) if each.startswith(("~/", "~" + os.sep)) else each] = None

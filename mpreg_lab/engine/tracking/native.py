@@ -35,6 +35,7 @@ _SOURCE = re.compile(r"(\b(from|join|database)|\b(read_\w+|\w+_scan|parquet_\w+|
 _TARGET = re.compile(r"\b(copy\b.*\bto|export\s+database)\s*$", re.I | re.S)
 _COMPUTED = re.compile(r"\b(read_\w+|\w+_scan)\s*\([\s\[]*(\w+\s*\(|('[^']*'|\?|\$\w+)\s*\|\|)", re.I)
 _ATTACH = re.compile(r"\battach\b[\w\s]*$", re.I)
+_ATTACHES = re.compile(r"(^|;)\s*attach\b", re.I | re.M)
 _CALL = compile("__function__(*__args__, **__kwargs__)", "<duckdb>", "eval")
 
 
@@ -129,7 +130,12 @@ def _wrapped(original: Callable[..., Any], handler: Handler) -> Callable[..., An
         report(handler, caller, (*args, *kwargs.values()))
         # DuckDB looks for the tables of a query among the variables of the calling frame.
         variables = {**caller.f_locals, "__function__": original, "__args__": args, "__kwargs__": kwargs}
-        return eval(_CALL, caller.f_globals, variables)  # noqa: S307 - the code is a constant
+        result = eval(_CALL, caller.f_globals, variables)  # noqa: S307 - the code is a constant
+        if handler is _on_connect:
+            report(_on_views, caller, result)
+        elif handler is _on_query and any(type(each) is str and _ATTACHES.search(each) for each in args):
+            report(_on_views, caller, args[0] if type(args[0]) is not str else kwargs.get("connection"))
+        return result
 
     return wrapper
 
@@ -160,6 +166,14 @@ def _on_query(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
         for path in {*_paths_in(parameters), *texts_in(parameters)}:
             if _is_source(path, is_expected=is_expected and (has_separator(path) or "." in path)):
                 ledger.read_all(path, own=True)
+
+
+def _on_views(ledger: Ledger, origin: Origin, connection: Any) -> None:
+    """Take the stored views of the databases of a connection as queries. None: it is the default connection."""
+    # A cursor of its own leaves the pending result and the transaction alone.
+    with (connection or sys.modules["duckdb"]).cursor() as cursor:
+        views = cursor.execute("select sql from duckdb_views() where not internal").fetchall()
+    _on_query(ledger, origin, tuple([sql for (sql,) in views]))
 
 
 def _is_source(path: str, *, is_expected: bool) -> bool:

@@ -81,6 +81,8 @@ class FileWatch:
                     ledger.name(text, is_argument=text in self._given)
             if named.has_unknown_sources:
                 ledger.untracked["the sources of a lazy table"] = None
+            if named.attaches and "duckdb" not in parts.libraries:  # The queries of DuckDB are seen.
+                ledger.untracked["a database that its query attaches"] = None
         for function in {each: None for named in (*self._arguments, *variables) for each in named.memoized}:
             self._memoized.append(Memoized(function, ledger, self._run))
         native.install()
