@@ -295,7 +295,8 @@ def test_duplicate_and_reordered_updates_count_once(cluster, ledger):
         assert run.wait(PATIENCE_S).results == {"t": i}
         assert repr(run.record) == "RunRecord(2 steps: 2 done)"
 
-    assert (ends, ledger.starts) == (list(range(20)), 20)
+    until(lambda: len(ends) >= 20)  # Callbacks are called after `wait` has returned.
+    assert (sorted(ends), ledger.starts) == (list(range(20)), 20)
 
 
 async def test_results_of_an_earlier_run_can_be_fetched_over_a_new_connection():

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gc
 import threading
-import time
 import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -112,23 +111,26 @@ def test_an_async_step_does_not_wait_for_other_steps_of_the_thread_that_ran_the_
 
     with LocalCluster(1, slots=1) as cluster:
         gate = Gate(cluster)
+        # The second call after the warm-up blocks, whichever step it belongs to.
+        numbers = iter((1, 1, 1, 1, 0))
+        cluster.register(lambda: gate.enter(next(numbers)), name="next")
         cluster.register(later)
         for _ in range(3):
-            assert cluster.call("later", 1) == 1
+            assert cluster.call("later", cluster.call("next")) == 1
         with gate.closed():
-            steps = [Step("a", "enter", (1,)), Step("b", "later", (Ref("a"),)), Step("c", "enter", (0,))]
-            run = cluster.submit(Workflow(steps))
+            steps = [Step("a", "next"), Step("b", "later", (Ref("a"),))]
+            run = cluster.submit(Workflow([*steps, Step("c", "next"), Step("d", "later", (Ref("c"),))]))
             assert gate.begun.wait(30)
-            until(lambda: run.record.steps[StepName("b")].status.ended)
+            until(lambda: any(run.record.steps[StepName(name)].status.ended for name in "bd"))
 
 
 def test_a_call_that_is_cancelled_before_it_reaches_its_node_does_not_begin():
-    busy = threading.Event()
+    busy, cancelled = threading.Event(), threading.Event()
     begun: list[int] = []
 
     async def block() -> None:
         busy.set()
-        time.sleep(0.2)  # noqa: ASYNC251  # the event loop must be busy
+        assert cancelled.wait(30)  # The event loop must be busy.
 
     with LocalCluster({"a": [], "b": []}, slots=1) as cluster:
         cluster.register(begun.append, name="begin")
@@ -136,6 +138,7 @@ def test_a_call_that_is_cancelled_before_it_reaches_its_node_does_not_begin():
         cluster.submit("block")
         assert busy.wait(30)
         cluster.submit(Workflow([Step("s", "begin", (1,), node="b")])).cancel()
+        cancelled.set()
         cluster.run(Workflow([Step("s", "echo", (1,), node="b")]))
 
     assert begun == []
