@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
@@ -347,7 +348,8 @@ class Node:
         self.peers.closed(peer)
 
     def _on_describe(self, peer: Peer, message: Describe) -> None:
-        peer.post(Described(message.u, self.cluster_id, self.name, self.members))
+        # After the messages about runs: clients ask for this reply to learn that a run was not refused.
+        self._lock.send(partial(peer.post, Described(message.u, self.cluster_id, self.name, self.members)))
 
     def _on_meet(self, peer: Peer, message: Meet) -> None:
         async def met() -> Done:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import gc
+import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -19,6 +21,7 @@ from mpreg_lab.errors import (
     WorkflowError,
 )
 from tests.cluster.launching import ON_DASK, WAYS, launched
+from tests.cluster.ledger import PATIENCE_S, until
 
 NODES: dict[str, list[str]] = {"entry": [], "one": ["w"], "two": ["v"]}
 LARGE = 100_000
@@ -261,6 +264,28 @@ def test_a_refused_rerun_does_not_replace_the_last_run(cluster: LocalCluster, le
     assert ledger.news
     run.rerun(from_failed=True)
     assert ledger.news == {"total": 1}
+
+
+def test_a_refusal_is_not_overtaken_while_another_thread_sends_the_messages_of_the_node(tmp_path: Path):
+    with launched(NODES, "memory") as cluster, ThreadPoolExecutor(1) as thread:
+        Ledger(tmp_path).on(cluster)
+        run = cluster.run(CHAIN, check=False)
+        cluster.unregister("total")
+        lock, is_sending = cluster._launcher.entries[0].node.runs._lock, threading.Event()
+
+        def send_slowly() -> bool:
+            is_sending.set()
+            until(lambda: len(lock._outbox) >= 2 or is_over)  # The refusal, and the reply that the rerun waits for.
+            return True
+
+        is_over = False
+        thread.submit(lock.send, list, send_slowly)
+        assert is_sending.wait(PATIENCE_S)
+        try:
+            with pytest.raises(UnknownFunctionError):
+                run.rerun(from_failed=True, wait=False)
+        finally:
+            is_over = True
 
 
 @pytest.fixture
