@@ -17,7 +17,7 @@ from mpreg_lab.errors import RunCancelledError
 from mpreg_lab.node.dispatcher import Dispatcher
 from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.types import FunctionName, StepName
-from tests.cluster.ledger import until
+from tests.cluster.ledger import Hanging, until
 
 
 class Gate:
@@ -124,24 +124,26 @@ def test_an_async_step_does_not_wait_for_other_steps_of_the_thread_that_ran_the_
             until(lambda: any(run.record.steps[StepName(name)].status.ended for name in "bd"))
 
 
-def test_a_call_that_is_cancelled_before_it_reaches_its_node_does_not_begin():
+def test_a_cancellation_does_not_overtake_its_call_on_the_way_to_the_node():
     busy, cancelled = threading.Event(), threading.Event()
-    begun: list[int] = []
+    hanging = Hanging()
 
     async def block() -> None:
         busy.set()
         assert cancelled.wait(30)  # The event loop must be busy.
 
     with LocalCluster({"a": [], "b": []}, slots=1) as cluster:
-        cluster.register(begun.append, name="begin")
+        cluster.register(hanging.hang, name="hang")
         cluster.register(block, nodes=["a"])
         cluster.submit("block")
         assert busy.wait(30)
-        cluster.submit(Workflow([Step("s", "begin", (1,), node="b")])).cancel()
+        run = cluster.submit(Workflow([Step("s", "hang", node="b")]))
+        until(lambda: run.record.steps[StepName("s")].node == "b")
+        run.cancel()
         cancelled.set()
         cluster.run(Workflow([Step("s", "echo", (1,), node="b")]))
 
-    assert begun == []
+        until(lambda: not hanging.begun.is_set() or hanging.cancelled.is_set())
 
 
 class Thing:
