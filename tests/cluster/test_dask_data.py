@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Iterator
+from contextlib import ExitStack
 from typing import Any
 
 import dask.array as da
@@ -32,9 +33,12 @@ HUGE = 20_000_000
 
 @pytest.fixture(scope="module", name="dask")
 def two_workers() -> Iterator[Any]:
-    with dask_cluster(2) as dask:
-        dask.loop.add_callback(dask.scheduler.extensions["amm"].stop)  # It would drop copies at any time.
-        yield dask
+    # These would drop and move copies at any time.
+    at_rest = {"distributed.scheduler.work-stealing": False, "distributed.scheduler.active-memory-manager.start": False}
+    with ExitStack() as stack:
+        with dask.config.set(at_rest):
+            workers = stack.enter_context(dask_cluster(2))
+        yield workers
 
 
 @pytest.fixture
@@ -43,7 +47,7 @@ def cluster(dask: Any) -> Iterator[DaskCluster]:
         cluster.register(lambda: np.ones(HUGE, np.uint8), name="load")
         cluster.register(change)
         yield cluster
-    until(lambda: not tasks(dask))
+    until(lambda: not tasks(dask) and not any(len(each.data) for each in dask.workers.values()))
 
 
 def change(table):
