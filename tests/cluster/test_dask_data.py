@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import operator
+import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Any
@@ -133,6 +134,29 @@ def test_a_result_within_a_chain_is_written_once_and_stays_as_it_was(dask, clust
     assert dask.scheduler.tasks[key].nbytes >= HUGE
     assert (run["table"] == 1).all()
     assert run.rerun(from_step="changed")["changed"] == (2, 1)
+
+
+def test_dask_does_not_write_a_mapped_result_again_when_its_memory_fills(dask, cluster):
+    run = cluster.run(Workflow([Step("table", "load", node="0"), Step("changed", "change", (Ref("table"),))]))
+    holder = dask.workers[0]
+    [key] = on_disk(dask)
+
+    async def spill():
+        holder.data.fast.evict(key)
+        return key in holder.data.slow, holder.data.spilled_total.disk
+
+    assert dask.sync(spill) == (True, 0)
+    assert (run["table"] == 1).all()
+    assert dask.sync(spill) == (True, 0)
+    cluster.stop()
+    until(lambda: not len(holder.data) and not holder.metrics["mpreg_lab_disk_bytes"](holder))
+
+
+def test_a_worker_whose_folder_was_deleted_still_runs_steps():
+    with dask_cluster(1) as one:
+        shutil.rmtree(one.workers[0].local_directory)
+        with DaskCluster(one) as cluster:
+            assert cluster.submit(change, cluster.submit(np.ones, HUGE, np.uint8)).result() == (2, 1)
 
 
 @pytest.mark.parametrize("setting", [{"memory_limit": 0}, {"max_spill": "1GB"}])

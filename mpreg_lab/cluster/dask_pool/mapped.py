@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Iterator, MutableMapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+
+from distributed.spill import SpillBuffer
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.disk import Disk
@@ -52,10 +55,9 @@ class MappedInputs:
         self._used: deque[Any] = deque(maxlen=64)
         self._moving = runtime.Lock()
         self._disk: Disk | None = None
-        # Without `fast`, Dask must not spill. With `max_spill`, it must know all that is written.
-        may_spill = hasattr(worker.data, "fast") and not worker.memory_manager.max_spill
-        if may_spill and not is_on_network(Path(worker.local_directory)):
+        if _has_own_disk(worker):
             disk = self._disk = Disk(worker.local_directory)
+            worker.data.slow = _Spilled(worker.data.slow)
             worker.metrics = {**worker.metrics, agent.DISK_BYTES: lambda _: disk.size_bytes}
 
     def read(self, run: RunId, key: Any, value: Held, *, is_buffer: bool = False) -> Stored:
@@ -114,8 +116,44 @@ class MappedInputs:
         return getattr(self._worker.data, "fast", self._worker.data)
 
     async def _replace(self, key: Any, value: OnDisk) -> None:
-        if key in self._in_memory:
+        if key in self._worker.data:
             self._worker.data[key] = value
+
+
+class _Spilled(MutableMapping[Any, Any]):
+    """The values that a worker has spilled. Those that are in a file already stay there.
+
+    Dask would read them to write them again. This takes as much memory as they are large, just when it is scarce.
+    """
+
+    def __init__(self, others: Any) -> None:
+        self._others = others
+        self._on_disk: dict[Any, OnDisk] = {}
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._others, name)
+
+    def _with(self, key: object) -> Any:
+        return self._on_disk if key in self._on_disk else self._others
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._with(key)
+
+    def __getitem__(self, key: Any) -> Any:
+        return self._with(key)[key]
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        # Dask removes a key from here before it gives it another value.
+        (self._on_disk if isinstance(value, OnDisk) else self._others)[key] = value
+
+    def __delitem__(self, key: Any) -> None:
+        del self._with(key)[key]
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter([*self._on_disk, *self._others])
+
+    def __len__(self) -> int:
+        return len(self._on_disk) + len(self._others)
 
 
 class ChainValues(dict[StepName, Payload]):
@@ -139,6 +177,16 @@ class ChainValues(dict[StepName, Payload]):
         """Return a result as Dask keeps it, once. None: it was discarded."""
         on_disk, result = self._on_disk.pop(step, None), self.get(step)
         return None if result is None else on_disk or stored(result)
+
+
+def _has_own_disk(worker: Any) -> bool:
+    # Without this buffer, Dask must not spill. With `max_spill`, it must know all that is written.
+    if not isinstance(worker.data, SpillBuffer) or worker.memory_manager.max_spill:
+        return False
+    try:
+        return not is_on_network(Path(worker.local_directory))
+    except OSError:  # The folder was deleted.
+        return False
 
 
 def _parts_of(moved: MovedValue) -> Stored:
