@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import operator
 import shutil
 from collections.abc import Iterator
@@ -19,13 +20,13 @@ from dask.base import compute
 from dask.delayed import delayed
 
 from mpreg_lab import DaskCluster, Ref, Step, Workflow, current_step, parse_workflow
-from mpreg_lab.cluster.dask_pool import pool, worker
+from mpreg_lab.cluster.dask_pool import items, pool, worker
 from mpreg_lab.cluster.dask_pool.mapped import OnDisk
 from mpreg_lab.engine import memory
 from mpreg_lab.errors import ClusterError, NodeLostError, ReferenceValueError
 from mpreg_lab.protocol import shared_memory
 from tests.cluster.dask_clusters import LARGE, crash, dask_cluster, stored, tasks
-from tests.cluster.ledger import Ledger, first_hangs, until
+from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
 
 pytestmark = pytest.mark.dask
 
@@ -226,6 +227,47 @@ def test_a_missing_item_only_fails_its_step(cluster):
     assert [run[f"s{i}"] for i in range(4)] == [(i + 1, i) for i in range(4)]
     assert type(run.errors["s4"]) is ReferenceValueError
     assert "a list of length 4" in str(run.errors["s4"])
+
+
+def test_an_item_that_raises_fails_its_step_with_that_exception(cluster):
+    class Samples:
+        def __init__(self):
+            self.rows = np.ones((4, LARGE))
+
+        def __getitem__(self, position):
+            if position == 3:
+                raise ValueError("a corrupt sample")
+            return self.rows[position]
+
+    cluster.register(lambda: Samples(), name="samples")
+    steps = [Step(f"s{i}", "change", (Ref("all")[i],), node="1") for i in range(4)]
+    run = cluster.run(Workflow([Step("all", "samples", node="0"), *steps]), check=False)
+
+    assert [run[f"s{i}"] for i in range(3)] == [(2, 1)] * 3
+    assert repr(run.errors["s3"]) == "ValueError('a corrupt sample')"
+
+
+def test_steps_stop_asking_a_silent_worker_when_another_one_has_their_list(dask, cluster, monkeypatch):
+    silent, other, asked, is_over = dask.workers[0], dask.workers[1], [], asyncio.Event()
+
+    async def never_answer(wanted, **_):
+        asked.append(wanted[0][0])
+        await is_over.wait()
+
+    monkeypatch.setattr(items, "_LOOK_S", 0.01)
+    monkeypatch.setitem(silent.handlers, pool.agent.ITEMS, never_answer)
+    cluster.register(lambda: [np.full(LARGE, i) for i in range(4)], name="split")
+    steps = [Step(f"s{i}", "change", (Ref("parts")[i],), node="1") for i in range(4)]
+    run = cluster.submit(Workflow([Step("parts", "split", node="0"), *steps]))
+    until(lambda: asked)
+    dask.loop.add_callback(dask.scheduler.request_acquire_replicas, other.address, asked[:1], stimulus_id="test")
+    until(lambda: len(dask.scheduler.tasks[asked[0]].who_has) == 2)
+    dask.loop.add_callback(dask.scheduler.request_remove_replicas, silent.address, asked[:1], stimulus_id="test")
+    has_ended = run.join(PATIENCE_S)
+    dask.loop.add_callback(is_over.set)
+
+    assert has_ended
+    assert [run[f"s{i}"] for i in range(4)] == [(i + 1, i) for i in range(4)]
 
 
 @pytest.mark.parametrize("retries", [0, 1])

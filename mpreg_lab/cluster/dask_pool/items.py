@@ -12,9 +12,8 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any
 
-from mpreg_lab.errors import MpregError
 from mpreg_lab.loop_thread import LoopThread
-from mpreg_lab.protocol.payload import CannotTravelError, Payload
+from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.workflow.model import Ref, follow
 
@@ -26,6 +25,8 @@ Fetched = dict[Any, tuple[Held, bool]]
 
 _RECENT_S = 1.0
 """How long a loaded list is kept for further steps that use items of it."""
+_LOOK_S = 1.0
+"""How often the scheduler is asked whether a worker that has not answered yet still has the lists."""
 
 
 class Lists:
@@ -60,7 +61,7 @@ class Lists:
     def items(self, run: RunId, key: Any, value: Held, positions: Sequence[int]) -> Held:
         """Return some items as a dict by position, or else the whole value. The step then reports what is wrong."""
         payload = self.payload(run, key, value)
-        with suppress(MpregError, CannotTravelError):
+        with suppress(Exception, SystemExit):  # Indexing runs code of the value's class.
             whole = payload.value()
             self.keep([(value, payload)])
             return stored(Payload({at: follow(whole, Ref(StepName("list"), (at,))) for at in positions}))
@@ -77,6 +78,20 @@ def fetch_items(
         wanted: The positions of the items, by the keys of their lists.
     """
 
+    async def ask(address: str, keys: list[Any]) -> list[Held] | None:
+        send = getattr(worker.rpc(address), handler)
+        asking = asyncio.ensure_future(send(session=session, run=run, wanted=[(key, [*wanted[key]]) for key in keys]))
+        try:
+            # A frozen worker never answers, and connecting to a dead one takes long to fail. Others may have copies.
+            while not (await asyncio.wait((asking,), timeout=_LOOK_S))[0]:
+                holders = await worker.scheduler.who_has(keys=keys)
+                if not asking.done() and any(address not in holders.get(key, ()) for key in keys):
+                    return None
+            values: list[Held] | None = asking.result()
+            return values
+        finally:
+            asking.cancel()
+
     async def fetch() -> Fetched | None:
         found = {key: (worker.data[key], True) for key in wanted if key in worker.data}
         asked: dict[str, list[Any]] = {}
@@ -87,9 +102,7 @@ def fetch_items(
                     return None
                 asked.setdefault(holders[key][0], []).append(key)
         for address, keys in asked.items():
-            ask = getattr(worker.rpc(address), handler)
-            values = await ask(session=session, run=run, wanted=[(key, [*wanted[key]]) for key in keys])
-            if values is None:
+            if (values := await ask(address, keys)) is None:
                 return None
             found |= {key: (value, False) for key, value in zip(keys, values, strict=True)}
         return found
