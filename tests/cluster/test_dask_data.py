@@ -332,6 +332,34 @@ def test_results_that_one_step_combines_are_made_on_one_worker(tmp_path, monkeyp
         until(lambda: not partners and not partners._following)
 
 
+@pytest.mark.parametrize("offset", [0, 1])
+def test_a_later_step_may_combine_several_results_of_a_chain_that_waits(tmp_path, cluster, monkeypatch, offset):
+    monkeypatch.setattr(pool, "_PARTNER_BYTES", LARGE)
+    gate, entry = tmp_path / "gate", cluster._launcher._pool
+
+    def make(number):
+        until(gate.exists)
+        return np.full(LARGE, number)
+
+    cluster.register(make)
+    cluster.register(np.negative, name="negate")
+    steps = [Step(f"m{i}", "make", (i,)) for i in range(12)]
+    steps += [Step(f"n{i}", "negate", (Ref(f"m{i}"),)) for i in range(12)]
+    with cluster.open_run("chains") as run:
+        chains = cluster.submit(Workflow(steps))
+        until(lambda: len(entry._submitted) == 12)
+        # The end of one chain, and both results of the same or the next one.
+        inputs = [{f"n{i}", f"m{i + offset}", f"n{i + offset}"} for i in range(0, 12, 2)]
+        totals = [
+            cluster.submit(lambda tables: sum(table[0] for table in tables), [Ref(name, run=chains) for name in names])
+            for names in inputs
+        ]
+        until(lambda: entry._node.runs.partners(run.id, len(steps) - 2))  # The last sum has arrived.
+        gate.touch()
+
+        assert [total.result(PATIENCE_S) for total in totals] == [-i * offset for i in range(0, 12, 2)]
+
+
 # --- graphs of Dask ---
 
 

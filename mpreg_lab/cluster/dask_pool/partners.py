@@ -43,9 +43,9 @@ class Partners:
         found = []
         for task in islice(backlog, _LOOK_AHEAD):
             others = self._partners_of(task) if task.key[0] == group and self._is_free(task) else ()
-            if len(others) <= _MOST_PARTNERS and (
-                followers := [each for each in others if each and self._is_free(each)]
-            ):
+            # In an open run, a step can be added that uses several results of one chain.
+            others = [*dict.fromkeys(others)] if len(others) <= _MOST_PARTNERS else ()
+            if followers := [each for each in others if each and each is not task and self._is_free(each)]:
                 self._followers[task] = followers
                 self._following |= dict.fromkeys(followers, False)
                 found += followers
