@@ -67,6 +67,10 @@ def results_on(dask: Any, name: str) -> list[Any]:
     return [key for key in list(dask.workers[int(name)].data) if key[0].startswith("result")]
 
 
+def written_bytes(dask: Any) -> int:
+    return sum(each.metrics["mpreg_lab_disk_bytes"](each) for each in dask.workers.values())
+
+
 def sent_bytes(dask: Any) -> int:
     return sum(each.transfer_outgoing_bytes_total for each in dask.workers.values())
 
@@ -124,7 +128,7 @@ def test_steps_map_a_large_input_from_disk_and_may_still_modify_it(dask, cluster
     assert (run["table"] == 1).all()
     del run
     cluster.stop()
-    until(lambda: not any(each.metrics["mpreg_lab_disk_bytes"](each) for each in dask.workers.values()))
+    until(lambda: not written_bytes(dask))
 
 
 def test_a_result_within_a_chain_is_written_once_and_stays_as_it_was(dask, cluster):
@@ -150,7 +154,7 @@ def test_dask_does_not_write_a_mapped_result_again_when_its_memory_fills(dask, c
     assert (run["table"] == 1).all()
     assert dask.sync(spill) == (True, 0)
     cluster.stop()
-    until(lambda: not len(holder.data) and not holder.metrics["mpreg_lab_disk_bytes"](holder))
+    until(lambda: not written_bytes(dask))
 
 
 def test_a_worker_whose_folder_was_deleted_still_runs_steps():
@@ -195,7 +199,8 @@ def test_the_copy_of_a_large_argument_leaves_the_memory_of_the_notebook(cluster,
 
 
 @pytest.mark.parametrize("length", [LARGE, HUGE // 32])
-def test_a_fan_out_only_moves_the_items_that_a_worker_uses(dask, cluster, length):
+def test_a_fan_out_only_moves_the_items_that_a_worker_uses(dask, cluster, length, monkeypatch):
+    monkeypatch.setattr(items, "_RECENT_S", 3600)
     cluster.register(lambda: [np.full(length, i) for i in range(6)], name="split")
     steps = [Step(f"s{i}", "change", (Ref("parts")[i],), node=str(i % 2)) for i in (*range(6), -1)]
     cluster.register(operator.is_, name="same")
@@ -208,6 +213,8 @@ def test_a_fan_out_only_moves_the_items_that_a_worker_uses(dask, cluster, length
     assert sent_bytes(dask) == before
     assert not results_on(dask, "1")
     assert [part[0] for part in run["parts"]] == [*range(6)]
+    cluster.stop()
+    until(lambda: not written_bytes(dask))
 
 
 def test_a_cell_with_a_fan_out_over_a_large_list(dask, cluster):

@@ -58,6 +58,10 @@ class Lists:
         else:
             self._recent.clear()
 
+    def close(self) -> None:
+        """Release all lists, and keep no further ones. The loop that would release them stops."""
+        self._recent = deque(maxlen=0)
+
     def items(self, run: RunId, key: Any, value: Held, positions: Sequence[int]) -> Held:
         """Return some items as a dict by position, or else the whole value. The step then reports what is wrong."""
         payload = self.payload(run, key, value)

@@ -398,6 +398,7 @@ class WorkerSession:
                 self.drop(number, [call.key for call in task.job.calls])
             self._executor.stop()
         self._ready.set()
+        self._lists.close()
         turns.remove(self._tenant)
         runtime.Thread(
             target=_end, args=(self._loop, not self._has_program), name="mpreg-dask-worker-ends", daemon=True
