@@ -217,11 +217,11 @@ def main() -> None:
     names = tuple(nodes())
     with LocalCluster(nodes(), processes=True) as cluster:
         offer(cluster, FUNCTIONS)
-        before = survey(cluster, names)
+        before = survey(cluster, names, Limits(late_s=10, answer_s=30))  # The nodes have only just started.
         print(table(before))
         print("\nsearch leaks 200 MB, images has slow links, cache is paused, mail is killed.\n")
         cluster.run(Workflow([Step("leak", "leak", (200,), node="search")]))
-        cluster.faults.slow("images")
+        cluster.faults.slow("images", 0.5)
         cluster.pause("cache")
         cluster.kill("mail")
         print(table(survey(cluster, names, before=before)))

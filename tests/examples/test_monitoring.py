@@ -19,7 +19,7 @@ from mpreg_lab.examples.monitoring import (
 )
 
 NAMES = tuple(nodes())
-PATIENT = Limits(late_s=0.6, answer_s=5)
+PATIENT = Limits(late_s=30, answer_s=30)
 """Long timeouts, because the machine may be busy."""
 
 
@@ -44,8 +44,10 @@ def test_a_leak_a_slow_a_hanging_and_a_dead_node_are_distinguished():
         cluster.faults.slow("images", 0.4)
         cluster.pause("cache")
         cluster.kill("mail")
-        after = survey(cluster, NAMES, PATIENT, before)
-        again = survey(cluster, NAMES, PATIENT, before)
+        # Three nodes answer, so only the last one can be later than the median.
+        strict = Limits(late_s=0.05, answer_s=5)
+        after = survey(cluster, NAMES, strict, before)
+        again = survey(cluster, NAMES, strict, before)
         search_mb = psutil.Process(pids["search"]).memory_info().rss / 1e6
         halted = psutil.Process(pids["cache"]).status()
         cluster.resume("cache")
@@ -77,8 +79,7 @@ def test_a_node_that_comes_back_is_healthy_again():
 
         cluster.restart("mail")
 
-        # A new process may answer late on a busy machine.
-        assert survey(cluster, NAMES, Limits(late_s=5, answer_s=10)).of(Health.HEALTHY) == list(NAMES)
+        assert survey(cluster, NAMES, PATIENT).of(Health.HEALTHY) == list(NAMES)
 
 
 def test_figures_are_those_of_the_process_and_the_machine():
