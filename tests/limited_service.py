@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections import deque
@@ -12,6 +13,10 @@ from typing import Self
 class LimitedService(ThreadingHTTPServer):
     """Answers `GET /text` with the text after `work_s`, or with 429.
 
+    Args:
+        together: The first requests are not answered before so many are in progress.
+        is_busy: Whether to refuse the first request, and all others for a second after it.
+
     Attributes:
         accepted_s: When each accepted request has arrived.
         refused: The number of refused requests.
@@ -20,7 +25,9 @@ class LimitedService(ThreadingHTTPServer):
 
     request_queue_size = 128
 
-    def __init__(self, at_once: int, per_second: int, work_s: float) -> None:
+    def __init__(
+        self, at_once: int, per_second: int, work_s: float, *, together: int = 1, is_busy: bool = False
+    ) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.accepted_s: list[float] = []
@@ -28,13 +35,18 @@ class LimitedService(ThreadingHTTPServer):
         self.work_s = work_s
         self.changed = threading.Condition()
         self._at_once, self._active = at_once, 0
+        self._together = together
+        self._free_s = None if is_busy else -math.inf
         self._recent_s: deque[float] = deque(maxlen=per_second)
 
     def enter(self) -> bool:
         """Count a request. Return whether it is accepted."""
         with self.changed:
             now_s, recent = time.monotonic(), self._recent_s
-            if self._active >= self._at_once or (len(recent) == recent.maxlen and now_s - recent[0] < 1.0):
+            if self._free_s is None:
+                self._free_s = now_s + 1.0
+            is_too_fast = len(recent) == recent.maxlen and now_s - recent[0] < 1.0
+            if self._active >= self._at_once or is_too_fast or now_s < self._free_s:
                 self.refused += 1
                 return False
             self._active += 1
@@ -42,6 +54,7 @@ class LimitedService(ThreadingHTTPServer):
             recent.append(now_s)
             self.accepted_s.append(now_s)
             self.changed.notify_all()
+            self.changed.wait_for(lambda: self.most >= self._together, 30)
             return True
 
     def leave(self) -> None:

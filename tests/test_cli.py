@@ -44,8 +44,10 @@ def test_demo_prints_graph_results_and_latencies_in_80_columns():
 def test_a_terminal_shows_the_progress_of_each_node_until_the_end(tmp_path: Path):
     import pty  # Windows does not have it.
 
-    (tmp_path / "slow.py").write_text("import time\n\ndef wait(s):\n    time.sleep(s)\n    return s\n")
-    (tmp_path / "slow.mpreg").write_text("first = wait(0.3)\nsecond = wait(first)\n")
+    (tmp_path / "slow.py").write_text(
+        "import os, time\n\ndef wait(file):\n    while not os.path.exists(file): time.sleep(0.01)\n    return file\n"
+    )
+    (tmp_path / "slow.mpreg").write_text("first = wait('go')\nsecond = wait(first)\n")
     ours, theirs = pty.openpty()
     with subprocess.Popen(
         [sys.executable, "-m", "mpreg_lab", "run", "slow.mpreg", "--functions", "slow.py"],
@@ -58,10 +60,12 @@ def test_a_terminal_shows_the_progress_of_each_node_until_the_end(tmp_path: Path
         with contextlib.suppress(OSError):  # Linux raises it at the end.
             while part := os.read(ours, 10_000):
                 printed += part.decode()
+                if "0 of 2 done, 1 running" in printed:
+                    (tmp_path / "go").touch()
     os.close(ours)
 
     *pictures, last = printed.split("\x1b[J")
-    assert "0 of 2 done, 1 running" in pictures[0]
+    assert any("0 of 2 done, 1 running" in picture for picture in pictures)
     assert "2 steps: 2 done" in last
 
 

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 
 import pytest
 
 from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow
 from mpreg_lab.errors import RunTimeoutError
-from mpreg_lab.types import StepName
-from tests.cluster.ledger import PATIENCE_S, until
+from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
+from tests.cluster.timeouts import wait_for_entry_nodes
 
 ECHO = Workflow([Step("s", "echo", (1,)), Step("t", "echo", (Ref("s"),))])
 
@@ -18,7 +17,6 @@ ECHO = Workflow([Step("s", "echo", (1,)), Step("t", "echo", (Ref("s"),))])
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
     with LocalCluster(2, processes=True) as cluster:
-        cluster.register(time.sleep, name="sleep")
         yield cluster
 
 
@@ -28,10 +26,14 @@ def client(cluster: LocalCluster) -> Iterator[Client]:
         yield client
 
 
-def test_runs_end_at_their_timeout_though_the_entry_node_hangs(cluster, client):
-    other = client.submit(Workflow([Step("s", "sleep", (0.2,))]))
-    until(lambda: other.record.steps[StepName("s")].status == "running")
+def test_runs_end_at_their_timeout_though_the_entry_node_hangs(cluster, client, tmp_path):
+    ledger = Ledger(tmp_path / "ledger")
+    cluster.register(first_hangs(ledger), name="work")
+    other = client.submit(Workflow([Step("s", "work")]))
+    until(lambda: ledger.starts == 1)
     cluster.pause("node-1")
+    ledger.gate.touch()
+
     submitted = client.submit(ECHO, timeout=0.3)
     with pytest.raises(RunTimeoutError, match=r"took longer than 0\.2 s, and its entry node, ws://.*, does not answer"):
         client.run(ECHO, timeout=0.2)
@@ -55,6 +57,11 @@ def test_a_client_that_cannot_connect_gives_up_at_the_timeout(cluster, client):
     assert client.run(ECHO).results == {"t": 1}
 
 
-def test_the_timeout_error_names_the_running_steps(client):
+def test_the_timeout_error_names_the_running_steps(cluster, client, tmp_path, monkeypatch):
+    ledger = Ledger(tmp_path / "ledger")
+    cluster.register(first_hangs(ledger), name="work")
+    wait_for_entry_nodes(monkeypatch)
+
     with pytest.raises(RunTimeoutError, match=r"took longer than 0\.2 s\. In progress: s$"):
-        client.run(Workflow([Step("s", "sleep", (1,))]), timeout=0.2)
+        client.run(Workflow([Step("s", "work")]), timeout=0.2)
+    ledger.gate.touch()

@@ -19,6 +19,7 @@ from mpreg_lab.view.state import state
 from mpreg_lab.view.text import run_text
 from mpreg_lab.workflow.record import RunStatus, StepStatus
 from tests.cluster.ledger import until
+from tests.cluster.timeouts import postpone_timeouts
 from tests.limited_service import LimitedService
 
 BAD = (2, 5)
@@ -78,7 +79,7 @@ def cell(text: str, **names: object) -> Workflow:
 
 
 def test_a_limit_counts_the_workflows_maps_and_futures_of_a_function_together(cluster):
-    with LimitedService(at_once=2, per_second=1000, work_s=0.01) as service:
+    with LimitedService(at_once=2, per_second=1000, work_s=0.01, together=2) as service:
         url, limited = service.url, cluster.options(limit=2)
         run = cluster.submit(cell("pages = [fetch(url, x) | limit(2) for x in xs]", url=url))
         mapped = limited.map(fetch, [url] * 7, range(7), chunksize=2)
@@ -89,7 +90,7 @@ def test_a_limit_counts_the_workflows_maps_and_futures_of_a_function_together(cl
 
 
 def test_a_limit_per_node_lets_each_node_run_that_many(cluster):
-    with LimitedService(at_once=2, per_second=1000, work_s=0.05) as service:
+    with LimitedService(at_once=2, per_second=1000, work_s=0.05, together=2) as service:
         run = cluster.run(cell("pages = [fetch(url, x) | limit(1, per_node=True) for x in xs]", url=service.url))
 
     assert (service.refused, service.most) == (0, 2)
@@ -107,7 +108,7 @@ def test_functions_with_the_same_key_share_a_rate(cluster):
     assert service.refused == 0
 
 
-def test_a_step_that_has_timed_out_counts_until_it_ends_and_those_behind_it_show_what_they_wait_for():
+def test_a_step_that_has_timed_out_counts_until_it_ends_and_those_behind_it_show_what_they_wait_for(monkeypatch):
     gate, running = threading.Event(), []
 
     def stuck(name):
@@ -117,8 +118,9 @@ def test_a_step_that_has_timed_out_counts_until_it_ends_and_those_behind_it_show
 
     with LocalCluster(2, slots=2) as cluster:
         cluster.register(stuck)
+        postpone_timeouts(monkeypatch, lambda _: bool(running))
         with pytest.raises(StepTimeoutError):
-            cluster.options(limit=1, timeout=0.2).submit("stuck", "first").result()
+            cluster.options(limit=1, timeout=0.05).submit("stuck", "first").result()
         run = cluster.submit(Workflow([Step("second", "stuck", ("second",), limit=1)]))
         until(lambda: run.record.steps["second"].waits_for == "limit(1)")
         assert list(cluster.map(same, range(20))) == list(range(20))
@@ -163,10 +165,9 @@ def test_only_the_given_exceptions_and_their_subclasses_are_retried(cluster):
 
 
 def test_a_retry_waits_as_long_as_the_service_asks(cluster):
-    with LimitedService(at_once=5, per_second=1, work_s=0.0) as service:
-        pages = cluster.options(retries=1, retry_on=urllib.error.HTTPError).map(fetch, [service.url] * 2, "ab")
-
-        assert list(pages) == ["a", "b"]  # An earlier retry would be refused again.
+    with LimitedService(at_once=5, per_second=1000, work_s=0.0, is_busy=True) as service:
+        pages = cluster.options(retries=1, retry_on=urllib.error.HTTPError).map(fetch, [service.url], "a")
+        assert list(pages) == ["a"]  # An earlier retry would be refused again.
     assert service.refused == 1
 
 

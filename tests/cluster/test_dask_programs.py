@@ -246,7 +246,6 @@ def test_a_worker_that_is_frozen_or_serves_another_program_does_not_hold_up_a_no
 
 
 def test_runs_end_with_the_scheduler_and_the_next_one_finds_its_successor(programs, monkeypatch):
-    monkeypatch.setattr("mpreg_lab.cluster.dask_pool.connection._CONNECT_S", 2)
     programs.start_worker("first")
     with DaskCluster(programs.address) as cluster:
         running, queued = (cluster.submit(time.sleep, 600) for _ in range(2))
@@ -256,8 +255,10 @@ def test_runs_end_with_the_scheduler_and_the_next_one_finds_its_successor(progra
             with pytest.raises(NodeLostError, match=f"scheduler at {programs.address}"):
                 future.result()
         assert not cluster.nodes
-        with pytest.raises(ConnectError, match="no Dask scheduler answers"):
-            cluster.call("echo", 1)
+        with monkeypatch.context() as patch:
+            patch.setattr("mpreg_lab.cluster.dask_pool.connection._CONNECT_S", 2)
+            with pytest.raises(ConnectError, match="no Dask scheduler answers"):
+                cluster.call("echo", 1)
 
         programs.start_scheduler(int(programs.address.rpartition(":")[2]))
         programs.start_worker("second")

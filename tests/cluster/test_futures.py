@@ -392,16 +392,18 @@ def test_failed_and_cancelled_runs_are_freed_with_their_last_reference(cluster: 
     Path(path).touch()
 
 
-def test_map_raises_the_exception_of_a_call_at_its_place(cluster: LocalCluster):
+def test_map_raises_the_exception_of_a_call_at_its_place(cluster: LocalCluster, tmp_path: Path):
     results = cluster.map(lambda x: 1 // x, [1, 0, 2])
 
     assert next(results) == 1
     with pytest.raises(ZeroDivisionError) as raised:
         next(results)
     assert [entry.path for entry in raised.traceback] == [Path(__file__)] * 2  # No frames of the package.
-    for delay in (0.5, cluster.submit(float, 0.5)):
+    path = str(tmp_path / "go")
+    for gate in (path, cluster.submit(str, path)):
         with pytest.raises(TimeoutError, match="not available in time, so the remaining calls were cancelled"):
-            list(cluster.map(time.sleep, [delay], timeout=0.01))
+            list(cluster.map(wait_for, [gate], timeout=0.01))
+    Path(path).touch()
 
 
 def test_map_prints_the_output_of_each_call_before_its_result(

@@ -283,8 +283,8 @@ def test_n_jobs_limits_the_tasks_that_run_at_once():
     with LocalCluster(2, slots=4) as cluster, parallel_config("mpreg", cluster=cluster):
         Parallel(n_jobs=3)(delayed(note)(i) for i in range(30))
         assert most[0] <= 3
-        Parallel(n_jobs=-1)(delayed(note)(i) for i in range(30))
-        assert most[0] > 3
+        four = threading.Barrier(4)
+        assert sorted(Parallel(n_jobs=-1)(delayed(lambda: four.wait(30))() for _ in range(4))) == [0, 1, 2, 3]
         with pytest.raises(ValueError, match="cannot be 0"):
             Parallel(n_jobs=0)(delayed(note)(i) for i in range(3))
 

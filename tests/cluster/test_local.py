@@ -31,6 +31,7 @@ from mpreg_lab.errors import (
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow
 from mpreg_lab.workflow.record import StepStatus
 from tests.cluster.ledger import Hanging, until
+from tests.cluster.timeouts import postpone_timeouts
 
 PATIENCE_S = 30.0
 """How long a test waits for what must happen: only a mistake makes it wait so long."""
@@ -652,15 +653,16 @@ def test_cancelling_drops_the_result_of_a_sync_step(shared):
     assert run.status == "cancelled"
 
 
-def test_a_run_that_takes_too_long_is_cancelled(shared):
+def test_a_run_that_takes_too_long_is_cancelled(shared, monkeypatch):
     async def hang() -> None:
         await asyncio.get_running_loop().create_future()
 
     shared.register(hang)
-    run = shared.run(Workflow([Step("quick", "echo", (1,)), Step("slow", "hang")]), timeout=0.5, check=False)
+    postpone_timeouts(monkeypatch, lambda record: record.steps["quick"].status == "done")
+    run = shared.run(Workflow([Step("quick", "echo", (1,)), Step("slow", "hang")]), timeout=0.05, check=False)
 
     assert type(run.exception) is RunTimeoutError
-    assert str(run.exception) == "the run took longer than 0.5 s. In progress: slow"
+    assert str(run.exception) == "the run took longer than 0.05 s. In progress: slow"
     assert isinstance(run.exception, TimeoutError)
     assert run.results == {"quick": 1}
     assert run.record.steps["slow"].status == "cancelled"

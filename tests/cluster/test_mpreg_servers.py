@@ -167,14 +167,15 @@ def test_a_function_that_is_registered_later_can_be_called(theirs: MpregCluster,
 def test_a_step_on_a_killed_server_fails_or_is_repeated_on_another_one(theirs: MpregCluster, ours: LocalCluster):
     began, release = threading.Event(), asyncio.Event()
 
-    async def wait() -> str:
-        began.set()
+    async def wait(is_fragile: bool = False) -> str:
+        if is_fragile:  # The other steps can overtake it.
+            began.set()
         await release.wait()
         return "released"
 
-    first, second = theirs.start({"wait": wait}), theirs.start({"wait": lambda: "second"})
+    first, second = theirs.start({"wait": wait}), theirs.start({"wait": lambda is_fragile=False: "second"})
     ours.join(second.url)
-    fragile = ours.submit(Workflow([Step("x", "wait", node=first.url)]))
+    fragile = ours.submit(Workflow([Step("x", "wait", (True,), node=first.url)]))
     repeated = ours.submit(Workflow([Step("x", "wait", retries=1), Step("y", "wait", retries=1)]))
     began.wait()
     first.kill()

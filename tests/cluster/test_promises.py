@@ -26,6 +26,7 @@ from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection, MemoryConnection
 from tests.cluster.launching import WAYS_TO_START_OFTEN, launched
 from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
+from tests.cluster.timeouts import postpone_timeouts
 
 
 @pytest.fixture
@@ -177,7 +178,7 @@ def test_a_step_that_always_fails_starts_once_more_than_it_may_be_tried_again(sh
     assert ledger.starts == retries + 1
 
 
-def test_the_first_result_counts_and_a_late_one_is_discarded(shared, ledger):
+def test_the_first_result_counts_and_a_late_one_is_discarded(shared, ledger, monkeypatch):
     over = threading.Event()
     work = first_hangs(ledger)
 
@@ -189,7 +190,8 @@ def test_the_first_result_counts_and_a_late_one_is_discarded(shared, ledger):
 
     shared.register(work_and_tell, name="work", resources="w")
     before = late(shared)
-    run = shared.submit(Workflow([Step("s", "work", timeout_s=1.0, retries=1), Step("t", "echo", (Ref("s"),))]))
+    postpone_timeouts(monkeypatch, lambda record: ledger.starts == 1 and not record.steps["s"].earlier)
+    run = shared.submit(Workflow([Step("s", "work", timeout_s=0.05, retries=1), Step("t", "echo", (Ref("s"),))]))
     run.wait(PATIENCE_S)
     ledger.gate.touch()
     assert over.wait(PATIENCE_S)
@@ -212,7 +214,7 @@ def test_a_duplicate_result_is_discarded_and_counted_as_late(shared, ledger):
     assert (run.results, run["s"], ledger.starts) == ({"t": 1}, 1, 1)
 
 
-def test_an_async_step_ends_at_its_deadline(shared, ledger):
+def test_an_async_step_ends_at_its_deadline(shared, ledger, monkeypatch):
     stopped = threading.Event()
 
     async def hang() -> None:
@@ -224,18 +226,20 @@ def test_an_async_step_ends_at_its_deadline(shared, ledger):
 
     shared.register(hang, resources="w")
 
+    postpone_timeouts(monkeypatch, lambda _: ledger.starts == 1)
     with pytest.raises(StepTimeoutError):
-        shared.run(one("hang", timeout_s=1.0))
+        shared.run(one("hang", timeout_s=0.05))
     assert stopped.wait(PATIENCE_S)
     assert ledger.starts == 1
 
 
-def test_a_run_that_exceeds_its_timeout_starts_no_more_steps(shared, ledger):
+def test_a_run_that_exceeds_its_timeout_starts_no_more_steps(shared, ledger, monkeypatch):
     shared.register(first_hangs(ledger), name="work", resources="w")
 
     workflow = Workflow([Step("s", "work", retries=5), Step("t", "echo", (Ref("s"),))])
+    postpone_timeouts(monkeypatch, lambda _: ledger.starts == 1)
     with pytest.raises(RunTimeoutError):
-        shared.run(workflow, timeout=1.0)
+        shared.run(workflow, timeout=0.05)
     ledger.gate.touch()
 
     assert shared.run(one("work"))["s"] == 2

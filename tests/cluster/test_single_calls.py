@@ -13,9 +13,10 @@ import pytest
 from mpreg_lab import LocalCluster, Step, Workflow, current_step
 from mpreg_lab.cluster.inprocess import InProcessHandle
 from mpreg_lab.errors import ConnectionLostError, MpregError, NodeLostError, RunCancelledError
+from mpreg_lab.node.entry_run import EntryRun
 from mpreg_lab.node.single_calls import SingleCalls
 from tests.cluster.launching import WAYS_TO_START_OFTEN, launched
-from tests.cluster.ledger import PATIENCE_S, Ledger, until
+from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
 
 NODES: dict[str, list[str]] = {"entry": [], "one": ["w"]}
 
@@ -121,13 +122,7 @@ def test_nodes_keep_nothing_of_a_call(cluster):
 
 def test_a_call_ends_when_its_node_is_killed(fragile, tmp_path):
     ledger = Ledger(tmp_path / "ledger")
-    begin = ledger.start
-
-    def hang() -> None:
-        begin()
-        time.sleep(2)
-
-    fragile.register(hang, resources="w")
+    fragile.register(first_hangs(ledger), name="hang", resources="w")
     errors: list[MpregError] = []
 
     def call() -> None:
@@ -140,6 +135,7 @@ def test_a_call_ends_when_its_node_is_killed(fragile, tmp_path):
     until(lambda: ledger.starts == 1)
     fragile.kill("one")
     calling.join(PATIENCE_S)
+    ledger.gate.touch()
 
     assert str(errors[0]).startswith("node 'one' was lost with step 'hang' in progress (attempt 1): ")
     assert ledger.starts == 1
@@ -170,13 +166,24 @@ def test_a_call_ends_when_the_cluster_is_stopped(fragile, tmp_path):
     assert errors
 
 
-def test_runs_that_wait_for_a_slot_come_before_calls(cluster, started):
-    cluster.register(time.sleep, name="nap")
-    slots = sum(member.slots for member in cluster.nodes.values())
-    run = cluster.submit(Workflow([Step(f"s{i}", "nap", (0.3,)) for i in range(slots + 1)]))
-    run.on_change(lambda _: None)
+def test_runs_that_wait_for_a_slot_come_before_calls(cluster, started, tmp_path, monkeypatch):
+    ledger, start_run = Ledger(tmp_path / "ledger"), EntryRun.start
+    begin, gate = ledger.start, ledger.gate
 
-    cluster.call("nap", 0)
+    def nap(waits: bool) -> None:
+        begin()
+        while waits and not gate.exists():
+            time.sleep(0.01)
+
+    cluster.register(nap)
+    slots = sum(member.slots for member in cluster.nodes.values())
+    run = cluster.submit(Workflow([Step(f"s{i}", "nap", (True,)) for i in range(slots + 1)]))
+    run.on_change(lambda _: None)
+    until(lambda: ledger.starts == slots)
+    # The steps end when the call has become a run.
+    monkeypatch.setattr(EntryRun, "start", lambda *args: (start_run(*args), gate.touch()))
+    cluster.call("nap", False)
+    gate.touch()
 
     assert "nap" not in started
     run.wait()

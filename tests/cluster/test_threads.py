@@ -108,7 +108,7 @@ def test_all_kinds_of_runs_at_once_give_the_right_results(transport, caplog):
 
         def use(seed: int) -> int:
             chance, count = random.Random(seed), 0
-            while time.monotonic() < end_s:
+            while not count or time.monotonic() < end_s:
                 chance.choice(kinds)(chance)
                 count += 1
             return count
