@@ -16,6 +16,7 @@ from mpreg_lab.cluster import local
 from mpreg_lab.cluster.local import LocalCluster, running_clusters
 from mpreg_lab.errors import MpregError
 from mpreg_lab.workflow.model import Ref, Step, Workflow
+from tests.cluster.timeouts import postpone_timeouts
 
 # --- in a cell ----------------------------------------------------------------------------------------------------
 
@@ -588,7 +589,12 @@ def test_without_a_cluster_a_magic_says_how_to_start_one(bare_shell: Interactive
     [*((f"%%mpreg_workflow\n{cell}", message) for cell, message in CELLS.values()), *LINES.values()],
     ids=[*CELLS, *LINES],
 )
-def test_a_failing_cell_shows_its_message_and_the_next_one_works(shell: InteractiveShell, cell: str, message: str):
+def test_a_failing_cell_shows_its_message_and_the_next_one_works(shell, cell: str, message: str, monkeypatch):
+    def only_hang_is_left(record):
+        steps = record.steps.values()
+        return all(step.status == ("running" if step.plan.function == "hang" else "done") for step in steps)
+
+    postpone_timeouts(monkeypatch, only_hang_is_left)
     text = shown(shell, cell)
 
     assert text == whole(message)

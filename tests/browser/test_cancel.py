@@ -28,7 +28,7 @@ def headline(lab: Lab) -> Locator:
 def start_until_blocked(lab: Lab) -> None:
     """Run the cells until the second one waits for a step that never ends."""
     lab.start_all()
-    expect(headline(lab)).to_contain_text("1 running")
+    expect(headline(lab)).to_contain_text("1 of 2 done, 1 running")
 
 
 def assert_cancelled(lab: Lab, error: str) -> None:
@@ -69,7 +69,7 @@ def test_a_detached_run_continues_and_can_be_cancelled(lab: Lab):
 
     assert lab.run_all()
 
-    expect(headline(lab)).to_contain_text("1 running")
+    expect(headline(lab)).to_contain_text("1 of 2 done, 1 running")
     expect(lab.output(2)).to_contain_text("running")
     lab.screenshot("cancel_detached", lab.cell(1))
     lab.output(1).get_by_role("button", name="Cancel").click()

@@ -6,24 +6,33 @@ from tests.browser.lab import Lab, notebook_of
 
 SET_UP = """\
 %load_ext mpreg_lab
-import time
-from mpreg_lab import LocalCluster
+import threading, time
+from mpreg_lab import LocalCluster, current_step
 cluster = LocalCluster({"a": ["teacher"], "b": ["gpu"], "c": ["gpu"]}, slots=1)
-cluster.register(lambda s: time.sleep(s), name="work", resources="gpu")
+runs_on_b, is_retried = threading.Event(), threading.Event()
+
+@cluster.function(resources="gpu")
+def work(seconds):
+    if current_step().attempt > 1:
+        is_retried.set()
+    elif current_step().node == "b":
+        runs_on_b.set()
+        is_retried.wait(30)
+    time.sleep(seconds)
 
 @cluster.function(resources="teacher")
 def trouble():
-    time.sleep(0.2)
+    runs_on_b.wait(30)
     cluster.kill("b")
     cluster.faults.delay("a", "c", 0.05)
-    time.sleep(0.4)
+    is_retried.wait(30)
     cluster.restart("b")
     cluster.faults.heal()
 """
 RUN = """\
 %%mpreg_workflow -o run
 lesson = trouble() @ "teacher"
-steps = [work(0.25) @ "gpu" | retry(3, backoff=0.1) for i in range(8)]
+steps = [work(0.1) @ "gpu" | retry(3, backoff=0.1) for i in range(8)]
 """
 
 

@@ -8,6 +8,8 @@ from .lab import Lab, notebook_of
 
 CELLS = [
     """%load_ext mpreg_lab
+from mpreg_lab.notebook import completion
+completion._ANSWER_S = 30  # Otherwise, Tab offers nothing if the machine is busy.
 %mpreg start ingest=csv work=gpu;""",
     """%%mpreg_functions -r csv
 def parse_csv(text: str, sep: str = ",") -> list:

@@ -69,8 +69,13 @@ async def test_of_10_000_calls_at_once_none_is_lost_swapped_or_doubled(cluster):
 async def test_small_calls_are_answered_while_a_big_value_is_on_its_way(cluster):
     ended: list[str] = []
 
+    async def same(value: Any) -> Any:  # On a thread, the small call could wait for a processor until both have ended.
+        return value
+
+    cluster.register(same)
+
     async def call(name: str, value: Any) -> Any:
-        back = await client.call("echo", value)
+        back = await client.call("same", value)
         ended.append(name)
         return back
 
