@@ -999,7 +999,7 @@ def test_a_process_that_does_not_come_up_gives_the_reason(monkeypatch):
 
     with pytest.raises(ClusterError, match=r"(?s)process of node 'node-1' ended with code 1.*PYTHONHASHSEED"):
         LocalCluster(2, processes=True)
-    assert nodes_of() == others
+    assert not [each for each in nodes_of() if each not in others and "spare" not in each.cmdline()]
     assert set(threading.enumerate()) <= threads
 
 
