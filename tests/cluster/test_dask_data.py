@@ -293,8 +293,8 @@ def test_steps_whose_list_is_lost_fail_unless_it_can_be_computed_again(tmp_path,
             dask.workers.pop(0)
             dask.sync(dask._correct_state)
         ledger.gate.touch()
-        run.join()
 
+        assert run.join(PATIENCE_S), (run.record.table.status, dask.scheduler.tasks, dask.scheduler.workers)
         assert len(run.errors) == (0 if retries else 3)
         assert all(isinstance(error, NodeLostError) for error in run.errors.values())
         assert all(run[f"s{i}"] == i for i in range(4) if f"s{i}" not in run.errors)
