@@ -294,10 +294,11 @@ class EntryRun:
         if lost := self._results.lose_some(POOL, places):
             self._driver.feed([Lost(self._driver.now_s, NodeName(""), results=frozenset(lost))])
 
-    def partners(self, key: int) -> Sequence[int]:
+    def partners(self, key: int, most: int) -> Sequence[int]:
         """See `ClientRuns.partners`."""
         users = self._rows.dependents[key]
-        return [need for need in self._rows.needs[users[0]] if need != key] if len(users) == 1 else ()
+        needs = self._rows.needs[users[0]] if len(users) == 1 else ()
+        return [need for need in needs if need != key] if len(needs) <= most + 1 else ()
 
     def take_outcomes(self, reported: Iterable[tuple[NodeName, Sequence[Outcome]]]) -> None:
         """Process the outcomes of calls, each with the node that has executed the call."""

@@ -280,18 +280,16 @@ def test_steps_stop_asking_a_silent_worker_when_another_one_has_their_list(dask,
 @pytest.mark.parametrize("retries", [0, 1])
 def test_steps_whose_list_is_lost_fail_unless_it_can_be_computed_again(tmp_path, retries):
     ledger = Ledger(tmp_path / "ledger")
-    with dask_cluster(2) as dask, DaskCluster(dask) as cluster:
+    with dask_cluster(3) as dask, DaskCluster(dask) as cluster:
         hang = first_hangs(ledger)
-        cluster.register(lambda: [np.full(LARGE, i) for i in range(4)], name="split")
+        cluster.register(lambda: [np.full(LARGE, i) for i in range(4)], name="split", nodes=["0", "2"])
         cluster.register(lambda part: (hang(), part[0])[1], name="use")
         steps = [Step(f"s{i}", "use", (Ref("parts")[i],), node="1") for i in range(4)]
-        run = cluster.submit(Workflow([Step("parts", "split", node="0", retries=retries), *steps]))
+        run = cluster.submit(Workflow([Step("parts", "split", retries=retries), *steps]))
         until(lambda: ledger.starts == 1)
-        crash(dask, "0")
-        until(lambda: "0" not in cluster.nodes)
-        if retries:
-            dask.workers.pop(0)
-            dask.sync(dask._correct_state)
+        [holder] = [name for name in "02" if results_on(dask, name)]
+        crash(dask, holder)
+        until(lambda: holder not in cluster.nodes)
         ledger.gate.touch()
 
         assert run.join(PATIENCE_S), (run.record.table.status, dask.scheduler.tasks, dask.scheduler.workers)
@@ -365,6 +363,24 @@ def test_a_later_step_may_combine_several_results_of_a_chain_that_waits(tmp_path
         gate.touch()
 
         assert [total.result(PATIENCE_S) for total in totals] == [-i * offset for i in range(0, 12, 2)]
+
+
+def test_the_users_of_a_result_stay_with_it_while_other_steps_wait(cluster, tmp_path):
+    gate = tmp_path / "gate"
+
+    def wait():
+        until(gate.exists)
+
+    table = cluster.submit(lambda: np.full(LARGE, int(current_step().node)))
+    holder = str(table.result()[0])
+    others = [cluster.submit(wait) for _ in range(3)]
+    until(lambda: len(cluster._launcher._pool._submitted) == 3)
+    users = [cluster.submit(lambda _: current_step().node, table) for _ in range(12)]
+    until(lambda: len(cluster._launcher._pool._submitted) == 15)
+    gate.touch()
+
+    assert [user.result() for user in users] == [holder] * 12
+    assert [other.result() for other in others] == [None] * 3
 
 
 # --- graphs of Dask ---

@@ -12,7 +12,7 @@ from itertools import islice
 
 from .tasks import Task
 
-_MOST_PARTNERS = 3
+MOST_PARTNERS = 3
 _LOOK_AHEAD = 16
 """How many tasks of the backlog are looked at for each large result."""
 
@@ -44,8 +44,9 @@ class Partners:
         for task in islice(backlog, _LOOK_AHEAD):
             others = self._partners_of(task) if task.key[0] == group and self._is_free(task) else ()
             # In an open run, a step can be added that uses several results of one chain.
-            others = [*dict.fromkeys(others)] if len(others) <= _MOST_PARTNERS else ()
-            if followers := [each for each in others if each and each is not task and self._is_free(each)]:
+            if followers := [
+                each for each in dict.fromkeys(others) if each and each is not task and self._is_free(each)
+            ]:
                 self._followers[task] = followers
                 self._following |= dict.fromkeys(followers, False)
                 found += followers
@@ -53,12 +54,7 @@ class Partners:
 
     def _is_free(self, task: Task) -> bool:
         """Whether a task waits in Dask, and nothing else decides where it runs."""
-        is_bound = (
-            task.addresses
-            or task.resources
-            or task.near
-            or any(value.payload is None for value in task.inputs.values())
-        )
+        is_bound = task.addresses or task.resources or task.near or task.has_large_inputs
         return bool(task.key) and not (task.worker or is_bound or task in self._followers or task in self._following)
 
     def keeps(self, task: Task) -> bool:

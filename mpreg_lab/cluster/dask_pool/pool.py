@@ -57,7 +57,7 @@ from mpreg_lab.workflow.scheduler import lost_in_progress
 
 from .connection import Connection, agent, done
 from .members import BUILTIN_INFOS, WorkerHandle
-from .partners import Partners
+from .partners import MOST_PARTNERS, Partners
 from .repeated import keep_a_while
 from .tasks import Task, Value
 from .wire import Frame, payload_of, place_for, stored
@@ -70,6 +70,8 @@ _IDLE_BYTES = 16 << 20
 """Results of this total size stay in the memory of the workers although no step waits for them."""
 _PARTNER_BYTES = 4 << 20
 """Moving a result of this size takes longer than recalling a task."""
+_OLDEST = 64
+"""How many tasks are looked at to find a backlog."""
 _SHARE = 2.0**-20
 """The amount of a resource that a task takes. Steps need resources, but do not consume them."""
 _MOST_ERRORS = 10
@@ -259,6 +261,8 @@ class DaskPool:
             for task in tasks:
                 await self._prepare(connection, task)
         graphs: dict[tuple[Any, ...], list[tuple[Task, list[Any]]]] = {}
+        oldest = islice(self._submitted.values(), _OLDEST)
+        has_backlog = any(not (task.worker or task.has_large_inputs) for task in oldest)
         for task in tasks:
             if not task.calls or not self._has_inputs(task) or (where := self._where(task)) is None:
                 continue
@@ -276,9 +280,9 @@ class DaskPool:
                 self._node.sender.refuse_calls(POOL, calls, error)
                 continue
             # Steps that use large results come first, so that these results can leave the memory.
-            priority = any(value.payload is None for value in task.inputs.values())
+            priority = task.has_large_inputs
             # Dask would take the resources as a mere preference too.
-            near = task.near if not any(where) and task.near in connection.takers else ""
+            near = () if any(where) else self._preferred(connection, task, has_backlog=has_backlog)
             graphs.setdefault((*where, near, priority or bool(near)), []).append((task, [*futures.values(), *parts]))
         for (resources, workers, near, priority), graph in graphs.items():
             keys = [(_group(task), connection.session, next(self._numbers)) for task, _ in graph]
@@ -287,13 +291,26 @@ class DaskPool:
                 [inputs for _, inputs in graph],
                 key=keys,
                 resources=dict.fromkeys(resources, _SHARE) or None,
-                workers=[near] if near else list(workers) or None,
+                workers=list(near or workers) or None,
                 allow_other_workers=bool(near),
                 priority=int(priority),
             )
             for (task, _), key, future in zip(graph, keys, submitted, strict=True):
                 task.key, task.future, task.addresses, self._submitted[key[2]] = key, future, workers, task
                 task.watcher = self._node.background.spawn(self._watch(key[2], future))
+
+    def _preferred(self, connection: Connection, task: Task, *, has_backlog: bool) -> tuple[str, ...]:
+        """Return the workers that a task prefers.
+
+        Args:
+            has_backlog: Whether tasks without large inputs are waiting, so that workers have enough to do.
+        """
+        if task.near in connection.takers:
+            return (task.near,)
+        # Dask spreads a large group of tasks with few inputs, and cannot know that further inputs will follow. A task
+        # with any preference runs where its inputs are instead.
+        is_local = has_backlog and task.has_large_inputs and not task.chain.items
+        return tuple(connection.takers) if is_local else ()
 
     async def _prepare(self, connection: Connection, task: Task) -> None:
         """Give Dask the large values that a chain needs from this process."""
@@ -451,7 +468,8 @@ class DaskPool:
             connection.tell(agent.RECALL, key=follower.key)
 
     def _partners_of(self, task: Task) -> list[Task | None]:
-        return [self._by_call.get((task.run, key)) for key in self._node.runs.partners(task.run, task.calls[-1].key)]
+        keys = self._node.runs.partners(task.run, task.calls[-1].key, MOST_PARTNERS)
+        return [self._by_call.get((task.run, key)) for key in keys]
 
     @property
     def _slots(self) -> int:

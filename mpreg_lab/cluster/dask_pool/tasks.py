@@ -84,3 +84,8 @@ class Task:
     near: str = ""
     errors: int = 0
     alone_since_s: float | None = None
+
+    @property
+    def has_large_inputs(self) -> bool:
+        """Whether it needs results that only Dask has."""
+        return any(value.payload is None for value in self.inputs.values())
