@@ -359,7 +359,7 @@ def test_a_later_step_may_combine_several_results_of_a_chain_that_waits(tmp_path
             cluster.submit(lambda tables: sum(table[0] for table in tables), [Ref(name, run=chains) for name in names])
             for names in inputs
         ]
-        until(lambda: entry._node.runs.partners(run.id, len(steps) - 2))  # The last sum has arrived.
+        until(lambda: entry._node.runs.partners(run.id, len(steps) - 2, 3))  # The last sum has arrived.
         gate.touch()
 
         assert [total.result(PATIENCE_S) for total in totals] == [-i * offset for i in range(0, 12, 2)]
