@@ -18,6 +18,8 @@ _FIRST_PATIENCE_S = 1.0
 _LONGEST_PATIENCE_S = 30.0
 _AFTER_LOSS_S = (0.5, 10.0)
 """The shortest and the longest time for which an attempt counts after its node was lost."""
+_NO_CALL = -1
+"""A node that is asked to wait for this key answers at once."""
 
 AwaitEnd = Callable[[NodeName, RunId, int], Awaitable[bool]]
 """See `Sender.await_end`."""
@@ -65,22 +67,25 @@ class PermitKeeper:
     async def _release_at_end(self, permit: Permit) -> None:
         await asyncio.sleep(_LOOK_S)  # The cancellation must arrive first, or the call could still start.
         if permit.throttle.limit is not None:
-            if not await self._has_seen_end(permit):
+            if not await self._has_seen_end(permit, permit.key):
                 # A service goes on with a request although the process that has sent it has ended.
                 shortest_s, longest_s = _AFTER_LOSS_S
                 await asyncio.sleep(min(longest_s, max(shortest_s, 2 * self.throttles.longest_s(permit))))
             while runs_in_this_process(permit.run, permit.key):  # noqa: ASYNC110  # a killed node reports nothing
                 await asyncio.sleep(_LOOK_S)
+        elif permit.began_s is None:
+            # It may be held up on its link, and start on arrival. Its cancellation has arrived when the node answers.
+            await self._has_seen_end(permit, _NO_CALL)
         with self._lock:
             self.throttles.release(permit, self._lock.loop.time())
 
-    async def _has_seen_end(self, permit: Permit) -> bool:
+    async def _has_seen_end(self, permit: Permit, key: int) -> bool:
         """Wait until a node says that an attempt has ended. Return False if it was lost or unreachable in between."""
         patience_s, was_reached = _FIRST_PATIENCE_S, True
         while True:
             try:
                 async with asyncio.timeout(patience_s):
-                    return await self._await_end(permit.node, permit.run, permit.key) and was_reached
+                    return await self._await_end(permit.node, permit.run, key) and was_reached
             except TimeoutError:  # The question or its answer may have been lost.
                 patience_s = min(_LONGEST_PATIENCE_S, 2 * patience_s)
             except (OSError, MpregError):

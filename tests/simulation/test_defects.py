@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow, current_step
+from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow, current_step, runtime
 from mpreg_lab.errors import ConnectionLostError, NodeLostError
 from mpreg_lab.node.membership import Lost
 from mpreg_lab.testing.faults import CLIENT
@@ -680,3 +680,24 @@ def test_an_open_run_is_released_although_its_client_has_reconnected_in_its_bloc
             assert run() is None
 
     simulate(scenario)
+
+
+def test_calls_that_were_given_up_on_a_stalled_link_count_for_their_rate_when_they_arrive():
+    starts_s: list[float] = []
+
+    def scenario(simulation: Simulation) -> None:
+        def ask() -> None:
+            starts_s.append(runtime.monotonic())
+
+        with LocalCluster({"a": [], "b": []}, transport="ws", token=TOKEN) as cluster:
+            cluster.register(ask)
+            cluster.run(Workflow([Step("warm", "echo", (1,), node="b")]))
+            cluster.faults.delay("a", "b", 1.5)
+            late = cluster.submit(Workflow([Step(f"late{i}", "ask", node="b", rate=2) for i in range(2)]))
+            simulation.sleep(0.6)
+            late.cancel()
+            cluster.run(Workflow([Step(f"near{i}", "ask", node="a", rate=2) for i in range(6)]))
+
+    simulate(scenario)
+    assert len(starts_s) == 8
+    assert min(third - first for first, third in zip(starts_s, starts_s[2:], strict=False)) >= 1 - 1e-5
