@@ -279,7 +279,8 @@ class _Reader:
             view = memoryview(value)
             return combined(kind.__name__, view.format, str(view.shape), self._of_bytes(view))
         numpy = sys.modules.get("numpy")
-        if numpy is not None and kind in (numpy.ndarray, numpy.memmap):
+        # Another thread may be importing numpy. It has no objects before that ends.
+        if numpy is not None and module_of(kind) == "numpy" and kind in (numpy.ndarray, numpy.memmap):
             self._has_files |= kind is numpy.memmap or type(value.base) is numpy.memmap
             return combined(self._of(kind), self._of_array(numpy, numpy.asarray(value)))
         if not self._reads_data and is_table_of_data(value, kind):

@@ -111,6 +111,8 @@ def version_of(package: str) -> str:
     """Return the version of a library without importing it. That of Python for its own modules, empty if unknown."""
     if package in sys.stdlib_module_names:
         return sys.version
+    if package == _PACKAGE:
+        return "0.1.0"  # An upgrade keeps cached results. Keys have a format number for changes that affect them.
     from importlib import metadata  # The import takes 20 ms, and only cache keys need it.
 
     try:

@@ -15,6 +15,7 @@ WITH_CODE = {
     "ede5bb9-python3.12": "3.12",
     "ede5bb9-python3.13": "3.13",
     "ede5bb9-python3.14": "3.14",
+    "8207e20c": "3.11",
     "format-2": "3.11",
     "format-2-python3.12": "3.12",
 }

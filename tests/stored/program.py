@@ -167,7 +167,73 @@ def failure():
         cluster.run(Workflow(steps), check=False).save_failure("checked", "written/checked.failure")
 
 
-PARTS = {part.__name__: part for part in (values, errors, code, json, failure)}
+MISSING = object()
+
+
+class Prices(dict):
+    def __init__(self, currency, **prices):
+        super().__init__(prices)
+        self.currency = currency
+
+
+def oddities():
+    """Return one value for each function of the package that pickles can name."""
+    import collections
+    import functools
+    import random
+
+    import numpy as np
+
+    class Holder:
+        get = lambda self: 5  # noqa: E731
+
+    try:
+        look_up("milk")
+    except ValueError as error:
+        caught = error
+    return {
+        "prices": Prices("EUR", tea=2),
+        "counts": collections.defaultdict(list, a=[1]),
+        "markers": (MISSING, MISSING, dataclasses.MISSING),
+        "generator": random.Random(7),
+        "method": Holder().get,
+        "memoized": functools.cache(lambda x: x * RATE),
+        "masked": np.ma.array([1, 2], mask=[False, True]),
+        "errors": [caught, TooSmallError(4)],
+        "color": Color.RED,
+    }
+
+
+def total(rows, prices):
+    return sum(prices[row["item"]] * row["count"] for row in rows)
+
+
+def words(path):
+    return Path(path).read_text().split()
+
+
+def cached(store="written/store"):
+    """Run cached steps, and return the run. Later versions must find all of their results."""
+    rows = [{"item": "tea", "count": i, "tags": [str(i), None]} for i in range(40)]
+    steps = [
+        Step("oddities", "oddities"),
+        Step("model", "fit", (3,), cache=True),
+        Step("predicted", "predict", (Ref("model"), 10), cache=True),
+        Step("scaler", "scaler", (5,), cache=True),
+        Step("color", "color", cache=True),
+        Step("total", "total", (rows, Prices("EUR", tea=2)), cache=True),
+        Step("long", "text", (40_000,), cache=True),
+        Step("both", "add", ([Ref("predicted")], [Ref("total")]), cache=True),
+        Step("words", "words", ("words.txt",), cache=True),
+    ]
+    Path("words.txt").write_text("ash elm")
+    with launched(store=store) as cluster:
+        for function in (oddities, total, words):
+            cluster.register(function)
+        return cluster.run(Workflow(steps, returns=[step.name for step in steps], name="cached"))
+
+
+PARTS = {part.__name__: part for part in (values, errors, code, json, failure, cached)}
 
 if __name__ == "__main__":
     assert Path(mpreg_lab.__file__).parents[1] == Path.cwd()

@@ -5,6 +5,11 @@ from __future__ import annotations
 import dataclasses
 import datetime
 import decimal
+import json
+import random
+import shutil
+import subprocess
+import sys
 import traceback
 
 import numpy as np
@@ -15,7 +20,7 @@ from mpreg_lab import LocalCluster, Run, Store
 from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, copy_of_store, runs_of
 
 OF_THIS_PYTHON = [name for name, python in WITH_CODE.items() if python == PYTHON]
-with_values = pytest.mark.parametrize("store", ["ede5bb9", "format-2"], indirect=True)
+with_values = pytest.mark.parametrize("store", ["ede5bb9", "format-2", "8207e20c"], indirect=True)
 with_code = pytest.mark.parametrize("store", OF_THIS_PYTHON, indirect=True)
 
 
@@ -135,19 +140,59 @@ def test_the_calls_of_an_open_run_run_again(runs):
         assert [run[name] for name in run.record.steps] == [7, 21]
 
 
-@with_code
+@pytest.mark.parametrize("store", [name for name in OF_THIS_PYTHON if name != "8207e20c"], indirect=True)
 def test_cached_results_with_code_load(store):
     (model,) = (file.name for file in store.cache.folder.iterdir() if b"Model" in file.read_bytes())
     assert store.cache.get(model, None).value().predict(10) == 23
 
 
-@with_values
+@pytest.mark.parametrize("store", ["ede5bb9", "format-2"], indirect=True)
 def test_cached_results_load(store):
     smallest = min(store.cache.folder.iterdir(), key=lambda file: file.stat().st_size)
     assert store.cache.get(smallest.name, None).value() == 7
 
 
-@pytest.mark.parametrize("release", ["3e3ff67", "ede5bb9"])
+@pytest.mark.parametrize("store", [name for name in OF_THIS_PYTHON if name == "8207e20c"], indirect=True)
+def test_values_load_that_functions_of_the_package_restore(runs):
+    found = runs["cached"]["oddities"]
+    assert (type(found["prices"]).__name__, found["prices"], found["prices"].currency) == ("Prices", {"tea": 2}, "EUR")
+    assert (found["counts"], found["counts"]["b"]) == ({"a": [1], "b": []}, [])
+    assert found["markers"][0] is found["markers"][1]
+    assert found["markers"][2] is dataclasses.MISSING
+    assert found["generator"].random() == random.Random(7).random()
+    assert (found["method"](), found["memoized"](2), found["masked"].tolist()) == (5, 6, [1, None])
+    caught, own = found["errors"]
+    assert (repr(caught.__cause__), caught.__notes__, own.size) == ("KeyError('milk')", ["see the price list"], 4)
+    assert repr(found["color"]) == "<Color.RED: 1>"
+
+
+RUN_AGAIN = """
+import sys
+sys.modules["pyarrow"] = None
+sys.version = "3.11.7 (main, May  9 2026, 07:35:25) [GCC 12.2.0]"  # Keys contain the build that wrote the fixture.
+exec(compile(open("program.py").read().partition("if __name__")[0], "program.py", "exec"))
+run = cached("store")
+values = [run["model"].predict(1), run["scaler"](1), run["color"] is Color.RED, type(run["model"]) is Model]
+values += [run["long"] == "ab" * 40_000, run["both"], run["words"]]
+sys.stdout.write(__import__("json").dumps([values, {name: step.status for name, step in run.record.steps.items()}]))
+"""
+
+
+def test_the_cache_of_a_release_is_used_after_an_upgrade(tmp_path):
+    copy_of_store("8207e20c", tmp_path)
+    shutil.copy(FIXTURES.parent / "program.py", tmp_path)
+
+    done = subprocess.run([sys.executable, "-c", RUN_AGAIN], cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    assert done.returncode == 0, done.stderr
+    values, found = json.loads(done.stdout)
+    assert values == [6, 8, True, True, True, [33, 1560], ["ash", "elm"]]
+    cached = {name for name, status in found.items() if status == "cached"}
+    if PYTHON == WITH_CODE["8207e20c"]:
+        assert cached == set(found) - {"oddities"}
+
+
+@pytest.mark.parametrize("release", ["3e3ff67", "ede5bb9", "8207e20c"])
 def test_a_json_file_loads(release):
     run = Run.from_json((FIXTURES / release / "run.json").read_bytes())
     assert (run.record.name, run.status, run.record.nodes) == ("exported", "failed", ("node-1",))
@@ -162,7 +207,7 @@ def test_a_json_file_loads(release):
     assert "no price for tea" in run.to_html()
 
 
-@pytest.mark.parametrize("release", [name for name in OF_THIS_PYTHON if name.startswith("ede5bb9")])
+@pytest.mark.parametrize("release", [name for name in OF_THIS_PYTHON if name.startswith(("ede5bb9", "8207e20c"))])
 def test_a_failure_file_loads(release):
     call = Run.load_failure(FIXTURES / release / "checked.failure")
     assert (call.step.step, call.step.attempt, call.step.node) == ("checked", 1, "node-1")

@@ -21,7 +21,7 @@ from mpreg_lab.store.bytecode import Origin, origin_of
 from mpreg_lab.store.foreign_code import without_foreign_code
 from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, copy_of_store, runs_of
 
-FOREIGN = [name for name, python in WITH_CODE.items() if python != PYTHON]
+FOREIGN = [name for name, python in WITH_CODE.items() if python != PYTHON and name != "8207e20c"]
 REFUSED = f"contains code of .*Python.* which Python {PYTHON} cannot run. Run the workflow again"
 
 
