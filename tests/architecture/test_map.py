@@ -1,4 +1,4 @@
-"""docs/architecture.md only names modules, classes and methods that exist."""
+"""docs/architecture.md and the texts in the code only name modules, classes and methods that exist."""
 
 import ast
 import re
@@ -19,6 +19,19 @@ def test_the_architecture_page_names_what_exists():
     } == set()
     assert len(names) > 10
     assert names - known == set()
+
+
+def test_modules_that_the_code_names_as_text_exist():
+    """Code that recognizes frames and classes by the name of their module would silently stop doing so after a move."""
+    named = {
+        name.rstrip(".")
+        for path in (ROOT / "mpreg_lab").rglob("*.py")
+        for name in re.findall(r'"(mpreg_lab\.\w+\.[\w.]*)"', path.read_text(encoding="utf-8"))
+    }
+    paths = {name: ROOT.joinpath(*name.split(".")) for name in named}
+
+    assert "mpreg_lab.engine" in named
+    assert [name for name, path in paths.items() if not path.is_dir() and not path.with_suffix(".py").exists()] == []
 
 
 def defined(path: Path) -> set[str]:
