@@ -28,7 +28,6 @@ from mpreg_lab.errors import (
     RunTimeoutError,
     WorkflowError,
 )
-from mpreg_lab.protocol.copying import SubmittedMemo, copied_arguments
 from mpreg_lab.protocol.messages import (
     ClearCache,
     Describe,
@@ -42,13 +41,14 @@ from mpreg_lab.protocol.messages import (
     Submit,
 )
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
-from mpreg_lab.protocol.payload import CannotTravelError, Payload
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.auth import token_for
 from mpreg_lab.transport.base import OPEN_TIMEOUT_S, Connection
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import FunctionName, RunId, Secret, StepName
+from mpreg_lab.values.copying import SubmittedMemo, copied_arguments
+from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.workflow.chunks import shape_of
 from mpreg_lab.workflow.model import Keep, Step, Workflow, references
 from mpreg_lab.workflow.plan import Plan, validate, with_sent_functions

@@ -7,11 +7,11 @@ from operator import attrgetter
 from typing import Any
 
 from mpreg_lab.errors import UnserialisableArgumentError
-from mpreg_lab.protocol.copying import Memo, copied, copied_arguments
 from mpreg_lab.protocol.messages import SharedArgument
-from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
-from mpreg_lab.protocol.shared_memory import SHARED_BYTES
 from mpreg_lab.types import StepName
+from mpreg_lab.values.copying import Memo, copied, copied_arguments
+from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.values.shared_memory import SHARED_BYTES
 from mpreg_lab.workflow.containers import is_container
 from mpreg_lab.workflow.model import Keep, Ref, Step, Workflow, references
 from mpreg_lab.workflow.plan import SENT_FUNCTION, function_name

@@ -19,8 +19,8 @@ from mpreg_lab.errors import (
     RunTimeoutError,
     WorkflowError,
 )
-from mpreg_lab.protocol.payload import Payload, add_note
 from mpreg_lab.types import FunctionName, RunId, StepName
+from mpreg_lab.values.payload import Payload, add_note
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import SENT_FUNCTION, Plan, function_name
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepState, StepStatus, in_doubt

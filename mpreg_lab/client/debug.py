@@ -27,12 +27,12 @@ from mpreg_lab.errors import (
     StepTimeoutError,
     UnserialisableResultError,
 )
-from mpreg_lab.protocol.copying import copied_arguments
-from mpreg_lab.protocol.parts import variables_of
-from mpreg_lab.protocol.payload import CannotTravelError, Payload, message_of
-from mpreg_lab.protocol.resources import packing_for
 from mpreg_lab.step_context import CurrentStep, enter_step, leave_step
 from mpreg_lab.types import StepName
+from mpreg_lab.values.copying import copied_arguments
+from mpreg_lab.values.handles import packing_for
+from mpreg_lab.values.parts import variables_of
+from mpreg_lab.values.payload import CannotTravelError, Payload, message_of
 from mpreg_lab.view.state import library_of
 from mpreg_lab.view.values import encodable
 from mpreg_lab.workflow.chunks import CHUNK, for_each_call
@@ -151,7 +151,7 @@ class StepCall:
 _Buffers = tuple[memoryview, tuple[memoryview, ...]]
 
 
-_FORMAT = 1
+_FORMAT = 2
 
 
 class _Title(msgspec.Struct, frozen=True, tag="mpreg_lab failure"):

@@ -16,9 +16,9 @@ from mpreg_lab import runtime, terminal
 from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.errors import RemoteError, StepNotFinishedError, UnserialisableRunError
 from mpreg_lab.loop_thread import uninterrupted
-from mpreg_lab.protocol.copying import are_immutable
-from mpreg_lab.protocol.differences import warn_again
 from mpreg_lab.step_context import cancel_with_step
+from mpreg_lab.values.copying import are_immutable
+from mpreg_lab.values.differences import warn_again
 from mpreg_lab.workflow.containers import find
 from mpreg_lab.workflow.model import Ref, Step, Workflow, with_references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, validate

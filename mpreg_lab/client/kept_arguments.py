@@ -11,8 +11,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from mpreg_lab.protocol.payload import Payload
-from mpreg_lab.protocol.sizes import SCALARS, estimated_bytes
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.values.sizes import SCALARS, estimated_bytes
 from mpreg_lab.workflow.model import Ref, Step
 
 from .rows import Row

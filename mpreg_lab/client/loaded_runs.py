@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from mpreg_lab.errors import MpregError, StoreError, UnserialisableResultError
 from mpreg_lab.protocol.messages import RunDone, StepError
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.store import (
     ADDED,
     CAUSE,
@@ -22,6 +21,7 @@ from mpreg_lab.store import (
     Store,
 )
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.growth import Growth
 from mpreg_lab.workflow.model import GrowingWorkflow, Ref, Step, Workflow, references, with_references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, map_steps, plan_of, validate

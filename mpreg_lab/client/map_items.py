@@ -7,8 +7,8 @@ from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sequence, Sized
 from typing import Any
 
-from mpreg_lab.protocol.copying import IMMUTABLE, SubmittedMemo, copied
-from mpreg_lab.protocol.fingerprint import fingerprint
+from mpreg_lab.values.copying import IMMUTABLE, SubmittedMemo, copied
+from mpreg_lab.values.fingerprint import fingerprint
 
 from .futures import CallFuture, futures_in
 

@@ -14,9 +14,9 @@ from typing import Any, Self
 from mpreg_lab import runtime, terminal
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.loop_thread import on_node_loop
-from mpreg_lab.protocol.differences import warn_again
-from mpreg_lab.protocol.payload import Payload, add_note, loaded_error
 from mpreg_lab.types import StepName
+from mpreg_lab.values.differences import warn_again
+from mpreg_lab.values.payload import Payload, add_note, loaded_error
 from mpreg_lab.workflow.attributes import name_of
 from mpreg_lab.workflow.chunks import CATCH, CHUNK, Caught
 from mpreg_lab.workflow.fallbacks import FEWEST_FOR_SHARE, are_too_many

@@ -21,8 +21,8 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.loop_thread import uninterrupted
 from mpreg_lab.protocol.messages import Append, NewSteps, RunDone, Supply
-from mpreg_lab.protocol.payload import Payload, add_note, loaded_error
 from mpreg_lab.types import FunctionName, RunId, StepName
+from mpreg_lab.values.payload import Payload, add_note, loaded_error
 from mpreg_lab.view.style import listed
 from mpreg_lab.workflow.chunks import shape_of
 from mpreg_lab.workflow.model import Group, ParameterValue, Step, Workflow

@@ -37,14 +37,14 @@ from mpreg_lab.errors import (
     WorkflowError,
     WrongThreadError,
 )
-from mpreg_lab.protocol.copying import IMMUTABLE
-from mpreg_lab.protocol.differences import warn_again
-from mpreg_lab.protocol.fingerprint import fingerprint
 from mpreg_lab.protocol.messages import RemoteResult, RunDone, StepError
 from mpreg_lab.protocol.mpreg import raised
-from mpreg_lab.protocol.payload import Payload, add_note, loaded_error, message_of
 from mpreg_lab.step_context import CurrentStep, cancel_with_step
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
+from mpreg_lab.values.copying import IMMUTABLE
+from mpreg_lab.values.differences import warn_again
+from mpreg_lab.values.fingerprint import fingerprint
+from mpreg_lab.values.payload import Payload, add_note, loaded_error, message_of
 from mpreg_lab.view.row_texts import alignment_warnings
 from mpreg_lab.view.style import listed
 from mpreg_lab.workflow.export import python_script

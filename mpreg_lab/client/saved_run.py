@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 from mpreg_lab import files, runtime
 from mpreg_lab.errors import DebugError, MpregError, SavedRunError, UnknownStepError, require
 from mpreg_lab.protocol.messages import Message, RunDone, RunUpdate
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.compare import Comparison
 from mpreg_lab.view.files import dot, from_json, mermaid, to_json, trace
 from mpreg_lab.view.graph import page_scene, svg

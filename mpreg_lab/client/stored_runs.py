@@ -14,9 +14,6 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import MpregError, StoreError, UnserialisableResultError
-from mpreg_lab.protocol.copying import Memo, copied, copied_arguments
-from mpreg_lab.protocol.payload import CannotTravelError, Packed, Payload, Separate, is_plain
-from mpreg_lab.protocol.resources import may_name_files, packing_for
 from mpreg_lab.store import (
     ADDED,
     ARGUMENTS,
@@ -30,6 +27,9 @@ from mpreg_lab.store import (
     StoreWriter,
 )
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.copying import Memo, copied, copied_arguments
+from mpreg_lab.values.handles import may_name_files, packing_for
+from mpreg_lab.values.payload import CannotTravelError, Packed, Payload, Separate, is_plain
 from mpreg_lab.view.style import counted
 from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow, references

@@ -23,11 +23,11 @@ from mpreg_lab.errors import (
     WorkflowError,
 )
 from mpreg_lab.loop_thread import LoopThread, uninterrupted
-from mpreg_lab.protocol.copying import SubmittedMemo, copied_arguments
 from mpreg_lab.protocol.messages import NewSteps
-from mpreg_lab.protocol.payload import CannotTravelError, Payload
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.types import FunctionName, StepName
+from mpreg_lab.values.copying import SubmittedMemo, copied_arguments
+from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.workflow.attributes import callee_of, name_of
 from mpreg_lab.workflow.chunks import shape_of
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow, references, with_references

@@ -16,10 +16,10 @@ from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.errors import FunctionError, MpregError
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import BUILTINS, Function, describe
-from mpreg_lab.protocol.fingerprint import CONSTANTS, only_references
-from mpreg_lab.protocol.parts import Parts, parts_of
-from mpreg_lab.protocol.payload import CannotTravelError, Payload, is_plain
 from mpreg_lab.types import FunctionName
+from mpreg_lab.values.fingerprint import CONSTANTS, only_references
+from mpreg_lab.values.parts import Parts, parts_of
+from mpreg_lab.values.payload import CannotTravelError, Payload, is_plain
 from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION

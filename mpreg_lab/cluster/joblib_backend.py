@@ -28,12 +28,12 @@ from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.open_run import open_run_of
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.errors import MpregError, NoStepError, RunCancelledError
-from mpreg_lab.protocol.copying import StepMemo, copied
-from mpreg_lab.protocol.differences import warn_of_uncopied
-from mpreg_lab.protocol.payload import Payload, add_note
-from mpreg_lab.protocol.resources import is_mapped
 from mpreg_lab.step_context import current_step, release_slot
 from mpreg_lab.types import StepName
+from mpreg_lab.values.copying import StepMemo, copied
+from mpreg_lab.values.differences import warn_of_uncopied
+from mpreg_lab.values.handles import is_mapped
+from mpreg_lab.values.payload import Payload, add_note
 from mpreg_lab.view.values import short_text
 from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import ParameterValue

@@ -9,10 +9,10 @@ from collections.abc import Callable
 from types import CodeType, FunctionType, MethodType
 from typing import Any, NamedTuple
 
-from mpreg_lab.protocol.fingerprint import CONSTANTS, Fingerprint
-from mpreg_lab.protocol.libraries import is_of_library
-from mpreg_lab.protocol.parts import Part, Parts
 from mpreg_lab.step_context import is_in_step
+from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint
+from mpreg_lab.values.libraries import is_of_library
+from mpreg_lab.values.parts import Part, Parts
 
 
 class _Submitted(NamedTuple):

@@ -22,14 +22,14 @@ from mpreg_lab.node.module_copies import Differences
 from mpreg_lab.node.mpreg_servers import MpregServers
 from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import FunctionInfo, Member
-from mpreg_lab.protocol.module_state import Place
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.system.environment import variables
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.faulty import Network, NetworkFaults
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import FunctionName, NodeName, Secret
+from mpreg_lab.values.module_state import Place
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.record import FaultNote
 
 from .sent_functions import SentFunctions

@@ -19,16 +19,16 @@ from mpreg_lab.engine.usage import measure_process
 from mpreg_lab.errors import MpregError
 from mpreg_lab.node.module_copies import Differences, modules
 from mpreg_lab.node.process_state import ProcessState
-from mpreg_lab.protocol.libraries import is_library
-from mpreg_lab.protocol.main_module import stand_in_for_main
 from mpreg_lab.protocol.messages import Member
-from mpreg_lab.protocol.module_state import Place
 from mpreg_lab.system import children, loops
 from mpreg_lab.system.machine import return_large_blocks_at_once
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.faulty import Network, NetworkFaults
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.types import ClusterId, Secret
+from mpreg_lab.values.libraries import is_library
+from mpreg_lab.values.main_module import stand_in_for_main
+from mpreg_lab.values.module_state import Place
 
 from .inprocess import InProcessHandle, InProcessLauncher
 from .launcher import ListenConfig, Location

@@ -33,13 +33,13 @@ from mpreg_lab.protocol.messages import (
     Register,
     Unregister,
 )
-from mpreg_lab.protocol.module_state import Place
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.system.children import describe_end, start_python
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.faulty import NetworkFaults
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName
+from mpreg_lab.values.module_state import Place
+from mpreg_lab.values.payload import Payload
 
 from .draining import save_results
 from .inprocess import InProcessLauncher, has_joined, joined_to

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 
 from mpreg_lab.errors import FunctionError
 from mpreg_lab.node.functions import Function
-from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
 from mpreg_lab.types import FunctionName, Resource
+from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
 
 from .spec import NodeSpec
 

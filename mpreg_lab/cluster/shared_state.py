@@ -15,11 +15,11 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
-from mpreg_lab.protocol.fingerprint import ReadOnce
-from mpreg_lab.protocol.libraries import is_importable
-from mpreg_lab.protocol.module_state import Content, Place, content_at, places_in
-from mpreg_lab.protocol.parts import Parts, State
 from mpreg_lab.types import FunctionName
+from mpreg_lab.values.fingerprint import ReadOnce
+from mpreg_lab.values.libraries import is_importable
+from mpreg_lab.values.module_state import Content, Place, content_at, places_in
+from mpreg_lab.values.parts import Parts, State
 
 from .launcher import Handle, Launcher
 from .module_files import ModuleFiles, Version

@@ -9,11 +9,11 @@ from contextlib import suppress
 
 from mpreg_lab.errors import ClusterError
 from mpreg_lab.node.module_copies import Assignment
-from mpreg_lab.protocol.code_pickling import always_as_code
-from mpreg_lab.protocol.fingerprint import modifiable_in
-from mpreg_lab.protocol.libraries import is_always_code, is_library
-from mpreg_lab.protocol.module_state import Content, Place, content_at, pack_variables
-from mpreg_lab.protocol.payload import CannotTravelError, Payload, Separate
+from mpreg_lab.values.code_pickling import always_as_code
+from mpreg_lab.values.fingerprint import modifiable_in
+from mpreg_lab.values.libraries import is_always_code, is_library
+from mpreg_lab.values.module_state import Content, Place, content_at, pack_variables
+from mpreg_lab.values.payload import CannotTravelError, Payload, Separate
 
 from .launcher import Handle
 from .variables import warn_of_generator

@@ -11,11 +11,11 @@ from types import CellType, FunctionType, MemberDescriptorType
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.protocol import copying
-from mpreg_lab.protocol.bytecode import mentions
-from mpreg_lab.protocol.fingerprint import fingerprint, only_references
-from mpreg_lab.protocol.libraries import is_always_code
-from mpreg_lab.protocol.parts import Parts, global_names, parts_of
+from mpreg_lab.values import copying
+from mpreg_lab.values.bytecode import mentions
+from mpreg_lab.values.fingerprint import fingerprint, only_references
+from mpreg_lab.values.libraries import is_always_code
+from mpreg_lab.values.parts import Parts, global_names, parts_of
 
 FUNCTIONS = (FunctionType, functools._lru_cache_wrapper)
 _OF_METHODS = (staticmethod, classmethod, property, functools.cached_property, MemberDescriptorType)

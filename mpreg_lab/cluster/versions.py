@@ -14,9 +14,9 @@ from typing import Any
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.sync import Client
 from mpreg_lab.node.functions import Function
-from mpreg_lab.protocol.fingerprint import ReadOnce
-from mpreg_lab.protocol.parts import Parts, State, parts_of, variables_of
 from mpreg_lab.types import FunctionName
+from mpreg_lab.values.fingerprint import ReadOnce
+from mpreg_lab.values.parts import Parts, State, parts_of, variables_of
 
 from .variables import FUNCTIONS, namesake, place_of
 

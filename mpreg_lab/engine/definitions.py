@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from types import CellType, FunctionType, ModuleType
 from typing import Any
 
-from mpreg_lab.protocol.fingerprint import CONSTANTS, LARGE, Fingerprint, combined, fingerprint
-from mpreg_lab.protocol.indirect_parts import add_indirect
-from mpreg_lab.protocol.libraries import module_of
-from mpreg_lab.protocol.parts import CODE, DEFAULTS, Part, Parts
+from mpreg_lab.values.fingerprint import CONSTANTS, LARGE, Fingerprint, combined, fingerprint
+from mpreg_lab.values.indirect_parts import add_indirect
+from mpreg_lab.values.libraries import module_of
+from mpreg_lab.values.parts import CODE, DEFAULTS, Part, Parts
 
 
 @dataclass

@@ -14,10 +14,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from mpreg_lab.protocol.mappings import Region
 from mpreg_lab.system.files import TemporaryFile, temporary_folders
 from mpreg_lab.system.machine import is_in_memory
 from mpreg_lab.system.permissions import make_folder
+from mpreg_lab.values.mappings import Region
 
 _RESERVE_BYTES = 200_000_000
 """This much of a disk always stays free."""

@@ -15,10 +15,10 @@ from contextvars import Context
 from typing import Any, NoReturn
 
 from mpreg_lab.errors import RemoteError
-from mpreg_lab.protocol.copying import IMMUTABLE, Memo, copied, copied_arguments, copied_result
-from mpreg_lab.protocol.differences import check_arguments, received
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.copying import IMMUTABLE, Memo, copied, copied_arguments, copied_result
+from mpreg_lab.values.differences import check_arguments, received
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.chunks import CHUNK, Caught, await_each_call, for_each_call
 from mpreg_lab.workflow.model import follow, substitute
 from mpreg_lab.workflow.record import Failure

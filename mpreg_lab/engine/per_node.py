@@ -13,9 +13,9 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import FunctionError
-from mpreg_lab.protocol.copying import copied
-from mpreg_lab.protocol.payload import add_note
 from mpreg_lab.step_context import place_of_step
+from mpreg_lab.values.copying import copied
+from mpreg_lab.values.payload import add_note
 from mpreg_lab.workflow.record import SetUp
 from mpreg_lab.workflow.text import whole
 

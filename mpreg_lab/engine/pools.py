@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import FunctionType
 from typing import Any
 
-from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.values.payload import Payload
 
 
 def send_code() -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Hashable, Mapping
 from functools import cached_property
 from typing import Any
 
-from mpreg_lab.protocol.fingerprint import CONSTANTS, fingerprint
+from mpreg_lab.values.fingerprint import CONSTANTS, fingerprint
 
 
 class ArgumentsKey:

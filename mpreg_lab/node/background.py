@@ -13,8 +13,8 @@ from mpreg_lab.protocol.messages import (
     Message,
     Refused,
 )
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.transport.peer import Peer
+from mpreg_lab.values.payload import Payload
 
 
 class Background:

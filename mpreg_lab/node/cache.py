@@ -16,9 +16,9 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.tracking import keep_digests_in
 from mpreg_lab.errors import MpregError
 from mpreg_lab.protocol.messages import Claim, Claimed, ClearCache, Done, Keep, Recall, Recalled
-from mpreg_lab.protocol.payload import Packed, Payload
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName
+from mpreg_lab.values.payload import Packed, Payload
 
 from .background import Background
 from .cluster_peers import ClusterPeers

@@ -18,11 +18,11 @@ from mpreg_lab.engine.tracking import FileWatch, file_changes
 from mpreg_lab.errors import MpregError, NotCachedError
 from mpreg_lab.protocol.cached_results import loading_for, pack_result, unpack_result
 from mpreg_lab.protocol.file_states import FileState, Observed
-from mpreg_lab.protocol.libraries import version_of
 from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
-from mpreg_lab.protocol.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.step_context import release_slot
+from mpreg_lab.values.libraries import version_of
+from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.names import line_of
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression

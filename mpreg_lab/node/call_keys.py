@@ -19,14 +19,14 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.tracking import Inputs
-from mpreg_lab.protocol.fingerprint import Fingerprint, ReadOnce, combined, fingerprint
-from mpreg_lab.protocol.indirect_parts import add_indirect
-from mpreg_lab.protocol.libraries import version_of
 from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
 from mpreg_lab.protocol.messages import Caching, Call
-from mpreg_lab.protocol.parts import CODE, DEFAULTS, NAMES, Part, Parts
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.fingerprint import Fingerprint, ReadOnce, combined, fingerprint
+from mpreg_lab.values.indirect_parts import add_indirect
+from mpreg_lab.values.libraries import version_of
+from mpreg_lab.values.parts import CODE, DEFAULTS, NAMES, Part, Parts
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref, follow, substitute
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.text import whole

@@ -23,10 +23,10 @@ from mpreg_lab.protocol.messages import (
     CallFailed,
     CallReturned,
 )
-from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
-from mpreg_lab.protocol.sizes import SCALARS
 from mpreg_lab.step_context import enter_step
 from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.values.sizes import SCALARS
 from mpreg_lab.workflow.chunks import WithCaught
 from mpreg_lab.workflow.fallbacks import aligns, check_lengths, with_fallbacks
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION

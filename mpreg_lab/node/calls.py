@@ -34,10 +34,10 @@ from mpreg_lab.protocol.messages import (
     RemoteResult,
     ValuesListed,
 )
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.system.machine import return_freed_memory
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.values.payload import Payload
 
 from . import executor
 from .background import Background

@@ -9,8 +9,8 @@ from functools import partial
 from types import CodeType, FunctionType, MethodType
 from typing import Any
 
-from mpreg_lab.protocol.fingerprint import CONSTANTS, LARGE, Fingerprint, fingerprint, only_references
-from mpreg_lab.protocol.parts import Part, Parts
+from mpreg_lab.values.fingerprint import CONSTANTS, LARGE, Fingerprint, fingerprint, only_references
+from mpreg_lab.values.parts import Part, Parts
 
 _CONTAINERS = (list, dict, set, deque, bytearray)
 _TABLES = ("ndarray", "DataFrame", "Series")

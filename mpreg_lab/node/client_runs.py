@@ -38,10 +38,10 @@ from mpreg_lab.protocol.messages import (
     RunUpdate,
     Submit,
 )
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref, follow
 from mpreg_lab.workflow.plan import Plan, make_plan
 from mpreg_lab.workflow.record import FaultNote, RunRecord, lasting

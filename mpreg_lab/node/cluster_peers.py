@@ -27,11 +27,11 @@ from mpreg_lab.protocol.messages import (
     Refused,
     Welcome,
 )
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.protocol.version import PROTOCOL, mismatch
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.record import FaultKind, FaultNote
 
 from .background import Background

@@ -26,8 +26,8 @@ from mpreg_lab.protocol.messages import (
     Submit,
     Supply,
 )
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import POOL, NodeName, RunId, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse
 from mpreg_lab.workflow.record import FaultNote, RunRecord, StepStatus

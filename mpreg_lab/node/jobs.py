@@ -15,8 +15,8 @@ from mpreg_lab.protocol.messages import (
     CallFailed,
     Outcome,
 )
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
+from mpreg_lab.values.payload import Payload
 
 _SET_LATER: Any = None
 

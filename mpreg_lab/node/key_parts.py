@@ -12,8 +12,8 @@ from types import CodeType, FunctionType
 from typing import Any
 
 from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
-from mpreg_lab.protocol.parts import CODE, DEFAULTS, Part
 from mpreg_lab.types import StepName
+from mpreg_lab.values.parts import CODE, DEFAULTS, Part
 from mpreg_lab.workflow.cache_notes import ReasonKind
 from mpreg_lab.workflow.cache_options import Pending
 from mpreg_lab.workflow.model import Ref

@@ -1,4 +1,4 @@
-"""Keeps the user's modules in a node process equal to those of the notebook. See `protocol/module_state.py`."""
+"""Keeps the user's modules in a node process equal to those of the notebook. See `values/module_state.py`."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import ClusterError
-from mpreg_lab.protocol.bytecode import mentions
-from mpreg_lab.protocol.code_pickling import always_as_code, received_caches
-from mpreg_lab.protocol.fingerprint import LARGE, fingerprint, is_plain, only_references
-from mpreg_lab.protocol.libraries import own_modules
-from mpreg_lab.protocol.main_module import is_stand_in, stand_in_for
-from mpreg_lab.protocol.module_state import Place, content_at, places_in
-from mpreg_lab.protocol.parts import CODE, NAMES, parts_of
-from mpreg_lab.protocol.unpickling import Packed, loads
+from mpreg_lab.values.bytecode import mentions
+from mpreg_lab.values.code_pickling import always_as_code, received_caches
+from mpreg_lab.values.fingerprint import LARGE, fingerprint, is_plain, only_references
+from mpreg_lab.values.libraries import own_modules
+from mpreg_lab.values.main_module import is_stand_in, stand_in_for
+from mpreg_lab.values.module_state import Place, content_at, places_in
+from mpreg_lab.values.parts import CODE, NAMES, parts_of
+from mpreg_lab.values.unpickling import Packed, loads
 
 
 class Differences(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -50,11 +50,11 @@ from mpreg_lab.protocol.mpreg import (
     plain,
 )
 from mpreg_lab.protocol.mpreg_2026 import cluster_answer
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.step_context import current_step
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, RunId, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.names import known_name
 from mpreg_lab.workflow.scheduler import retry_advice

@@ -27,8 +27,8 @@ from mpreg_lab.protocol.messages import (
     Submit,
     is_mpreg_server,
 )
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.fallbacks import Shortened, ShortenedLists, fallbacks_for
 from mpreg_lab.workflow.model import Step, references
 from mpreg_lab.workflow.scheduler import (

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from mpreg_lab.engine.memory import SMALL_BYTES, Memory
 from mpreg_lab.errors import NodeLostError, StepNotFinishedError, UnknownStepError
 from mpreg_lab.protocol.messages import Calls, Chain, RemoteResult, SharedArgument, is_mpreg_server
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier
 from mpreg_lab.workflow.results import NodeOrders, discarded_result
 from mpreg_lab.workflow.scheduler import RunScheduler

@@ -31,9 +31,9 @@ from mpreg_lab.protocol.messages import (
     Outcome,
     ValuesListed,
 )
-from mpreg_lab.protocol.payload import CannotTravelError, Payload, message_of
 from mpreg_lab.transport.faulty import Network
 from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.values.payload import CannotTravelError, Payload, message_of
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 
 from .background import Background

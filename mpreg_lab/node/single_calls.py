@@ -19,9 +19,9 @@ from mpreg_lab.protocol.messages import (
     Chain,
     Outcome,
 )
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.transport.single_call import Answer, SingleCall
 from mpreg_lab.types import NodeName, RunId
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.scheduler import lost_in_progress, never_reached
 
 from .background import Background

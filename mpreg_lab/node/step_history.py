@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from mpreg_lab.protocol.changes import NEW, Line, reasons_for
-from mpreg_lab.protocol.fingerprint import combined
 from mpreg_lab.protocol.messages import CallFailed, CallReturned, Claim, Claimed
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.fingerprint import combined
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.names import line_of

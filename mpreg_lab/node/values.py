@@ -10,8 +10,8 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.protocol.messages import Calls, RemoteResult
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.payload import Payload
 
 _ARRIVING_SHARE = 0.1
 """Results that are being fetched take at most this share of the memory limit, unless it is a single one."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Protocol
 
 from mpreg_lab.protocol.messages import Calls, CancelCalls, Member
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.values.payload import Payload
 
 from .calls import Report
 

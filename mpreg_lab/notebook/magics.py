@@ -21,10 +21,10 @@ from mpreg_lab.client.run import Run
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, MpregError, NotationError
-from mpreg_lab.protocol.bytecode import mentions
-from mpreg_lab.protocol.fingerprint import fingerprint
-from mpreg_lab.protocol.libraries import is_library
 from mpreg_lab.types import StepName
+from mpreg_lab.values.bytecode import mentions
+from mpreg_lab.values.fingerprint import fingerprint
+from mpreg_lab.values.libraries import is_library
 from mpreg_lab.view.style import line
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.cache_options import every_step, with_cache

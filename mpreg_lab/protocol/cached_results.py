@@ -11,10 +11,10 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from .code_pickling import code_pickler
-from .payload import Packed, Payload
-from .pickling import pack_by_value
-from .resources import packing_for
+from mpreg_lab.values.code_pickling import code_pickler
+from mpreg_lab.values.handles import packing_for
+from mpreg_lab.values.payload import Packed, Payload
+from mpreg_lab.values.pickling import pack_by_value
 
 _references: ContextVar[Sequence[Any]] = ContextVar("mpreg_references")
 

@@ -14,12 +14,12 @@ from msgspec.structs import force_setattr
 
 from mpreg_lab.errors import ProtocolError, RemoteError, UnserialisableResultError
 from mpreg_lab.types import Frame, RunId, StepName
+from mpreg_lab.values.payload import CannotTravelError, Payload, message_of, notes_of
+from mpreg_lab.values.shared_memory import pieces
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.text import whole
 
 from .messages import Calls, Message, Submit
-from .payload import CannotTravelError, Payload, message_of, notes_of
-from .shared_memory import pieces
 
 _T = TypeVar("_T")
 

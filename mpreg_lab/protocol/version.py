@@ -13,12 +13,12 @@ import msgspec
 
 from mpreg_lab.errors import ProtocolError
 from mpreg_lab.types import RunId
+from mpreg_lab.values.payload import Payload
 
 from . import codec
 from .messages import Attached, Message, Refused, RunDone
-from .payload import Payload
 
-PROTOCOL = 3
+PROTOCOL = 4
 """Increment it if an earlier release cannot read the messages, or the pickles in them, or would misunderstand them."""
 HEADER = "Mpreg-Lab-Protocol"
 """The header of the handshake with the number. Protocols 1 and 2 do not have it."""

@@ -13,15 +13,15 @@ from pathlib import Path
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import MpregError, StoreError
-from mpreg_lab.protocol.payload import Packed, Payload
 from mpreg_lab.system.files import remove, remove_folder
 from mpreg_lab.system.permissions import make_folder
+from mpreg_lab.values.payload import Packed, Payload
 
 from .files import check_private, content_of, make_private, split, write
 from .foreign_code import PYTHON, without_foreign_code
 
-_TITLE = f"mpreg_lab cache, format 2, Python {PYTHON}\n".encode()
-_KNOWN_TITLES = re.compile(rb"mpreg_lab cache, format 2, Python (?P<python>[\w. ]+)\n|(?=\0)")
+_TITLE = f"mpreg_lab cache, format 3, Python {PYTHON}\n".encode()
+_KNOWN_TITLES = re.compile(rb"mpreg_lab cache, format [23], Python (?P<python>[\w. ]+)\n|(?=\0)")
 
 
 class CacheFolder:

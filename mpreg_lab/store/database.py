@@ -49,6 +49,8 @@ MIGRATIONS = {
     """,
     # The version of Python that has saved a run. NULL: unknown.
     2: "ALTER TABLE run ADD COLUMN python TEXT",
+    # Pickles name modules that earlier versions do not have.
+    3: "",
 }
 """The statements that lead to each format from the previous one. A new one needs a fixture in tests/stored."""
 FORMAT = max(MIGRATIONS)

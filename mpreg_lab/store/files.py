@@ -11,8 +11,8 @@ from pathlib import Path
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import StoreError
-from mpreg_lab.protocol.payload import Packed
 from mpreg_lab.system import files, mappings, permissions
+from mpreg_lab.values.payload import Packed
 
 LARGE_BYTES = 64 << 10
 """Values of at least this size have their own file, which is read when they are used."""

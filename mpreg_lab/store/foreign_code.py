@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple, NoReturn
 
 from mpreg_lab.errors import StoreError
-from mpreg_lab.protocol.payload import Packed, Payload
+from mpreg_lab.values.payload import Packed, Payload
 
 from .bytecode import Origin, origin_of
 
@@ -22,7 +22,7 @@ PYTHON = "{}.{}".format(*sys.version_info) + f" {sys.implementation.name}".remov
 
 _MAY_HAVE_CODE = re.compile(b"CodeType")
 _NESTING = ("_load_separate", "_load_error")
-"""Functions of `protocol.payload` whose first argument is a pickle. They return a substitute if it cannot be loaded."""
+"""Functions of `values.payload` whose first argument is a pickle. They return a substitute if it cannot be loaded."""
 
 
 def without_foreign_code(packed: Packed, python: str | None) -> Packed:

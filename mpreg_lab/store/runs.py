@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 import msgspec
 
 from mpreg_lab.errors import StoreError
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.system.files import remove
 from mpreg_lab.types import FunctionName, Resource, RunId, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.style import counted
 from mpreg_lab.view.tables import data_frame
 from mpreg_lab.workflow.model import Group

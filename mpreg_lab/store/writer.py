@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mpreg_lab import runtime
-from mpreg_lab.protocol.payload import Packed
 from mpreg_lab.system.permissions import make_folder
 from mpreg_lab.types import RunId
+from mpreg_lab.values.payload import Packed
 from mpreg_lab.view.values import encodable
 from mpreg_lab.workflow.record import RecordChanges
 from mpreg_lab.workflow.text import whole

@@ -13,7 +13,7 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import ConnectionLostError, MpregError, ProtocolError, UnserialisableResultError
-from mpreg_lab.protocol import codec, shared_memory, version
+from mpreg_lab.protocol import codec, version
 from mpreg_lab.protocol.codec import CHUNK_BYTES, MAX_STREAMS, Assembly, Truncated, chunks, is_chunk
 from mpreg_lab.protocol.messages import (
     Announce,
@@ -34,9 +34,10 @@ from mpreg_lab.protocol.messages import (
     Welcome,
 )
 from mpreg_lab.protocol.mpreg import FromNode, InternalAnswer, InternalRpc, MpregConnection, is_mpreg
-from mpreg_lab.protocol.payload import Payload, not_received
-from mpreg_lab.protocol.shared_memory import IncomingFrame, OutgoingMemory
 from mpreg_lab.types import Frame
+from mpreg_lab.values import shared_memory
+from mpreg_lab.values.payload import Payload, not_received
+from mpreg_lab.values.shared_memory import IncomingFrame, OutgoingMemory
 
 from .base import Connection
 from .single_call import SingleCall

@@ -7,11 +7,11 @@ from typing import Any
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.errors import MpregError, RunCancelledError
-from mpreg_lab.protocol.differences import warn_again
 from mpreg_lab.protocol.messages import CallFailed, CallReturned
-from mpreg_lab.protocol.payload import add_note, loaded_error
 from mpreg_lab.step_context import cancel_with_step
 from mpreg_lab.types import NodeName, RunId
+from mpreg_lab.values.differences import warn_again
+from mpreg_lab.values.payload import add_note, loaded_error
 from mpreg_lab.workflow.model import Step
 
 Answer = CallReturned | CallFailed | MpregError | None

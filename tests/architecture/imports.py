@@ -23,23 +23,24 @@ LEVELS = {
     "step_context": 0,
     "loop_thread": 0,
     "workflow": 1,
-    "protocol": 2,
-    "view": 2,
-    "terminal": 2,
-    "transport": 3,
-    "engine": 3,
-    "store": 3,
-    "node": 4,
-    "client": 4,
-    "browser": 4,
-    "cluster": 5,
-    "notebook": 6,
-    "testing": 6,
-    "tutorials": 6,
-    "examples": 7,
-    "cli": 7,
-    "__main__": 7,
-    "__init__": 7,
+    "values": 2,
+    "protocol": 3,
+    "view": 3,
+    "terminal": 3,
+    "transport": 4,
+    "engine": 4,
+    "store": 4,
+    "node": 5,
+    "client": 5,
+    "browser": 5,
+    "cluster": 6,
+    "notebook": 7,
+    "testing": 7,
+    "tutorials": 7,
+    "examples": 8,
+    "cli": 8,
+    "__main__": 8,
+    "__init__": 8,
 }
 """The level of each module and package directly in `mpreg_lab`. These units may import units of lower levels."""
 
@@ -59,9 +60,9 @@ EVERYWHERE = {"msgspec"}
 """Libraries that everything from level 1 up may import."""
 
 LIBRARIES = {
-    "annotationlib": ("protocol.parts",),  # part of Python 3.14
+    "annotationlib": ("values.parts",),  # part of Python 3.14
     "anywidget": ("notebook",),
-    "cloudpickle": ("protocol.code_pickling",),
+    "cloudpickle": ("values.code_pickling",),
     "comm": ("notebook",),
     "dask": ("cluster.dask_pool",),
     "distributed": ("cluster.dask_pool",),
@@ -77,7 +78,7 @@ LIBRARIES = {
     "nest_asyncio2": ("notebook.waiting",),
     "numpy": ("examples.ml_inference", "testing", "view"),
     "pandas": ("notebook", "view"),
-    "pickle": ("errors", "protocol"),
+    "pickle": ("errors", "protocol", "values"),
     "pyodide": ("browser",),
     "pyodide_js": ("browser",),
     "psutil": ("examples.monitoring", "system.library"),
@@ -88,13 +89,14 @@ LIBRARIES = {
     "tornado": ("notebook.waiting",),
     "traitlets": ("notebook",),
     "websockets": ("transport.websocket",),
-    "xxhash": ("protocol.hashing",),
+    "xxhash": ("values.hashing",),
     "zmq": ("notebook.waiting",),
 }
 """The parts of the package that may import a library. Other third-party libraries must not be imported."""
 
 PURE = (
     "workflow",
+    "values",
     "protocol",
     "node.router",
     "node.membership",
@@ -119,7 +121,7 @@ PRIVATE_EXCEPTIONS = {"_threading_local"}
 
 RUNTIME = {"queue", "random", "secrets", "threading", "time"}
 RUNTIME_USERS = (
-    *("client", "cluster", "engine", "node", "protocol", "transport", "workflow"),
+    *("client", "cluster", "engine", "node", "protocol", "transport", "values", "workflow"),
     *("loop_thread", "step_context", "system"),
 )
 """These parts must use `mpreg_lab.runtime` instead of the libraries in RUNTIME, so that tests can replace it."""

@@ -125,7 +125,7 @@ def test_a_wrong_import_is_found_with_file_and_line(path: str, line: str, proble
         ("client/sync.py", "from mpreg_lab import errors, types"),
         ("client/sync.py", "from mpreg_lab.workflow.model import Ref\nfrom .aio import AsyncClient"),
         ("transport/websocket.py", "import websockets.asyncio.client\nfrom mpreg_lab import runtime"),
-        ("protocol/code_pickling.py", "import pickle\nimport cloudpickle"),
+        ("values/code_pickling.py", "import pickle\nimport cloudpickle"),
         ("cluster/dask_pool/pool.py", "from distributed import Client"),
         (
             "notebook/magics.py",

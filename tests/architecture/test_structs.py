@@ -9,7 +9,7 @@ from typing import Any, get_args, get_type_hints
 import msgspec
 
 import mpreg_lab
-from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Step
 
 PARTS = ("node", "protocol", "workflow")

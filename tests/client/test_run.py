@@ -23,8 +23,8 @@ from mpreg_lab.errors import (
     UnserialisableRunError,
 )
 from mpreg_lab.protocol.messages import RunDone, StepError
-from mpreg_lab.protocol.payload import CannotTravelError, Payload
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.workflow import events
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow
 from mpreg_lab.workflow.plan import Plan, validate

@@ -21,11 +21,11 @@ from mpreg_lab import Client, LocalCluster, Step, Workflow
 from mpreg_lab.errors import ClusterSpecError, ConnectError
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import Fetched, Hello, Member, Message, Refused, Register, Submit, Unregister
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.protocol.version import HANDSHAKE
 from mpreg_lab.transport.auth import runtime_folder, token_for
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, RunId, Secret
+from mpreg_lab.values.payload import Payload
 
 WAYS: dict[str, dict[str, Any]] = {"memory": {}, "ws": {"transport": "ws"}, "processes": {"processes": True}}
 

@@ -25,9 +25,9 @@ from joblib import Parallel, delayed
 from mpreg_lab import AsyncClient, Client, LocalCluster, Ref, Step, Workflow
 from mpreg_lab.engine import seeds
 from mpreg_lab.protocol.messages import Submit
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.peer import Peer
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import EACH, FanOut, GrowingWorkflow
 from tests.cluster.launching import ON_DASK, WAYS, launched
 from tests.cluster.ledger import until

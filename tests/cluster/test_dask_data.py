@@ -24,7 +24,7 @@ from mpreg_lab.cluster.dask_pool import items, pool, worker
 from mpreg_lab.cluster.dask_pool.mapped import OnDisk
 from mpreg_lab.engine import memory
 from mpreg_lab.errors import ClusterError, NodeLostError, ReferenceValueError
-from mpreg_lab.protocol import shared_memory
+from mpreg_lab.values import shared_memory
 from tests.cluster.dask_clusters import LARGE, crash, dask_cluster, stored, tasks
 from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
 

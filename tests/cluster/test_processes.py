@@ -42,9 +42,9 @@ from mpreg_lab.errors import (
     UnserialisableArgumentError,
     WrongThreadError,
 )
-from mpreg_lab.protocol import shared_memory
 from mpreg_lab.system.processes import kill
 from mpreg_lab.types import NodeName
+from mpreg_lab.values import shared_memory
 from mpreg_lab.view.charts import timeline
 from mpreg_lab.view.cluster_status import NodeState
 from tests.cluster import stuck

@@ -29,9 +29,9 @@ from mpreg_lab.errors import (
     StoreError,
     UnknownFunctionError,
 )
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.store import CacheFolder
 from mpreg_lab.types import StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.notation import parse_workflow
 from tests.cluster.launching import WAYS, launched
 from tests.platforms import open_to_all

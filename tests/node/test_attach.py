@@ -26,9 +26,9 @@ from mpreg_lab.protocol.messages import (
     RunUpdate,
     Submit,
 )
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.protocol.version import HANDSHAKE
 from mpreg_lab.types import ClusterId, NodeName, RunId, Secret, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import StepStatus

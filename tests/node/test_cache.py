@@ -9,7 +9,7 @@ from typing import Any
 
 from mpreg_lab.node import cache
 from mpreg_lab.node.background import Background
-from mpreg_lab.protocol.payload import Packed, Payload
+from mpreg_lab.values.payload import Packed, Payload
 
 untyped: Any = cache
 keeper = untyped.keeper

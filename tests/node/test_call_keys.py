@@ -19,9 +19,9 @@ import pandas as pd
 import pytest
 
 from mpreg_lab.node.call_keys import NotComparableError, key_of
-from mpreg_lab.protocol.libraries import version_of
 from mpreg_lab.protocol.messages import Caching, Call
-from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.values.libraries import version_of
+from mpreg_lab.values.payload import Payload
 
 
 def call_key(function, args=(), kwargs={}, resources=()):  # noqa: B006

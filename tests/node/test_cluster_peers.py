@@ -13,10 +13,10 @@ from mpreg_lab.errors import ConnectError, ConnectionLostError, StepNotFinishedE
 from mpreg_lab.node.gossip import HEARTBEATS
 from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import Announce, Calls, Fetch, Forget, Member, Message, Welcome
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.testing.clock import VirtualClock
 from mpreg_lab.transport.base import Connection, MemoryConnection, OnEnd, OnFrame, Receiver
 from mpreg_lab.types import ClusterId, NodeName, RunId, StepName
+from mpreg_lab.values.payload import Payload
 
 A, B = NodeName("a"), NodeName("b")
 RUN, STEP = RunId("r"), StepName("s")

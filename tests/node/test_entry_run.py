@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from mpreg_lab.node.run_report import PastRuns, RunReport
 from mpreg_lab.protocol.messages import RunDone, RunUpdate
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.events import Ended, Finished, Queued, happen
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepPlan, StepTable
 

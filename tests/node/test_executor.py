@@ -19,8 +19,8 @@ from mpreg_lab.node.executor import Executor
 from mpreg_lab.node.functions import FunctionTable
 from mpreg_lab.node.jobs import Job
 from mpreg_lab.protocol.messages import Call, CallFailed, CallHandedBack, CallReturned, CallStarted
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref
 
 RUN = RunId("run")

@@ -50,11 +50,11 @@ from mpreg_lab.protocol.messages import (
     Watch,
     Welcome,
 )
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.protocol.version import HANDSHAKE
 from mpreg_lab.transport.base import MemoryConnection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, RunId, Secret, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Step, Workflow
 
 LAB, HERE, THERE = ClusterId("lab"), NodeName("here"), NodeName("there")

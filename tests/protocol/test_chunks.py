@@ -14,7 +14,7 @@ from mpreg_lab.protocol import codec
 from mpreg_lab.protocol import codec as module
 from mpreg_lab.protocol.codec import Assembly, chunks, is_chunk
 from mpreg_lab.protocol.messages import Describe, Fetched
-from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.values.payload import Payload
 
 
 @pytest.fixture(autouse=True)

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from hypothesis.extra import numpy as npst
 
 from mpreg_lab.errors import ProtocolError, RemoteError, UnserialisableResultError
-from mpreg_lab.protocol import codec, payload
+from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import (
     Call,
     Calls,
@@ -30,8 +30,9 @@ from mpreg_lab.protocol.messages import (
     RunDone,
     Submit,
 )
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import Frame, FunctionName, RunId, StepName
+from mpreg_lab.values import payload
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Attr, Ref, Step, Workflow
 
 FRAMES = Path(__file__).parent / "frames"

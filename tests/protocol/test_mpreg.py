@@ -35,8 +35,8 @@ from mpreg_lab.protocol.mpreg import (
     failed,
     raised,
 )
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import ClusterId, Frame, FunctionName, NodeName, Resource, RunId, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.events import Ended, Finished, happen
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import make_plan

@@ -17,6 +17,7 @@ WITH_CODE = {
     "ede5bb9-python3.14": "3.14",
     "8207e20c": "3.11",
     "format-2": "3.11",
+    "format-3": "3.11",
     "format-2-python3.12": "3.12",
 }
 """The fixtures that have the parts `errors` and `code` of program.py, and the Python that wrote each of them."""

@@ -20,7 +20,7 @@ from mpreg_lab import LocalCluster, Run, Store
 from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, copy_of_store, runs_of
 
 OF_THIS_PYTHON = [name for name, python in WITH_CODE.items() if python == PYTHON]
-with_values = pytest.mark.parametrize("store", ["ede5bb9", "format-2", "8207e20c"], indirect=True)
+with_values = pytest.mark.parametrize("store", ["ede5bb9", "format-2", "8207e20c", "format-3"], indirect=True)
 with_code = pytest.mark.parametrize("store", OF_THIS_PYTHON, indirect=True)
 
 
@@ -140,7 +140,9 @@ def test_the_calls_of_an_open_run_run_again(runs):
         assert [run[name] for name in run.record.steps] == [7, 21]
 
 
-@pytest.mark.parametrize("store", [name for name in OF_THIS_PYTHON if name != "8207e20c"], indirect=True)
+@pytest.mark.parametrize(
+    "store", [name for name in OF_THIS_PYTHON if name.startswith(("ede", "format-2"))], indirect=True
+)
 def test_cached_results_with_code_load(store):
     (model,) = (file.name for file in store.cache.folder.iterdir() if b"Model" in file.read_bytes())
     assert store.cache.get(model, None).value().predict(10) == 23
@@ -188,7 +190,7 @@ def test_the_cache_of_a_release_is_used_after_an_upgrade(tmp_path):
     values, found = json.loads(done.stdout)
     assert values == [6, 8, True, True, True, [33, 1560], ["ash", "elm"]]
     cached = {name for name, status in found.items() if status == "cached"}
-    if PYTHON == WITH_CODE["8207e20c"]:
+    if WITH_CODE["8207e20c"] == PYTHON:
         assert cached == set(found) - {"oddities"}
 
 
@@ -207,7 +209,7 @@ def test_a_json_file_loads(release):
     assert "no price for tea" in run.to_html()
 
 
-@pytest.mark.parametrize("release", [name for name in OF_THIS_PYTHON if name.startswith(("ede5bb9", "8207e20c"))])
+@pytest.mark.parametrize("release", [name for name in OF_THIS_PYTHON if not name.startswith("format-2")])
 def test_a_failure_file_loads(release):
     call = Run.load_failure(FIXTURES / release / "checked.failure")
     assert (call.step.step, call.step.attempt, call.step.node) == ("checked", 1, "node-1")

@@ -15,13 +15,13 @@ import pytest
 
 from mpreg_lab import LocalCluster, Ref, Run, Step, Store, Workflow
 from mpreg_lab.errors import DebugError, MpregError, RemoteError, StoreError
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.store import cache, writer
 from mpreg_lab.store.bytecode import Origin, origin_of
 from mpreg_lab.store.foreign_code import without_foreign_code
+from mpreg_lab.values.payload import Payload
 from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, copy_of_store, runs_of
 
-FOREIGN = [name for name, python in WITH_CODE.items() if python != PYTHON and name != "8207e20c"]
+FOREIGN = [name for name, python in WITH_CODE.items() if python != PYTHON and name.startswith(("ede", "format-2"))]
 REFUSED = f"contains code of .*Python.* which Python {PYTHON} cannot run. Run the workflow again"
 
 

@@ -20,9 +20,9 @@ from mpreg_lab.client import stored_runs
 from mpreg_lab.cluster import base_cluster
 from mpreg_lab.errors import StoreError
 from mpreg_lab.protocol.codec import CHUNK_BYTES
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.store import KnownSteps, SavedChanges, StoreWriter, runs, writer
 from mpreg_lab.types import RunId
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import RunStatus, StepState, StepStatus
 from tests.platforms import KILLED

@@ -11,12 +11,12 @@ import pytest
 from mpreg_lab.cluster.standalone import read_token, write_token
 from mpreg_lab.engine.disk import Disk
 from mpreg_lab.errors import ClusterSpecError, StoreError
-from mpreg_lab.protocol.mappings import place_of, writable
 from mpreg_lab.store import CacheFolder, make_private
 from mpreg_lab.store.files import LARGE_BYTES
 from mpreg_lab.system import files, permissions
 from mpreg_lab.system.locks import LockFile
 from mpreg_lab.types import Secret
+from mpreg_lab.values.mappings import place_of, writable
 from tests.cluster.ledger import until
 from tests.platforms import open_to_all
 

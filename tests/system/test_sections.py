@@ -7,8 +7,8 @@ import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
 from mpreg_lab.errors import ProtocolError
-from mpreg_lab.protocol import shared_memory
-from mpreg_lab.protocol.mappings import place_of, writable
+from mpreg_lab.values import shared_memory
+from mpreg_lab.values.mappings import place_of, writable
 
 
 def test_shared_memory_outlives_its_writer_and_is_copied_only_on_write():

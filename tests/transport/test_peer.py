@@ -20,14 +20,14 @@ from mpreg_lab.errors import (
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.codec import chunks
 from mpreg_lab.protocol.messages import Describe, Described, Done, Fetch, Fetched, Goodbye, Message, Refused, Welcome
-from mpreg_lab.protocol.payload import Payload
-from mpreg_lab.protocol.shared_memory import OutgoingMemory
 from mpreg_lab.protocol.version import HANDSHAKE
 from mpreg_lab.transport import peer as peer_module
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection, MemoryConnection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, NodeName
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.values.shared_memory import OutgoingMemory
 from tests.transport.conformance import received
 
 

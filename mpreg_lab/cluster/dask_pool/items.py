@@ -13,8 +13,8 @@ from contextlib import suppress
 from typing import Any
 
 from mpreg_lab.loop_thread import LoopThread
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref, follow
 
 from .mapped import Held, MappedInputs

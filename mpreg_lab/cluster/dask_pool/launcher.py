@@ -21,14 +21,14 @@ from mpreg_lab.cluster.sent_functions import Registration
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import ClusterError, MpregError
 from mpreg_lab.node.functions import describe
-from mpreg_lab.protocol.bytecode import mentions
-from mpreg_lab.protocol.fingerprint import only_references
-from mpreg_lab.protocol.libraries import is_library, module_of, unimportable, would_be_library
 from mpreg_lab.protocol.messages import FunctionInfo, Member
-from mpreg_lab.protocol.parts import Parts
 from mpreg_lab.transport.base import Connection as NodeConnection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import POOL, ClusterId, FunctionName, NodeName
+from mpreg_lab.values.bytecode import mentions
+from mpreg_lab.values.fingerprint import only_references
+from mpreg_lab.values.libraries import is_library, module_of, unimportable, would_be_library
+from mpreg_lab.values.parts import Parts
 
 from .connection import Connection, agent, is_in_process
 from .local_workers import LocalWorkers

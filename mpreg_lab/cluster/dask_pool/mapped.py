@@ -18,12 +18,12 @@ from distributed.spill import SpillBuffer
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.disk import Disk
-from mpreg_lab.protocol import shared_memory
-from mpreg_lab.protocol.mappings import place_of
-from mpreg_lab.protocol.moved_values import MovedValue, NoRoomError
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.system.machine import is_on_network
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values import shared_memory
+from mpreg_lab.values.mappings import place_of
+from mpreg_lab.values.moved_values import MovedValue, NoRoomError
+from mpreg_lab.values.payload import Payload
 
 from .connection import agent
 from .wire import Stored, payload_of, stored

@@ -16,11 +16,11 @@ from mpreg_lab.errors import ClusterError, ConnectionLostError, FunctionError
 from mpreg_lab.node.functions import BUILTINS, describe, function_name
 from mpreg_lab.node.gauge import Gauge
 from mpreg_lab.node.module_copies import Differences
-from mpreg_lab.protocol.libraries import version_of
 from mpreg_lab.protocol.messages import FunctionInfo, Member, Register
-from mpreg_lab.protocol.module_state import Place
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import FunctionName
+from mpreg_lab.values.libraries import version_of
+from mpreg_lab.values.module_state import Place
+from mpreg_lab.values.payload import Payload
 
 from .connection import Connection
 from .turns import Changes

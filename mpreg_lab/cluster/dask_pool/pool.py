@@ -36,7 +36,6 @@ from mpreg_lab.errors import (
 from mpreg_lab.node.caller import INLINE_BYTES, INTERNAL
 from mpreg_lab.node.calls import Report
 from mpreg_lab.node.node import Node
-from mpreg_lab.protocol.libraries import unimportable
 from mpreg_lab.protocol.messages import (
     Call,
     CallFailed,
@@ -49,9 +48,10 @@ from mpreg_lab.protocol.messages import (
     Member,
     Outcome,
 )
-from mpreg_lab.protocol.payload import CannotTravelError, Payload
-from mpreg_lab.protocol.shared_memory import SHARED_BYTES
 from mpreg_lab.types import POOL, FunctionName, NodeName, RunId, StepName
+from mpreg_lab.values.libraries import unimportable
+from mpreg_lab.values.payload import CannotTravelError, Payload
+from mpreg_lab.values.shared_memory import SHARED_BYTES
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.scheduler import lost_in_progress
 

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from mpreg_lab.node.calls import Report
-from mpreg_lab.protocol.libraries import unimportable
 from mpreg_lab.protocol.messages import Call, Chain
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.libraries import unimportable
+from mpreg_lab.values.payload import Payload
 
 from .members import WorkerHandle
 from .wire import Frame

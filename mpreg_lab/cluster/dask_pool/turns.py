@@ -20,8 +20,8 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.engine.usage import measure_process
 from mpreg_lab.node.module_copies import Saved, modules
 from mpreg_lab.node.process_state import ProcessState
-from mpreg_lab.protocol.main_module import stand_in_for_main
-from mpreg_lab.protocol.module_state import Place
+from mpreg_lab.values.main_module import stand_in_for_main
+from mpreg_lab.values.module_state import Place
 
 
 class Changes(NamedTuple):

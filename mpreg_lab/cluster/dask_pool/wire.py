@@ -8,8 +8,8 @@ from typing import Any
 
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import Message, RemoteResult
-from mpreg_lab.protocol.payload import Payload
 from mpreg_lab.types import POOL, RunId, StepName
+from mpreg_lab.values.payload import Payload
 
 Frame = bytes | int
 Stored = list[bytes | memoryview]

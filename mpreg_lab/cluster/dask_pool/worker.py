@@ -32,13 +32,13 @@ from mpreg_lab.node.jobs import Job, Slots
 from mpreg_lab.node.loading import load_functions
 from mpreg_lab.node.module_copies import modules
 from mpreg_lab.node.state_lock import StateLock
-from mpreg_lab.protocol.libraries import version_of
 from mpreg_lab.protocol.messages import CallFailed, CallReturned, Calls, CallsDone, Member, Message, Outcome
-from mpreg_lab.protocol.module_state import Place
-from mpreg_lab.protocol.payload import Payload
-from mpreg_lab.protocol.shared_memory import SHARED_BYTES
 from mpreg_lab.step_context import lend_while_waiting
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
+from mpreg_lab.values.libraries import version_of
+from mpreg_lab.values.module_state import Place
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.values.shared_memory import SHARED_BYTES
 
 from .items import Fetched, Lists, fetch_items
 from .mapped import ChainValues, Held, MappedInputs, OnDisk

@@ -19,10 +19,10 @@ from urllib.parse import unquote, urlsplit
 
 from mpreg_lab import runtime
 from mpreg_lab.import_hook import after_import
-from mpreg_lab.protocol.bytecode import mentions
 from mpreg_lab.protocol.file_states import Aspect
-from mpreg_lab.protocol.libraries import is_library
 from mpreg_lab.system import after_fork, paths
+from mpreg_lab.values.bytecode import mentions
+from mpreg_lab.values.libraries import is_library
 
 from .ledger import NETWORK, SUBPROCESS, Ledger
 

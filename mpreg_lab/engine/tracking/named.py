@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from mpreg_lab.protocol.libraries import is_library, is_of_library, module_of
+from mpreg_lab.values.libraries import is_library, is_of_library, module_of
 
 from .native import literals_in
 

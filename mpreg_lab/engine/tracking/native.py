@@ -17,8 +17,8 @@ from types import CodeType, FrameType
 from typing import Any
 
 from mpreg_lab.import_hook import after_import
-from mpreg_lab.protocol.texts import texts_in
 from mpreg_lab.system.paths import SEPARATORS, has_separator
+from mpreg_lab.values.texts import texts_in
 
 from .hooks import Handler, Origin, path_of, replace_method, replace_while_watching, report
 from .ledger import NETWORK, Ledger

@@ -10,11 +10,11 @@ from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from mpreg_lab.protocol.bytecode import mentions
 from mpreg_lab.protocol.file_states import Observed
-from mpreg_lab.protocol.libraries import is_library, module_of
-from mpreg_lab.protocol.parts import Parts
 from mpreg_lab.system.paths import NATIVE_TESTS
+from mpreg_lab.values.bytecode import mentions
+from mpreg_lab.values.libraries import is_library, module_of
+from mpreg_lab.values.parts import Parts
 
 from . import hooks, native
 from .ledger import Inputs, Ledger

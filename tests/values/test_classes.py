@@ -6,7 +6,7 @@ import json
 import subprocess
 import sys
 
-from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.values.payload import Payload
 
 IMPORTS = "import abc, dataclasses, datetime, enum, functools, typing, attrs, pydantic\nfrom enum import *\n"
 NOTEBOOKS = {
@@ -138,7 +138,7 @@ def check(call: typing.Callable[P, T] = None):
 }
 LOAD = """
 import json, sys
-from mpreg_lab.protocol.payload import Payload
+from mpreg_lab.values.payload import Payload
 heads = json.load(sys.stdin)
 print(json.dumps({name: repr(Payload.packed(bytes.fromhex(head)).value()()) for name, head in heads.items()}))
 """

@@ -13,10 +13,10 @@ from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 from weakref import WeakValueDictionary
 
+from .handles import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
 from .libraries import is_of_library, module_of
 from .mappings import Region
 from .pickling import ValuePickler
-from .resources import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
 from .unpickling import Packed
 
 Write = Callable[[Sequence[bytes | memoryview]], Region]

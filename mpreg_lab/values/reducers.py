@@ -24,8 +24,8 @@ from types import FunctionType, MemberDescriptorType, MethodType
 from typing import Any
 from weakref import WeakKeyDictionary, finalize
 
+from .handles import is_connection_class, is_resource_class, reduce_mapped, reduce_resource
 from .libraries import is_library, own_variable
-from .resources import is_connection_class, is_resource_class, reduce_mapped, reduce_resource
 
 Reducer = Callable[[Any], Any]
 """Returns NotImplemented for an object that pickle restores correctly."""

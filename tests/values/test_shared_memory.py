@@ -13,9 +13,9 @@ import numpy as np
 import pytest
 
 from mpreg_lab.errors import ProtocolError
-from mpreg_lab.protocol import shared_memory
-from mpreg_lab.protocol.mappings import writable
-from mpreg_lab.protocol.shared_memory import IncomingFrame, OutgoingMemory
+from mpreg_lab.values import shared_memory
+from mpreg_lab.values.mappings import writable
+from mpreg_lab.values.shared_memory import IncomingFrame, OutgoingMemory
 
 pytestmark = pytest.mark.skipif(not shared_memory.available(), reason="only on Linux")
 
@@ -102,7 +102,7 @@ def test_other_files_are_not_opened(tmp_path: Path):
 def test_a_frame_survives_the_process_that_wrote_it():
     code = """
 import sys
-from mpreg_lab.protocol.shared_memory import OutgoingMemory
+from mpreg_lab.values.shared_memory import OutgoingMemory
 frame = OutgoingMemory("name")
 [*frame.write([b"value"])]
 print(frame.descriptor, flush=True)

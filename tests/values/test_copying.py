@@ -23,8 +23,8 @@ import pyarrow as pa
 import pytest
 
 from mpreg_lab.errors import UnserialisableResultError
-from mpreg_lab.protocol.copying import StepMemo, SubmittedMemo, copied, copied_result
-from mpreg_lab.protocol.payload import CannotTravelError, Payload
+from mpreg_lab.values.copying import StepMemo, SubmittedMemo, copied, copied_result
+from mpreg_lab.values.payload import CannotTravelError, Payload
 
 SEEDS = 100
 LARGE = 40_000

@@ -19,8 +19,8 @@ import pytest
 from IPython.core.ultratb import VerboseTB
 
 from mpreg_lab.errors import NodeLostError, RemoteError, RunFailedError, UnserialisableResultError
-from mpreg_lab.protocol import payload
-from mpreg_lab.protocol.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.values import payload
+from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
 from mpreg_lab.workflow.model import Ref
 
 
@@ -144,7 +144,7 @@ def test_named_tuples_of_a_notebook_are_sent_as_code(in_main):
 def test_classes_of_other_processes_have_slots_and_cached_properties():
     code = (
         "import sys\nfrom functools import cached_property\nfrom pathlib import Path\n"
-        "from mpreg_lab.protocol.payload import Payload\n"
+        "from mpreg_lab.values.payload import Payload\n"
         "class Small:\n    __slots__ = ('x',)\n"
         "class Lazy:\n    @cached_property\n    def x(self): return 1\n"
         "small = Small()\nsmall.x = 1\n"

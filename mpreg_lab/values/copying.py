@@ -40,11 +40,11 @@ from weakref import WeakKeyDictionary, WeakValueDictionary, getweakrefcount
 
 from mpreg_lab.workflow.model import Ref
 
-from .frames import copy_frame
+from .dataframes import copy_frame
+from .handles import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
 from .hashing import digest_of
 from .mappings import place_of, writable
 from .reducers import library_generators, reducer_of, restore_figure, set_chain
-from .resources import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
 from .shared_memory import SHARED_BYTES, written
 
 __all__ = [

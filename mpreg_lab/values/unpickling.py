@@ -1,0 +1,48 @@
+"""Load packed values. This is the only module that unpickles data."""
+
+from __future__ import annotations
+
+import io
+import pickle
+from typing import Any
+
+from .mappings import writable
+
+Packed = tuple[bytes | memoryview, tuple[bytes | memoryview, ...]]
+"""A pickled value: its head and its buffers. A named tuple would take longer to create than most pickles."""
+
+
+def loads(packed: Packed) -> Any:
+    """Unpickle a value. Its buffers are not modified, and can be used again."""
+    head, buffers = packed
+    # Arrays become views of the buffers, which are shared with other users of the value.
+    try:
+        return pickle.loads(head, buffers=buffers and writable(buffers))  # noqa: S301 - the sender has the token
+    except ModuleNotFoundError as error:
+        if error.name not in _MOVED:
+            raise
+    return _EarlierUnpickler(io.BytesIO(head), buffers=buffers and writable(buffers)).load()
+
+
+_SAME_NAME = (
+    "blame",
+    "code_pickling",
+    "error_pickling",
+    "fingerprint",
+    "module_state",
+    "payload",
+    "reducers",
+    "skeletons",
+)
+_MOVED = {
+    **{f"mpreg_lab.protocol.{name}": f"mpreg_lab.values.{name}" for name in _SAME_NAME},
+    "mpreg_lab.protocol.resources": "mpreg_lab.values.handles",
+}
+"""The modules that the pickles of earlier releases can name, and their current names."""
+
+
+class _EarlierUnpickler(pickle.Unpickler):
+    """Loads pickles that name modules which have moved. It is slower, so only these pickles use it."""
+
+    def find_class(self, module: str, name: str) -> Any:
+        return super().find_class(_MOVED.get(module, module), name)
