@@ -1,4 +1,4 @@
-"""Simulates the membership protocol of mpreg_lab/node/membership.py with a virtual clock and a simulated network.
+"""Simulates the membership protocol of mpreg_lab/node/peers/membership.py with a virtual clock and a simulated network.
 
 The same seed always gives the same messages. A hash of them is printed as `trace`.
 
@@ -17,8 +17,8 @@ from heapq import heappop, heappush
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from mpreg_lab.node.membership import Back, Heartbeat, Joined, Lost, Membership, Send
-from mpreg_lab.node.roster import Timing
+from mpreg_lab.node.peers.membership import Back, Heartbeat, Joined, Lost, Membership, Send
+from mpreg_lab.node.peers.roster import Timing
 from mpreg_lab.protocol.messages import Member, Ping
 from mpreg_lab.types import NodeName
 

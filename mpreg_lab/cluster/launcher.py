@@ -17,9 +17,9 @@ import msgspec
 from mpreg_lab import runtime
 from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.errors import ClusterSpecError
-from mpreg_lab.node.client_runs import RunObserver
-from mpreg_lab.node.module_copies import Differences
-from mpreg_lab.node.mpreg_servers import MpregServers
+from mpreg_lab.node.entry.client_runs import RunObserver
+from mpreg_lab.node.execution.module_copies import Differences
+from mpreg_lab.node.mpreg.mpreg_servers import MpregServers
 from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.system.environment import variables

@@ -17,8 +17,8 @@ from mpreg_lab.engine import pools
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.usage import measure_process
 from mpreg_lab.errors import MpregError
-from mpreg_lab.node.module_copies import Differences, modules
-from mpreg_lab.node.process_state import ProcessState
+from mpreg_lab.node.execution.module_copies import Differences, modules
+from mpreg_lab.node.execution.process_state import ProcessState
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.system import children, loops
 from mpreg_lab.system.machine import return_large_blocks_at_once

@@ -20,7 +20,7 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.output import MATPLOTLIB_BACKEND
 from mpreg_lab.errors import ClusterError, ClusterSpecError, ConnectError, FunctionError
 from mpreg_lab.node.connections import Dial
-from mpreg_lab.node.module_copies import Differences
+from mpreg_lab.node.execution.module_copies import Differences
 from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import (
     Belief,

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from mpreg_lab.errors import ClusterError
-from mpreg_lab.node.module_copies import Assignment
+from mpreg_lab.node.execution.module_copies import Assignment
 from mpreg_lab.values.code_pickling import always_as_code
 from mpreg_lab.values.fingerprint import modifiable_in
 from mpreg_lab.values.libraries import is_always_code, is_library

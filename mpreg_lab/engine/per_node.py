@@ -21,7 +21,7 @@ from mpreg_lab.workflow.text import whole
 
 from .caller_context import awaited_in
 from .definitions import family_of
-from .node_values import POLL_S, Entry, PerNodeValues, Use, nodes_here
+from .per_node_values import POLL_S, Entry, PerNodeValues, Use, nodes_here
 from .program import program
 from .set_up_arguments import ArgumentsKey
 from .tracking import FileWatch, KeptFiles

@@ -39,26 +39,26 @@ from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource
 
 from .background import Background
-from .cache import Cache
-from .caller import INTERNAL
-from .calls import NodeCalls
-from .client_runs import ClientRuns, RunObserver
-from .cluster_peers import ClusterPeers, IsBusy, PeerEvents
+from .cache.cache import Cache
 from .connections import Connections, Dial
-from .dispatcher import Dispatcher
+from .entry.client_runs import ClientRuns, RunObserver
+from .entry.sender import Neighbours, Sender
+from .entry.workers import Workers
+from .execution.caller import INTERNAL
+from .execution.calls import NodeCalls
+from .execution.dispatcher import Dispatcher
+from .execution.loading import load_functions
 from .functions import BUILTINS, Function, FunctionTable
-from .loading import load_functions
-from .mpreg_peers import MpregPeers
+from .mpreg.mpreg_peers import MpregPeers
+from .peers.cluster_peers import ClusterPeers, IsBusy, PeerEvents
 from .router import Router
-from .sender import Neighbours, Sender
 from .state_lock import StateLock
 from .watchers import Watchers
-from .workers import Workers
 
 if TYPE_CHECKING:
     from mpreg_lab.store import CacheFolder
 
-    from .mpreg_servers import MpregServers
+    from .mpreg.mpreg_servers import MpregServers
 
 _QUICK_START_S = 1.0
 """A node interrupts cancelled calls if loading its functions took more processor time than this.

@@ -37,6 +37,7 @@ _SAME_NAME = (
 _MOVED = {
     **{f"mpreg_lab.protocol.{name}": f"mpreg_lab.values.{name}" for name in _SAME_NAME},
     "mpreg_lab.protocol.resources": "mpreg_lab.values.handles",
+    "mpreg_lab.protocol.cached_results": "mpreg_lab.node.cache.cached_results",
 }
 """The modules that the pickles of earlier releases can name, and their current names."""
 

@@ -1,7 +1,7 @@
 """The options of a step, such as `| retry(3)`: one table that the notation, exports, help and completion read.
 
 To add an option, add its fields to `Step`, and a row here. What the option does belongs elsewhere: for example, `retry`
-is in `retries.py`, `limit` in `throttles.py`, `on` in `node/router.py`, and `cache` in `node/cached_call.py`.
+is in `retries.py`, `limit` in `throttles.py`, `on` in `node/router.py`, and `cache` in `node/execution/cached_call.py`.
 """
 
 from __future__ import annotations

@@ -99,8 +99,8 @@ PURE = (
     "values",
     "protocol",
     "node.router",
-    "node.membership",
-    "node.roster",
+    "node.peers.membership",
+    "node.peers.roster",
     "view",
 )
 IMPURE_LIBRARIES = {
@@ -126,7 +126,7 @@ RUNTIME_USERS = (
 )
 """These parts must use `mpreg_lab.runtime` instead of the libraries in RUNTIME, so that tests can replace it."""
 
-RUNTIME_EXCEPTIONS = {("node.membership", "random"), ("node.roster", "random"), ("system.clock", "time")}
+RUNTIME_EXCEPTIONS = {("node.peers.membership", "random"), ("node.peers.roster", "random"), ("system.clock", "time")}
 """The first two are pure and receive a random generator from their callers. The last provides the runtime's clock."""
 
 SEES_ONLY = {

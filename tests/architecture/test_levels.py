@@ -38,9 +38,17 @@ def test_the_package_is_found_at_all():
             "import mpreg_lab.protocol.codec",
             "workflow (level 1) must not import protocol (level 2)",
         ),
-        ("node/entry_run.py", "from mpreg_lab.client import aio", "node (level 4) must not import client (level 4)"),
-        ("node/entry_run.py", "from mpreg_lab.client.aio import X", "node (level 4) must not import client (level 4)"),
-        ("node/entry_run.py", "from ..client.aio import X", "node (level 4) must not import client (level 4)"),
+        (
+            "node/entry/entry_run.py",
+            "from mpreg_lab.client import aio",
+            "node (level 4) must not import client (level 4)",
+        ),
+        (
+            "node/entry/entry_run.py",
+            "from mpreg_lab.client.aio import X",
+            "node (level 4) must not import client (level 4)",
+        ),
+        ("node/entry/entry_run.py", "from ..client.aio import X", "node (level 4) must not import client (level 4)"),
         ("node/__init__.py", "from ..client.aio import X", "node (level 4) must not import client (level 4)"),
         (
             "engine/driver.py",
@@ -79,11 +87,11 @@ def test_the_package_is_found_at_all():
             "cloudpickle may be imported by protocol.code_pickling; not by client.aio",
         ),
         (
-            "node/entry_run.py",
+            "node/entry/entry_run.py",
             "from pickle import loads",
             "pickle may be imported by errors, protocol; not by node.entry_run",
         ),
-        ("node/entry_run.py", "import shelve", "shelve may be imported by nobody; not by node.entry_run"),
+        ("node/entry/entry_run.py", "import shelve", "shelve may be imported by nobody; not by node.entry_run"),
         ("client/sync.py", "import pandas as pd", "pandas may be imported by notebook, view; not by client.sync"),
         ("cli.py", "from IPython import start_ipython", "IPython may be imported by notebook; not by cli"),
         ("cluster/local.py", "import pytest", "pytest may be imported by testing; not by cluster.local"),
@@ -105,9 +113,17 @@ def test_the_package_is_found_at_all():
         ("node/router.py", "import threading", "node.router is pure and must not import threading"),
         ("view/charts.py", "import socket", "view.charts is pure and must not import socket"),
         ("cluster/local.py", "from websockets import _x", "websockets._x is private to its package"),
-        ("node/executor.py", "import threading", "node.executor must use mpreg_lab.runtime instead of threading"),
+        (
+            "node/execution/executor.py",
+            "import threading",
+            "node.executor must use mpreg_lab.runtime instead of threading",
+        ),
         ("client/run.py", "from time import sleep", "client.run must use mpreg_lab.runtime instead of time"),
-        ("node/roster.py", "from mpreg_lab import runtime", "node.roster is pure, but imports runtime -> threading"),
+        (
+            "node/peers/roster.py",
+            "from mpreg_lab import runtime",
+            "node.roster is pure, but imports runtime -> threading",
+        ),
     ],
 )
 def test_a_wrong_import_is_found_with_file_and_line(path: str, line: str, problem: str):
@@ -141,7 +157,7 @@ def test_a_wrong_import_is_found_with_file_and_line(path: str, line: str, proble
             "from ._layering import layered\nfrom mpreg_lab.view._order import x",
         ),
         ("workflow/plan.py", "from .model import _resources"),
-        ("node/roster.py", "import random"),
+        ("node/peers/roster.py", "import random"),
         ("notebook/waiting.py", "import threading"),
         ("client/run.py", "if TYPE_CHECKING:\n    from pandas import DataFrame"),
         ("workflow/plan.py", "from __future__ import annotations"),

@@ -226,7 +226,7 @@ def test_runs_end_with_the_cluster_that_they_run_on():
 
 
 def test_results_of_too_many_runs_are_released(cluster, client, monkeypatch):
-    monkeypatch.setattr("mpreg_lab.node.client_runs.MOST_KEPT_RUNS", 3)
+    monkeypatch.setattr("mpreg_lab.node.entry.client_runs.MOST_KEPT_RUNS", 3)
     runs = [client.run(pipeline()) for _ in range(5)]
 
     assert runs[-1]["values"] == [1, 2, 3]

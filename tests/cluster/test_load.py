@@ -15,7 +15,8 @@ import pytest
 from mpreg_lab import AsyncClient, LocalCluster, Step, Workflow
 from mpreg_lab.client import aio
 from mpreg_lab.errors import ConnectError, ConnectionLostError, OverloadedError
-from mpreg_lab.node import client_runs, executor
+from mpreg_lab.node.entry import client_runs
+from mpreg_lab.node.execution import executor
 from mpreg_lab.transport import peer, websocket
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.types import NodeName

@@ -16,7 +16,7 @@ from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import InvalidStatus
 
 from mpreg_lab import LocalCluster
-from tests.node.mpreg_node import MpregNode
+from tests.node.mpreg.mpreg_node import MpregNode
 
 
 @pytest.fixture(scope="module")

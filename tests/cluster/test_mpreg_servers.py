@@ -1,4 +1,4 @@
-"""Calls to functions of MPREG servers since January 2026, which `tests.node.mpreg_server` replaces."""
+"""Calls to functions of MPREG servers since January 2026, which `tests.node.mpreg.mpreg_server` replaces."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from mpreg_lab.errors import (
     UnknownFunctionError,
     UnserialisableArgumentError,
 )
-from mpreg_lab.node.mpreg_servers import SLOTS
+from mpreg_lab.node.mpreg.mpreg_servers import SLOTS
 from mpreg_lab.view.cluster import cluster_scene
 from mpreg_lab.view.cluster_status import Life, NodeState
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from tests.cluster.ledger import until
-from tests.node.mpreg_node import MpregNode
-from tests.node.mpreg_server import MpregCluster
+from tests.node.mpreg.mpreg_node import MpregNode
+from tests.node.mpreg.mpreg_server import MpregCluster
 
 
 class OddError(Exception):

@@ -14,7 +14,7 @@ from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow
 from mpreg_lab.client import session as line
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.errors import ConnectionLostError, RunCancelledError
-from mpreg_lab.node import client_runs
+from mpreg_lab.node.entry import client_runs
 from mpreg_lab.types import StepName
 from tests.cluster.launching import WAYS, launched
 from tests.cluster.ledger import PATIENCE_S, Hanging, Ledger, first_hangs, until

@@ -208,7 +208,7 @@ def test_results_of_a_lost_node_are_computed_again_and_marked_as_gone(fragile: L
 def test_results_of_runs_that_were_forgotten_are_computed_again(
     cluster: LocalCluster, ledger: Ledger, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr("mpreg_lab.node.client_runs.MOST_KEPT_RUNS", 3)
+    monkeypatch.setattr("mpreg_lab.node.entry.client_runs.MOST_KEPT_RUNS", 3)
     ledger.repair()
     run = cluster.run(CHAIN)
     assert ledger.news

@@ -18,7 +18,7 @@ import pytest
 
 import mpreg_lab
 from mpreg_lab import LocalCluster, Ref, Step, Workflow, parse_workflow
-from mpreg_lab.node.caller import INLINE_BYTES
+from mpreg_lab.node.execution.caller import INLINE_BYTES
 from mpreg_lab.workflow.model import Group
 
 PACKAGE = str(Path(mpreg_lab.__file__).parent)

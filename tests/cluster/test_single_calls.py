@@ -13,8 +13,8 @@ import pytest
 from mpreg_lab import LocalCluster, Step, Workflow, current_step
 from mpreg_lab.cluster.inprocess import InProcessHandle
 from mpreg_lab.errors import ConnectionLostError, MpregError, NodeLostError, RunCancelledError
-from mpreg_lab.node.entry_run import EntryRun
-from mpreg_lab.node.single_calls import SingleCalls
+from mpreg_lab.node.entry.entry_run import EntryRun
+from mpreg_lab.node.entry.single_calls import SingleCalls
 from tests.cluster.launching import WAYS_TO_START_OFTEN, launched
 from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
 

@@ -11,7 +11,7 @@ from mpreg_lab import LocalCluster, Ref, Run, Step, Workflow, parse_workflow, ru
 from mpreg_lab.errors import MagicError, NotationError, UnknownStepError
 from mpreg_lab.notebook.commands import COMMANDS
 from tests.each import each
-from tests.node.mpreg_server import MpregCluster
+from tests.node.mpreg.mpreg_server import MpregCluster
 
 MICRO, MU = "\N{MICRO SIGN}s", "\N{GREEK SMALL LETTER MU}s"
 

@@ -19,7 +19,7 @@ from mpreg_lab.client import stored_runs
 from mpreg_lab.notebook.clusters import Notebook
 from mpreg_lab.notebook.commands import COMMANDS
 from mpreg_lab.notebook.settings import reset
-from tests.node.mpreg_server import MpregCluster
+from tests.node.mpreg.mpreg_server import MpregCluster
 
 
 @pytest.fixture

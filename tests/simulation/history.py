@@ -16,7 +16,7 @@ from zlib import crc32
 
 from mpreg_lab import Client, LocalCluster, Run, Step, Workflow, current_step
 from mpreg_lab.errors import MpregError
-from mpreg_lab.node import dispatcher
+from mpreg_lab.node.execution import dispatcher
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import Beat, Hello
 from mpreg_lab.testing.faults import Action, Cut, Drop, Heal, Kill, Reorder, Restart

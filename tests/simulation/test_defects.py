@@ -14,7 +14,7 @@ import pytest
 
 from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow, current_step, runtime
 from mpreg_lab.errors import ConnectionLostError, NodeLostError
-from mpreg_lab.node.membership import Lost
+from mpreg_lab.node.peers.membership import Lost
 from mpreg_lab.testing.faults import CLIENT
 from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.workflow.record import FaultKind

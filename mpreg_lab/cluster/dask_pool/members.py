@@ -13,9 +13,9 @@ from mpreg_lab.cluster.launcher import Handle, Location
 from mpreg_lab.cluster.sent_functions import SentFunctions
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import ClusterError, ConnectionLostError, FunctionError
+from mpreg_lab.node.execution.module_copies import Differences
 from mpreg_lab.node.functions import BUILTINS, describe, function_name
 from mpreg_lab.node.gauge import Gauge
-from mpreg_lab.node.module_copies import Differences
 from mpreg_lab.protocol.messages import FunctionInfo, Member, Register
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.libraries import version_of

@@ -33,8 +33,8 @@ from mpreg_lab.errors import (
     UnknownFunctionError,
     UnserialisableResultError,
 )
-from mpreg_lab.node.caller import INLINE_BYTES, INTERNAL
-from mpreg_lab.node.calls import Report
+from mpreg_lab.node.execution.caller import INLINE_BYTES, INTERNAL
+from mpreg_lab.node.execution.calls import Report
 from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import (
     Call,

@@ -14,7 +14,7 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
-from mpreg_lab.node.caller import INLINE_BYTES
+from mpreg_lab.node.execution.caller import INLINE_BYTES
 from mpreg_lab.protocol.messages import Call
 from mpreg_lab.values.hashing import digest_of
 from mpreg_lab.values.payload import CannotTravelError

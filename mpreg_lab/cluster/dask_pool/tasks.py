@@ -7,7 +7,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Any
 
-from mpreg_lab.node.calls import Report
+from mpreg_lab.node.execution.calls import Report
 from mpreg_lab.protocol.messages import Call, Chain
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.libraries import unimportable

@@ -18,8 +18,8 @@ from mpreg_lab import runtime
 from mpreg_lab.engine import pools
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.usage import measure_process
-from mpreg_lab.node.module_copies import Saved, modules
-from mpreg_lab.node.process_state import ProcessState
+from mpreg_lab.node.execution.module_copies import Saved, modules
+from mpreg_lab.node.execution.process_state import ProcessState
 from mpreg_lab.values.main_module import stand_in_for_main
 from mpreg_lab.values.module_state import Place
 

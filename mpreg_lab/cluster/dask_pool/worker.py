@@ -23,14 +23,14 @@ from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.errors import MpregError
 from mpreg_lab.loop_thread import LoopThread, node_loops
 from mpreg_lab.node.background import Background
-from mpreg_lab.node.cache import Cache
-from mpreg_lab.node.caller import INTERNAL
-from mpreg_lab.node.dispatcher import Batch, Dispatcher
-from mpreg_lab.node.executor import Executor
+from mpreg_lab.node.cache.cache import Cache
+from mpreg_lab.node.execution.caller import INTERNAL
+from mpreg_lab.node.execution.dispatcher import Batch, Dispatcher
+from mpreg_lab.node.execution.executor import Executor
+from mpreg_lab.node.execution.jobs import Job, Slots
+from mpreg_lab.node.execution.loading import load_functions
+from mpreg_lab.node.execution.module_copies import modules
 from mpreg_lab.node.functions import BUILTINS, FunctionTable
-from mpreg_lab.node.jobs import Job, Slots
-from mpreg_lab.node.loading import load_functions
-from mpreg_lab.node.module_copies import modules
 from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.protocol.messages import CallFailed, CallReturned, Calls, CallsDone, Member, Message, Outcome
 from mpreg_lab.step_context import lend_while_waiting

@@ -1,0 +1,1 @@
+"""Cache keys, cached results, and the reasons why steps ran."""

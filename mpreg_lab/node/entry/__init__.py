@@ -1,0 +1,1 @@
+"""Coordinate the runs that clients submit to a node."""

@@ -1,0 +1,634 @@
+"""The runs that a node coordinates for its clients, and the results that they still need."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections import OrderedDict, deque
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+from weakref import WeakValueDictionary
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.memory import Memory
+from mpreg_lab.errors import (
+    ClusterError,
+    MpregError,
+    ProtocolError,
+    RunCancelledError,
+    StepNotFinishedError,
+)
+from mpreg_lab.node.background import Background
+from mpreg_lab.node.cache.step_history import StepHistory
+from mpreg_lab.node.execution.calls import NodeCalls
+from mpreg_lab.node.peers.cluster_peers import ClusterPeers
+from mpreg_lab.node.router import Router
+from mpreg_lab.node.state_lock import StateLock
+from mpreg_lab.protocol.first_json import with_events
+from mpreg_lab.protocol.messages import (
+    Append,
+    Attach,
+    Attached,
+    Calls,
+    CallsDone,
+    Cancel,
+    Fetch,
+    Fetched,
+    Forget,
+    LocalRun,
+    Message,
+    Outcome,
+    RunDone,
+    RunUpdate,
+    Submit,
+)
+from mpreg_lab.transport.peer import Peer
+from mpreg_lab.transport.single_call import SingleCall
+from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.model import Ref, follow
+from mpreg_lab.workflow.plan import Plan, make_plan
+from mpreg_lab.workflow.record import FaultNote, RunRecord, lasting
+from mpreg_lab.workflow.rows import NO_STEPS
+from mpreg_lab.workflow.scheduler import Demand
+
+from .appends import MOST_EARLY, problems
+from .entry_run import EntryRun
+from .permits import PermitKeeper
+from .run_report import PastRuns
+from .run_values import RunValues
+from .sender import Sender
+from .single_calls import SingleCalls
+
+KEPT_RUNS = 64
+"""The number of ended runs whose results a node keeps, if their clients do not forget them earlier."""
+MOST_KEPT_RUNS = 50_000
+"""Like KEPT_RUNS, for runs with `keep`. Their clients send Forget for each run that they no longer need."""
+KEEP_S = 30.0
+"""How long a run continues after its client has lost the connection."""
+MOST_ALONE = 50_000
+"""The maximum number of runs without a client, as many as one client can have. The oldest is cancelled first."""
+RunObserver = Callable[[RunId, str, RunRecord], Callable[[Message], object] | None]
+"""Called with the id, the client and the record of a new run. Returns a function for the messages to the client."""
+_SECRET_CHARACTERS = 32
+_TURN = 8
+"""The number of steps that a run places before the next run gets its turn: small runs need not wait for large ones."""
+
+
+@dataclass(slots=True, eq=False)
+class _Served:
+    """A run and the connection of its client."""
+
+    run: EntryRun
+    peer: Peer | None
+    """None: the connection was lost, and no client has attached to the run since."""
+
+    def post(self, message: Message) -> None:
+        """Send a message to the client, if it is connected."""
+        if self.peer is not None:
+            _answer(self.peer, message, self.run.record)
+
+    def deliver(self, message: Message) -> bool:
+        """Pass a message to the client on the current thread. Return False if it must be sent."""
+        return self.peer is not None and self.peer.deliver(message)
+
+
+class ClientRuns:
+    """The runs that one node coordinates. Messages from this process can arrive on any thread."""
+
+    def __init__(
+        self,
+        sender: Sender,
+        calls: NodeCalls,
+        peers: ClusterPeers,
+        *,
+        router: Router,
+        background: Background,
+        memory: Memory,
+        history: StepHistory,
+        lock: StateLock,
+        observers: Iterable[RunObserver] = (),
+    ) -> None:
+        self._sender = sender
+        self._calls = calls
+        self._peers = peers
+        self._background = background
+        self._memory = memory
+        self._history = history
+        self._observers = observers
+        self._router = router
+        self._lock = lock
+        self._life = runtime.token_hex(8)
+        self._served: dict[RunId, _Served] = {}
+        self._single = SingleCalls(sender, router, background, lock)
+        self._ended: dict[bool, OrderedDict[RunId, None]] = {True: OrderedDict(), False: OrderedDict()}
+        """The ended runs, by whether their clients have requested to keep them."""
+        self._lenders: WeakValueDictionary[RunId, RunValues] = WeakValueDictionary()
+        """Forgotten runs with results that other runs still use."""
+        self._runs_by_peer: dict[Peer, set[RunId]] = {}
+        self._disconnected: OrderedDict[RunId, asyncio.TimerHandle] = OrderedDict()
+        self._past = PastRuns()
+        self._early: dict[Peer, list[Append]] = {}
+        """Messages that have overtaken the Submit of their run."""
+        self._outcomes: dict[RunId, list[tuple[NodeName, Sequence[Outcome]]]] = {}
+        """Outcomes that are processed before the lock is released, with their nodes."""
+        self._waiting: dict[Demand, dict[RunId, EntryRun]] = {}
+        """For each demand, the runs with steps that wait for a free slot. The first one gets the next slot."""
+        router.on_free = self._slots_are_free
+        self._permits = PermitKeeper(self._slots_are_free, sender.await_end, background, lock)
+        self._offering = False
+        self._faults: tuple[FaultNote, ...] = ()
+        self._stopped = False
+        self.late = 0
+        """The number of outcomes that were discarded, because they came too late or twice."""
+
+    @property
+    def handlers(self) -> Mapping[type, Callable[[Peer, Any], None]]:
+        """The handler of each message type."""
+        return {
+            Submit: self._on_submit,
+            Append: self._on_append,
+            SingleCall: self._on_single_call,
+            Attach: self._on_attach,
+            Cancel: self._on_cancel,
+            Fetch: self._on_fetch,
+            Forget: self._on_forget,
+            CallsDone: self._on_calls_done,
+        }
+
+    def __contains__(self, run: object) -> bool:
+        return run in self._served
+
+    def __len__(self) -> int:
+        return len(self._served)
+
+    def begin(self, peer: Peer, submit: Submit, send: Callable[[Message], None] | None = None) -> None:
+        """Run a workflow for the other end of a connection.
+
+        Args:
+            send: Receives the messages for the client. None: they are sent over the latest connection of the client.
+        """
+        try:
+            # Before the lock is acquired, as this takes some time for a large workflow.
+            plan = self._plan(submit)
+            with self._lock:
+                self._admit(peer, submit, plan, send).start(self._faults)
+                if submit.open and peer in self._early:
+                    for message in self._early.pop(peer):
+                        self._on_append(peer, message)
+        except Exception as error:
+            if isinstance(error, MpregError):
+                error.__traceback__ = None  # A client in this process would keep this node and its results with it.
+            refused = RunDone(submit.u, refused=Payload(error))
+            self._lock.send(partial(send or peer.post, refused), partial(peer.deliver, refused) if not send else None)
+            if not isinstance(error, MpregError):
+                raise
+
+    def record_fault(self, fault: FaultNote) -> None:
+        """Record a fault, in loop time, with all active runs.
+
+        If the fault lasts, it is also recorded with the runs that start before it ends.
+        """
+        with self._lock:
+            self._faults = lasting((*self._faults, fault))
+            for served in list(self._served.values()):
+                served.run.note(fault)
+
+    def forget_faults(self, nodes: Collection[NodeName]) -> None:
+        """Do not record the faults of these nodes with later runs."""
+        with self._lock:
+            self._faults = tuple([fault for fault in self._faults if set(nodes).isdisjoint(fault.nodes)])
+
+    def take_outcomes(self, run: RunId, node: NodeName, outcomes: Sequence[Outcome]) -> None:
+        """Process the outcomes of calls that a node has executed."""
+        with self._lock:
+            if run in self._served:
+                # Later, because other nodes of this process may report at the same time.
+                if not self._outcomes:
+                    self._lock.at_end(self._process_outcomes)
+                self._outcomes.setdefault(run, []).append((node, outcomes))
+            elif run in self._single:
+                self._single.take_outcomes(run, node, outcomes)
+
+    def _process_outcomes(self) -> None:
+        reported, self._outcomes = self._outcomes, {}
+        for run, outcomes in reported.items():
+            served = self._served.get(run)
+            if served is not None:
+                before = served.run.late
+                served.run.take_outcomes(outcomes)
+                self.late += served.run.late - before
+
+    def is_direct(self, run: RunId) -> bool:
+        """Whether the client of the run is reached without the event loop."""
+        served = self._served.get(run)
+        return run in self._single if served is None else served.peer is not None and served.peer.direct
+
+    def has_remote_client(self, run: RunId) -> bool:
+        """Whether results of the run are sent to its client as bytes."""
+        served = self._served.get(run)
+        return served is not None and (served.peer is None or not served.peer.connection.carries_objects)
+
+    def lost(
+        self, name: NodeName, unsent: Collection[Calls] = (), reason: str = "", *, is_member: bool = False
+    ) -> None:
+        """Handle the loss of a node.
+
+        Args:
+            unsent: The calls that it never received.
+            is_member: Whether only the connection was lost. The node may still have its results.
+        """
+        with self._lock:
+            for served in list(self._served.values()):
+                served.run.lost(name, unsent, reason, is_member=is_member)
+            self._single.lost(name, unsent, reason)
+
+    def lose_results(self, places: Collection[tuple[RunId, StepName]]) -> None:
+        """Handle the loss of results that the POOL had, given by their runs and steps. It reports its calls itself."""
+        with self._lock:
+            for served in list(self._served.values()):
+                served.run.lose_results(places)
+
+    def partners(self, run: RunId, key: int, most: int) -> Sequence[int]:
+        """Return the other inputs of the only step that uses a result, unless they are more than `most`."""
+        with self._lock:
+            served = self._served.get(run)
+            return () if served is None else served.run.partners(key, most)
+
+    def reconcile(self, node: NodeName) -> None:
+        """Let a node discard the values that it should no longer have. The orders may have been lost with a link."""
+        if node in self._sender.used:
+            self._background.spawn(self._reconcile(node))
+
+    async def _reconcile(self, node: NodeName) -> None:
+        found = await self._sender.values_on(node)
+        with self._lock:
+            for run_id, names in found.items():
+                served = self._served.get(run_id)
+                values = self._lenders.get(run_id) if served is None else served.run.values
+                if values is not None and not values.is_abandoned:
+                    values.reconcile(node, names)
+                elif run_id not in self._single:
+                    self._sender.forget_calls(run_id, (node,))
+
+    def closed(self, peer: Peer) -> None:
+        """Handle the end of a connection. If it was lost, kept runs wait for their client. Others are cancelled."""
+        with self._lock:
+            self._early.pop(peer, None)
+            for run_id in self._runs_by_peer.pop(peer, set()):
+                served = self._served.get(run_id)
+                if served is None:
+                    continue
+                if peer.lost and served.run.report.kept and not self._stopped:
+                    self._wait_for_client(run_id, served)
+                else:
+                    self._end(run_id, served.run, "the client has disconnected")
+
+    async def save_results(self, node: NodeName) -> None:
+        """Fetch the results that are on a node, because the node is about to end."""
+        saving = (served.run.values.save(node) for served in list(self._served.values()))
+        await asyncio.gather(*saving, return_exceptions=True)
+
+    def stop(self) -> None:
+        """Cancel all runs and accept no new ones."""
+        with self._lock:
+            self._stopped = True
+            self._stop_all_waiting()
+            self._permits.stop()
+            error = RunCancelledError(f"node {self._sender.name!r}, which coordinated the run, was stopped")
+            for served in list(self._served.values()):
+                served.run.cancel(error)
+            self._single.stop(error)
+
+    def kill(self) -> None:
+        """Discard all runs without notifying their clients."""
+        with self._lock:
+            self._stopped = True
+            self._stop_all_waiting()
+            self._permits.stop()
+            # The loop outlives this node. Timers would start retries, which need no connection within a process.
+            for served in self._served.values():
+                served.run.abandon()
+            self._served.clear()
+            self._runs_by_peer.clear()
+
+    # --- messages ---
+
+    def _on_submit(self, peer: Peer, submit: Submit) -> None:
+        served = self._served.get(submit.u)
+        if served is None and submit.u not in self._past:
+            # A direct client sends each Submit once, so no duplicate can arrive on another thread in the meantime.
+            self.begin(peer, submit)
+        elif served is None or (served.peer is not peer and not self._sent_again(peer, submit)):
+            error = ProtocolError("a run of this name exists or has ended. Choose another name, or attach to the run")
+            peer.post(RunDone(submit.u, refused=Payload(error)))
+        elif not served.run.is_of(submit):
+            raise ProtocolError("a run of this name exists with another workflow. Choose another name")
+        elif served.run.report.done is not None:
+            self._lock.send(partial(_answer, peer, served.run.report.done, served.run.record))
+        # Otherwise, the run continues, and its RunDone is the reply to both messages.
+
+    def _sent_again(self, peer: Peer, submit: Submit) -> bool:
+        """Whether a client has reconnected and sent its run again, before the first message had arrived."""
+        with self._lock:
+            return self._served[submit.u].run.is_of(submit) and self._attach(peer, submit.u) is not None
+
+    def _on_append(self, peer: Peer, message: Append) -> None:
+        with self._lock:
+            served = self._of(peer, message.run)
+            if served is None:
+                early = self._early.setdefault(peer, [])
+                if message.run not in self._past and len(early) < MOST_EARLY:
+                    early.append(message)
+                return
+            try:
+                for ready in served.run.appends.take(message):
+                    self._change(peer, served.run, ready)
+            except MpregError as error:
+                served.run.cancel(error)
+
+    def _on_single_call(self, _: Peer, call: SingleCall) -> None:
+        # Runs that wait for a slot come first.
+        if self._stopped or self._waiting or not self._single.start(call):
+            call.end(None)
+
+    def _on_attach(self, peer: Peer, message: Attach) -> None:
+        missed: list[tuple[Message, RunRecord]] = []
+        unknown: list[RunId] = []
+        past: list[RunId] = []
+        with self._lock:
+            for run_id, seen in message.runs.items():
+                log = self._attach(peer, run_id) or self._past.log(run_id)
+                if log is not None:
+                    missed += [(each, log.record) for each in log.since(seen)]
+                else:
+                    (past if run_id in self._past else unknown).append(run_id)
+            for run_id in message.kept:
+                self._attach(peer, run_id)
+            self._lock.send(partial(peer.post, Attached(message.u, self._life, tuple(unknown), tuple(past))))
+            for each, record in missed:
+                self._lock.send(partial(_answer, peer, each, record))
+
+    def _on_cancel(self, peer: Peer, message: Cancel) -> None:
+        with self._lock:
+            served = self._of(peer, message.run)
+            if served is not None:
+                served.run.cancel(RunCancelledError("the run was cancelled"))
+            self._single.cancel(message.run)
+
+    def _on_fetch(self, peer: Peer, message: Fetch) -> None:
+        self._background.reply(peer, message.u, self._fetched(peer, message))
+
+    async def _fetched(self, peer: Peer, message: Fetch) -> Fetched:
+        served = self._of(peer, message.run)
+        if served is None and not peer.connection.trusted:
+            raise StepNotFinishedError(f"this connection has no run with a result of step {message.step!r}")
+        found = (
+            self._calls.held(message.run, message.step)
+            if served is None
+            else await served.run.values.result(message.step)
+        )
+        if message.items:
+            whole = found.value()
+            found = Payload({item: follow(whole, Ref(message.step, (item,))) for item in message.items})
+        elif self._calls.memory.has_large and peer.shares_memory:
+            await self._calls.memory.use_async(found)
+        return Fetched(message.u, found)
+
+    def _on_forget(self, peer: Peer, message: Forget) -> None:
+        with self._lock:
+            served = self._of(peer, message.run)
+            if message.steps:
+                if served is not None:
+                    served.run.forget(message.steps)
+                return
+            if served is not None and not served.run.over:
+                served.run.cancel(RunCancelledError("the run was forgotten before its end"))
+            if served is not None or peer.connection.trusted:
+                self._forget(message.run)
+
+    def _on_calls_done(self, peer: Peer, message: CallsDone) -> None:
+        self.take_outcomes(message.run, self._peers.name_of(peer), message.outcomes)
+
+    def _of(self, peer: Peer, run_id: RunId) -> _Served | None:
+        """Return a run if the client may access it. Without the token, clients only have access to their own runs."""
+        served = self._served.get(run_id)
+        return served if served is not None and (peer.connection.trusted or served.peer is peer) else None
+
+    # --- start and end ---
+
+    def _admit(self, peer: Peer, submit: Submit, plan: Plan, send: Callable[[Message], None] | None) -> EntryRun:
+        if self._stopped:
+            raise ClusterError(f"node {self._sender.name!r} is stopping")
+        if submit.keep and len(submit.u) < _SECRET_CHARACTERS:
+            raise ProtocolError(
+                f"a run with `keep` needs a name that is hard to guess: `u` has {len(submit.u)} characters, and must "
+                f"have at least {_SECRET_CHARACTERS}"
+            )
+        _check_settings(peer, submit.settings)
+        self._calls.check_room()
+
+        observers: list[Callable[[Message], object]] = []
+
+        def tell(message: Message) -> None:
+            for observe in observers:
+                self._lock.send(partial(observe, message))
+            if send is None:
+                self._lock.send(partial(served.post, message), partial(served.deliver, message))
+            else:
+                self._lock.send(partial(send, message))
+            if isinstance(message, RunDone):
+                self._keep_ended(served)
+
+        sources = {run: known.run for run in submit.earlier if (known := self._of(peer, run)) is not None}
+        run = EntryRun(
+            submit,
+            plan,
+            self._router,
+            self._sender,
+            tell,
+            sources,
+            self._router.nodes,
+            lock=self._lock,
+            background=self._background,
+            memory=self._memory,
+            history=self._history,
+            kept=submit.keep,
+            waits=self._wait_for_slot,
+            throttles=self._permits.throttles,
+        )
+        if submit.local is None:
+            started = (observe(run.id, peer.name, run.record) for observe in self._observers)
+            observers.extend(observer for observer in started if observer is not None)
+        served = self._served[run.id] = _Served(run, peer)
+        self._runs_by_peer.setdefault(peer, set()).add(run.id)
+        return run
+
+    def _plan(self, submit: Submit) -> Plan:
+        if submit.open and submit.workflow.steps:
+            raise ProtocolError("an `open` run begins without steps. Send them in an Append message")
+        if isinstance(submit.local, LocalRun):
+            plan = submit.local.plan
+        else:
+            plan = NO_STEPS if submit.open else make_plan(submit.workflow, submit.needs)
+        for _, error in problems(submit, submit.workflow.steps, self._router.check):
+            raise error
+        return plan
+
+    def _change(self, peer: Peer, run: EntryRun, message: Append) -> None:
+        """Apply an Append message whose turn it is."""
+        for new in message.added:
+            _check_settings(peer, new.settings)
+            first = run.count
+            failed: dict[int, Exception] = {
+                first + position: error for position, error in problems(new, new.steps, self._router.check)
+            }
+            if not all(first <= key < first + len(new.steps) for key in (*new.wanted, *new.awaited)):
+                raise ProtocolError("`wanted` and `awaited` must only name steps of the same message")
+            refused = next(iter(failed.values()), None) if new.together else None
+            sources = {name: known.run for name in new.earlier if (known := self._of(peer, name)) is not None}
+            run.add(new, sources, failed, refused)
+        for supply in message.supplied:
+            source = None if supply.source is None else self._of(peer, supply.source[0])
+            run.supply(supply, None if source is None else source.run)
+        if message.cancelled:
+            run.drop(message.cancelled, unless_started=False)
+        if message.withdrawn:
+            run.drop(message.withdrawn, unless_started=True)
+        if message.released:
+            run.release(message.released)
+        if message.close:
+            run.close()
+
+    def _keep_ended(self, served: _Served) -> None:
+        if self._served.get(served.run.id) is not served:
+            return  # The run was forgotten while its results were fetched.
+        kept = served.run.report.kept
+        ended = self._ended[kept]
+        ended[served.run.id] = None
+        if served.peer is not None and served.peer.foreign:
+            # MPREG nodes cannot request results after the end.
+            self._forget(served.run.id)
+        elif len(ended) > (MOST_KEPT_RUNS if kept else KEPT_RUNS):
+            oldest = next(iter(ended))
+            log = self._served[oldest].run.report
+            self._forget(oldest)
+            if log.kept:
+                self._past.add(oldest, log)
+
+    def _forget(self, run_id: RunId) -> None:
+        served = self._served.pop(run_id, None)
+        for ended in self._ended.values():
+            ended.pop(run_id, None)
+        if served is not None:
+            if served.peer is not None:
+                self._runs_by_peer.get(served.peer, set()).discard(run_id)
+            self._stop_waiting(run_id)
+        if run_id in self._past or (served is not None and served.run.report.kept):
+            # A duplicate of its Submit may arrive late and must not start the run again.
+            self._past.add(run_id)
+        if served is not None:
+            served.run.values.forget()
+            if served.run.values.results.loans:
+                self._lenders[run_id] = served.run.values
+        elif run_id not in self._lenders:
+            self._sender.forget_calls(run_id, ())
+
+    def _end(self, run_id: RunId, run: EntryRun, why: str) -> None:
+        run.cancel(RunCancelledError(why))
+        self._forget(run_id)
+
+    # --- slots ---
+
+    def _wait_for_slot(self, run: EntryRun) -> None:
+        for demand in run.demands:
+            self._waiting.setdefault(demand, {}).setdefault(run.id, run)
+
+    def _slots_are_free(self) -> None:
+        # Later, because the current run registers its waiting steps only after it has processed all events.
+        if not self._offering:
+            self._offering = True
+            self._lock.at_end(self._offer_slots)
+
+    def _offer_slots(self) -> None:
+        """Let the waiting runs place steps in turn, until all nodes are busy again."""
+        self._offering = False
+        demands = deque(self._waiting)
+        while demands:
+            demand = demands.popleft()
+            runs = self._waiting[demand]
+            if not runs:
+                del self._waiting[demand]
+                continue
+            run = next(iter(runs.values()))
+            if run.use_slots(demand, _TURN if len(runs) > 1 or demands else sys.maxsize):
+                del runs[run.id]
+                if demand in run.demands:
+                    runs[run.id] = run  # The next run gets its turn.
+                demands.append(demand)
+                # Next time, the other demands come first.
+                self._waiting[demand] = self._waiting.pop(demand)
+
+    # --- lost clients ---
+
+    def _wait_for_client(self, run_id: RunId, served: _Served) -> None:
+        served.peer = None
+        timer = asyncio.get_running_loop().call_later(KEEP_S, self._give_up, run_id)
+        self._disconnected[run_id] = timer
+        if len(self._disconnected) > MOST_ALONE:
+            self._give_up(next(iter(self._disconnected)))
+
+    def _give_up(self, run_id: RunId) -> None:
+        with self._lock:
+            served = self._served.get(run_id)
+            if served is not None and served.peer is None:
+                self._end(run_id, served.run, f"the client did not reconnect within {KEEP_S:g} s")
+
+    def _attach(self, peer: Peer, run_id: RunId) -> EntryRun | None:
+        """Send the messages of a run to this connection from now on. Return the run, or None if there is none."""
+        served = self._served.get(run_id)
+        if served is None or not served.run.report.kept:
+            return None
+        if served.peer is not peer:
+            if served.peer is not None:
+                self._runs_by_peer.get(served.peer, set()).discard(run_id)
+            self._stop_waiting(run_id)
+            served.peer = peer
+            self._runs_by_peer.setdefault(peer, set()).add(run_id)
+        return served.run
+
+    def _stop_waiting(self, run_id: RunId) -> None:
+        timer = self._disconnected.pop(run_id, None)
+        if timer is not None:
+            self._lock.send(timer.cancel)
+
+    def _stop_all_waiting(self) -> None:
+        for run_id in list(self._disconnected):
+            self._stop_waiting(run_id)
+
+
+def _check_settings(peer: Peer, settings: str) -> None:
+    if settings and not peer.connection.trusted:
+        raise ProtocolError("a run with `settings` needs the token, because they can affect the steps of others")
+
+
+def _answer(peer: Peer, message: Message, record: RunRecord) -> None:
+    if peer.connection.protocol is None and peer.text and not peer.foreign:
+        for each in with_events(message, record):
+            _post(peer, each)
+    else:
+        _post(peer, message)
+
+
+def _post(peer: Peer, message: Message) -> None:
+    try:
+        peer.post(message)
+    except MpregError as error:
+        # The results cannot be encoded for the client, but it must still learn that the run has ended.
+        if isinstance(message, RunDone):
+            peer.post(RunDone(message.u, refused=Payload(error), version=message.version))
+        elif isinstance(message, RunUpdate) and any(message.ended.values()):
+            # The client fetches the results one by one, and then receives the error.
+            peer.post(RunUpdate(message.u, message.changes, dict.fromkeys(message.ended), message.appended))

@@ -1,0 +1,458 @@
+"""The coordination of a run on its entry node, between the scheduler, the nodes that execute steps and the client."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from types import MappingProxyType
+
+import msgspec
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.driver import Driver
+from mpreg_lab.engine.memory import Memory
+from mpreg_lab.errors import MpregError, NodeLostError, RunTimeoutError
+from mpreg_lab.node.background import Background
+from mpreg_lab.node.cache.step_history import StepHistory
+from mpreg_lab.node.state_lock import StateLock
+from mpreg_lab.protocol.messages import (
+    CallReturned,
+    Calls,
+    LocalRun,
+    Message,
+    NewSteps,
+    Outcome,
+    RemoteResult,
+    RunDone,
+    RunUpdate,
+    StepError,
+    Submit,
+    Supply,
+)
+from mpreg_lab.types import POOL, NodeName, RunId, StepName
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse
+from mpreg_lab.workflow.record import FaultNote, RunRecord, StepStatus
+from mpreg_lab.workflow.scheduler import (
+    Abort,
+    Added,
+    Closed,
+    Demand,
+    Dropped,
+    Event,
+    Execute,
+    Freed,
+    Lost,
+    Placer,
+    Raised,
+    Returned,
+    RunScheduler,
+    Supplied,
+    failure_of,
+    retry_advice,
+)
+from mpreg_lab.workflow.throttles import RunPermits, Throttles
+
+from .appends import AppendQueue
+from .run_calls import RunCalls
+from .run_report import RunReport
+from .run_values import RunValues
+from .sender import Sender
+
+
+class EntryRun:
+    """A run from Submit to RunDone. Its `values` remain until they are forgotten.
+
+    `take_outcomes` passes the outcomes of calls to the RunScheduler, whose instructions RunCalls carries out.
+
+    Args:
+        send: Sends a message to the client.
+        sources: The runs that `submit.earlier` refers to, as far as this node knows them.
+        nodes: The nodes of the cluster, in order.
+        kept: Whether the run continues when its client loses the connection.
+        waits: Called with this run when its steps wait for a free slot. Call `use_slots` when a slot may be free.
+        throttles: The limits and rates of all runs of the coordinating node.
+        lock: The lock of the coordinating node. The caller of each method holds it, except for coroutines.
+    """
+
+    def __init__(
+        self,
+        submit: Submit,
+        plan: Plan,
+        placer: Placer,
+        sender: Sender,
+        send: Callable[[Message], None],
+        sources: Mapping[RunId, EntryRun] = MappingProxyType({}),
+        nodes: Sequence[NodeName] = (),
+        *,
+        lock: StateLock,
+        background: Background,
+        memory: Memory,
+        throttles: Throttles,
+        history: StepHistory,
+        kept: bool = False,
+        waits: Callable[[EntryRun], object] = lambda _: None,
+    ) -> None:
+        self.id = submit.u
+        self._lock = lock
+        self._timeout_s = submit.timeout_s
+        self._sender = sender
+        self._background = background
+        self._send = send
+        self._reuse = reuse = _reuse(plan.keys, plan.workflow.steps, 0, plan.wanted, submit, sources)
+        _, record, values = submit.local if isinstance(submit.local, LocalRun) else (None, None, None)
+        permits = RunPermits(throttles, submit.u)
+        self._scheduler = RunScheduler(
+            plan, placer, reuse, nodes, record, values, is_open=submit.open, permits=permits, random=runtime.random
+        )
+        self._rows, self._results = self._scheduler.rows, self._scheduler.results
+        self._results.wanted.update(plan.wanted)
+        self._lazy = set(plan.wanted if submit.lazy else ())
+        """The wanted steps whose large results stay on their nodes until they are requested."""
+        self.values = RunValues(submit.u, self._scheduler, sender, memory, lock)
+        self.values.share(submit.shared)
+        if reuse is not None:
+            self._borrow(plan.keys, submit, sources, reuse)
+        if submit.workflow.keep == "returned":
+            self.values.keep_only_returned()
+        self._calls = RunCalls(submit, self._scheduler, self.values, sender, history, is_local=record is not None)
+        self.report = RunReport(submit.u, self._scheduler.record, kept=kept, shared=record is not None)
+        self.appends = AppendQueue()
+        self._driver = Driver(
+            self._scheduler,
+            execute=self._execute,
+            publish=self._publish,
+            ended=self._ended,
+            waits=partial(waits, self),
+            lock=lock,
+            on_loop=lock.send,
+            live=not self.report.shared,
+            loop=lock.loop,
+        )
+        permits.began_s = self._driver.began_s
+
+    @property
+    def record(self) -> RunRecord:
+        """The record of the run."""
+        return self._scheduler.record
+
+    @property
+    def over(self) -> bool:
+        """Whether all steps have ended."""
+        return self._scheduler.done
+
+    @property
+    def late(self) -> int:
+        """The number of outcomes that were discarded, because they came too late or twice."""
+        return self._scheduler.late
+
+    def start(self, faults: Iterable[FaultNote] = ()) -> None:
+        """Start the run.
+
+        Args:
+            faults: Earlier faults that have not ended.
+        """
+        if self._timeout_s is not None:
+            self._driver.limit(self._timeout_s, self._timeout_error)
+        reuse, self._reuse = self._reuse, None
+        self._driver.start()
+        self._measure(reuse)
+        for fault in faults:
+            self._driver.note(fault)
+
+    @property
+    def count(self) -> int:
+        """The number of steps."""
+        return len(self._rows)
+
+    def add(
+        self,
+        new: NewSteps,
+        sources: Mapping[RunId, EntryRun],
+        failed: Mapping[int, Exception],
+        refused: Exception | None,
+    ) -> None:
+        """Append steps to an open run. See Added for `failed` and `refused`.
+
+        Raises:
+            WorkflowError: If the steps are invalid. The run must then be cancelled.
+        """
+        if not self._scheduler.is_open:
+            return
+        first = len(self._rows)
+        self._calls.add(new)
+        self._results.wanted.update(new.wanted)
+        if new.lazy:
+            self._lazy.update(new.wanted)
+        self.values.share(new.shared)
+        reuse = None
+        if new.earlier or new.results:
+            keys = {step.name: key for key, step in enumerate(new.steps, first)}
+            if (reuse := _reuse(keys, new.steps, first, self._results.wanted, new, sources)) is not None:
+                self._borrow(keys, new, sources, reuse)
+        needed = {*new.wanted, *new.needed} if reuse else ()
+        now_s = self._driver.now_s
+        self._driver.feed(
+            [Added(now_s, new.steps, new.needs, new.together, reuse, needed, new.awaited, failed, refused)]
+        )
+        self._measure(reuse)
+
+    def supply(self, supply: Supply, source: EntryRun | None) -> None:
+        """Give an awaited step its outcome. `source` is the run that `supply.source` names, if this node knows it."""
+        if not 0 <= supply.key < len(self._rows) or self.record.table.status[supply.key].ended:
+            return
+        result = None
+        if supply.source is not None and source is not None:
+            result = source.values.earlier(supply.source[1], can_run=False)
+            if result is not None:
+                self.values.borrow(supply.key, source.values, supply.source[1])
+        elif supply.value is not None and supply.failure is None:
+            result = Earlier(supply.value)
+        if result is not None:
+            self.values.measure(supply.key, result.value)
+        self._driver.feed(
+            [Supplied(self._driver.now_s, supply.key, result, supply.value, supply.failure, supply.fallback)]
+        )
+
+    def drop(self, keys: Collection[int], *, unless_started: bool) -> None:
+        """Cancel steps, and all that depend on them."""
+        self._driver.feed([Dropped(self._driver.now_s, keys, unless_started)])
+
+    def release(self, keys: Iterable[int]) -> None:
+        """Note that the client no longer needs the results of these steps."""
+        self._results.release([key for key in keys if 0 <= key < len(self._rows)])
+
+    def forget(self, steps: Iterable[StepName]) -> None:
+        """Same as `release`, by name."""
+        self.release([self._rows.keys.get(name, -1) for name in steps])
+
+    def close(self) -> None:
+        """Accept no more steps."""
+        self._driver.feed([Closed(self._driver.now_s)])
+
+    def since(self, version: int) -> Iterator[Message]:
+        """Yield the messages for a client that has this version of the record."""
+        for message in self.report.since(version):
+            if self._scheduler.ended is not None and isinstance(message, RunUpdate):
+                status = self.record.table.status
+                keys = range(len(self._rows)) if self.report.shared else message.changes.rows
+                yield self._with_outcomes(message, [key for key in keys if status[key].ended])
+            else:
+                yield message
+
+    def _borrow(
+        self, keys: Mapping[StepName, int], new: Submit | NewSteps, sources: Mapping[RunId, EntryRun], reuse: Reuse
+    ) -> None:
+        """Keep the results of earlier runs that new steps reuse."""
+        for here, there, source in _earlier_steps(new, sources):
+            if keys[here] in reuse.results and new.results.get(here) is None:
+                self.values.borrow(keys[here], source.values, there)
+                if (copy := source.values.copy(there)) is not None:
+                    self._results.copies[keys[here]] = copy
+
+    def _measure(self, reuse: Reuse | None) -> None:
+        for key in () if reuse is None else reuse.results.keys() & self._results.values.keys():
+            self.values.measure(key, self._results.values[key])
+
+    def note(self, fault: FaultNote) -> None:
+        """Record a fault, in loop time."""
+        self._driver.note(fault)
+
+    @property
+    def demands(self) -> Collection[Demand]:
+        """The requirements of the steps that wait for a free slot."""
+        return self._scheduler.demands.keys()
+
+    def use_slots(self, demand: Demand, most: int) -> bool:
+        """Place up to `most` steps that wait for a slot. Return False if all nodes that can run them are busy."""
+        if demand not in self._scheduler.demands:
+            return True
+        before = self._scheduler.placed
+        self._driver.feed([Freed(self._driver.now_s, demand, most)])
+        return self._scheduler.placed > before
+
+    def cancel(self, cause: MpregError) -> None:
+        """Cancel the run. RunDone contains the cause."""
+        self._driver.cancel(cause)
+
+    def abandon(self) -> None:
+        """Start no more steps, and send no more messages, because the coordinating node was killed."""
+        self._driver.abandon()
+        self.values.abandon()
+
+    def lost(self, node: NodeName, unsent: Iterable[Calls], reason: str, *, is_member: bool) -> None:
+        """Handle the loss of a node, or of the connection to it. See `ClientRuns.lost`."""
+        lost = self._results.lose(node, self.id, self._scheduler.can_compute_again if is_member else None)
+        if lost or self._scheduler.runs_on(node):
+            chains = (chain for calls in unsent if calls.run == self.id for chain in calls.chains)
+            keys = frozenset(call.key for chain in chains for call in chain.calls)
+            self._driver.feed([Lost(self._driver.now_s, node, keys, frozenset(lost), reason)])
+
+    def lose_results(self, places: Collection[tuple[RunId, StepName]]) -> None:
+        """See `ClientRuns.lose_results`."""
+        if lost := self._results.lose_some(POOL, places):
+            self._driver.feed([Lost(self._driver.now_s, NodeName(""), results=frozenset(lost))])
+
+    def partners(self, key: int, most: int) -> Sequence[int]:
+        """See `ClientRuns.partners`."""
+        users = self._rows.dependents[key]
+        needs = self._rows.needs[users[0]] if len(users) == 1 else ()
+        return [need for need in needs if need != key] if len(needs) <= most + 1 else ()
+
+    def take_outcomes(self, reported: Iterable[tuple[NodeName, Sequence[Outcome]]]) -> None:
+        """Process the outcomes of calls, each with the node that has executed the call."""
+        now_s, keys = self._driver.now_s, len(self._rows.needs)
+        events: list[Event] = []
+        for node, outcomes in reported:
+            for outcome in outcomes:
+                if not 0 <= outcome.key < keys:
+                    continue
+                if isinstance(outcome, CallReturned):
+                    returned = self._calls.returned(node, outcome, now_s)
+                    if outcome.value is None and outcome.key in self._results.wanted and outcome.key not in self._lazy:
+                        self._lock.send(partial(self._start_copy, returned, returned.value))
+                    else:
+                        events.append(returned)
+                elif (event := self._calls.event(node, outcome, now_s)) is not None:
+                    events.append(event)
+        self._driver.feed(events)
+
+    def is_of(self, submit: Submit) -> bool:
+        """Whether the run was started by an equal message, so that this one is a duplicate."""
+        plan = self._scheduler.plan
+        steps = zip(plan.workflow.steps, submit.workflow.steps, strict=False)
+        return submit.needs == plan.needs and all(
+            _without_arguments(one) == _without_arguments(other) for one, other in steps
+        )
+
+    def _execute(self, todo: list[Execute | Abort]) -> None:
+        self._calls.execute(todo, self._driver.now_s)
+
+    def _start_copy(self, returned: Returned, held: RemoteResult) -> None:
+        self._background.spawn(self._copy(returned, held))
+
+    async def _copy(self, returned: Returned, held: RemoteResult) -> None:
+        """Fetch a result that the client needs. Only then does the step count as done: the result cannot be lost."""
+        key, name = returned.key, self._name(returned.key)
+        copy = None
+        try:
+            copy = await self._sender.fetch(held.node, self.id, name)
+        except MpregError as exc:
+            error = NodeLostError(
+                f"the result of step {name!r} was lost with node {held.node!r} (attempt {returned.attempt}): {exc}. "
+                f"{retry_advice()}",
+                step=name,
+            )
+            now_s, attempt, failure = self._driver.now_s, returned.attempt, failure_of(error)
+            event: Event = Raised(
+                now_s, key, attempt, returned.started_s, returned.ended_s, error, failure, returned.printed
+            )
+        else:
+            event = msgspec.structs.replace(returned, now_s=self._driver.now_s)
+        with self._lock:
+            if copy is not None and self._scheduler.is_current(key, returned.attempt):
+                self.values.keep_copy(key, copy)
+            self._driver.feed([event])
+
+    # --- messages to the client ---
+
+    def _publish(self) -> None:
+        if (ended := self._scheduler.ended) is not None:
+            self._scheduler.ended = []
+            self._send(self._with_outcomes(self.report.update(), ended))
+            self._calls.drop_arguments(ended)
+        elif not self._scheduler.done:  # Otherwise, RunDone contains the changes.
+            self._send(self.report.update())
+
+    def _with_outcomes(self, update: RunUpdate, ended: Iterable[int]) -> RunUpdate:
+        values, errors = self._scheduler.values, self._scheduler.errors
+        outcomes: dict[int, Payload | None] = {}
+        for key in ended:
+            if key in errors:
+                outcomes[key] = self._error(key)
+            elif (
+                key in self._results.wanted and key in values and isinstance(here := self.values.at_hand(key), Payload)
+            ):
+                outcomes[key] = here
+            else:
+                outcomes[key] = None
+        return RunUpdate(self.id, update.changes, outcomes, self.appends.applied)
+
+    def _error(self, key: int) -> Payload:
+        """Return the exception of a step, in the same payload each time.
+
+        A client in this process takes it out. Otherwise, its traceback would keep the caller's frames, and so the run.
+        """
+        error = self._scheduler.errors[key]
+        if type(error) is not Payload:
+            error = self._scheduler.errors[key] = Payload(error)
+        return error
+
+    def _ended(self) -> None:
+        self._calls.finish()
+        self._results.finish()
+        self.values.here.clear()
+        # The results of an open run were sent when its steps ended.
+        wanted = sorted(self._results.wanted & self._scheduler.values.keys()) if self._scheduler.ended is None else ()
+        results = {self._name(key): here for key in wanted if type(here := self.values.at_hand(key)) is Payload}
+        errors = tuple(StepError(self._name(key), self._error(key)) for key in sorted(self._scheduler.errors))
+        cause, self.values.delivered = self._driver.cause, results
+        done = RunDone(self.id, results, errors, None if cause is None else Payload(cause))
+        self._scheduler.errors, self._driver.cause = {}, None
+        send, self._send = self._send, _ignore  # Breaks a reference cycle, as in Driver.
+        send(self.report.end(done))
+
+    def _name(self, key: int) -> StepName:
+        return self._rows.steps[key].name
+
+    def _timeout_error(self) -> MpregError:
+        table = self._scheduler.record.table
+        under_way = (StepStatus.QUEUED, StepStatus.RUNNING)
+        out = [name for name, status in zip(table.names, table.status, strict=True) if status in under_way]
+        return RunTimeoutError(
+            f"the run took longer than {self._timeout_s:g} s. In progress: {', '.join(out[:8])}"
+            + (f" and {len(out) - 8} more" if len(out) > 8 else "")
+        )
+
+
+def _ignore(_: Message) -> None:
+    """Replaces `send` after the last message."""
+
+
+def _without_arguments(step: Step) -> Step:
+    return msgspec.structs.replace(step, args=(), kwargs={})
+
+
+def _reuse(
+    keys: Mapping[StepName, int],
+    steps: Sequence[Step],
+    first: int,
+    wanted: Collection[int],
+    new: Submit | NewSteps,
+    sources: Mapping[RunId, EntryRun],
+) -> Reuse | None:
+    """Return the results that new steps reuse. `first` is the key of the first of the steps."""
+    if not new.earlier and not new.results:
+        return None
+    usable = {}
+    for here, there, source in _earlier_steps(new, sources):
+        key = keys[here]
+        earlier = source.values.earlier(there, can_run=steps[key - first].function != EARLIER_RESULT)
+        # A result that the client needs must not be lost with the node that holds it.
+        if earlier is not None and (
+            type(earlier.value) is not RemoteResult or key not in wanted or new.lazy or source.values.copy(there)
+        ):
+            usable[key] = earlier
+    usable |= {keys[step]: Earlier(result) for step, result in new.results.items() if result is not None}
+    names = {*new.results}.union(*new.earlier.values())
+    return Reuse(frozenset(keys[step] for step in names), usable)
+
+
+def _earlier_steps(
+    new: Submit | NewSteps, sources: Mapping[RunId, EntryRun]
+) -> Iterator[tuple[StepName, StepName, EntryRun]]:
+    """Yield each step whose result is taken from an earlier run, with its name there and that run."""
+    for run, steps in new.earlier.items():
+        if run in sources:
+            yield from ((here, there, sources[run]) for here, there in steps.items())

@@ -1,0 +1,391 @@
+"""The calls of a run: sends steps to nodes with the values that they need, and converts their outcomes to events."""
+
+from __future__ import annotations
+
+from bisect import bisect
+from collections.abc import Callable, Collection, Iterable
+from typing import Any
+
+import msgspec
+
+from mpreg_lab.engine.caller_context import settings_of
+from mpreg_lab.node.cache.step_history import ALWAYS_RUNS, RunNotes, StepHistory
+from mpreg_lab.node.execution.caller import INLINE_BYTES
+from mpreg_lab.node.execution.calls import NOT_SENT
+from mpreg_lab.protocol.messages import (
+    Caching,
+    Call,
+    CallFailed,
+    CallHandedBack,
+    CallReported,
+    CallReturned,
+    Calls,
+    CallStarted,
+    CallWaiting,
+    CancelCalls,
+    Chain,
+    NewSteps,
+    Outcome,
+    RemoteResult,
+    Submit,
+    is_mpreg_server,
+)
+from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.fallbacks import Shortened, ShortenedLists, fallbacks_for
+from mpreg_lab.workflow.model import Step, references
+from mpreg_lab.workflow.scheduler import (
+    Abort,
+    Began,
+    Event,
+    Execute,
+    HandedBack,
+    Raised,
+    Reported,
+    Returned,
+    RunScheduler,
+    Waiting,
+)
+
+from .run_values import RunValues
+from .sender import Sender
+
+_TOO_BRIEF_S = 0.00005
+"""A faster step has no time to fill much memory, so its result is not measured."""
+_MANY_USERS = 4
+"""A pool runs fewer steps where their list is, instead of sending items to them."""
+_NO_ARGUMENTS = Payload(((), {}))
+
+
+class RunCalls:
+    """Carries out the instructions of a RunScheduler, and returns events for it. The caller holds the lock.
+
+    Args:
+        is_local: Whether the client is in this process. The arguments of other clients are not unpickled here.
+    """
+
+    def __init__(
+        self,
+        submit: Submit,
+        scheduler: RunScheduler,
+        values: RunValues,
+        sender: Sender,
+        history: StepHistory,
+        *,
+        is_local: bool,
+    ) -> None:
+        self.id = submit.u
+        self._scheduler, self._rows, self._results = scheduler, scheduler.rows, scheduler.results
+        self._fallbacks = scheduler.record.table.fallback
+        self._shortened: ShortenedLists | None = None
+        self._values = values
+        self._sender = sender
+        self._history = history
+        self._notes: RunNotes | None = None
+        """None: no step has used the cache."""
+        self._is_local = is_local
+        self._is_open = submit.open
+        self._arguments = list(submit.arguments)
+        self._late: dict[int, Callable[[], tuple[FunctionName, Payload] | None]] = {}
+        """See `NewSteps.late`."""
+        self._fresh = set(submit.fresh)
+        self._batches = [0]
+        """The first key of the workflow, and of each group of steps that was appended."""
+        self._settings = submit.settings
+        self._settings_by_key: dict[int, str] = {}
+        self._sent_steps: dict[int, tuple[float, int]] = {}
+        """When each step was last sent, and the number of the message. Nodes of this process need no message."""
+
+    def add(self, new: NewSteps) -> None:
+        """Take the arguments and options of steps that are appended."""
+        first = len(self._arguments)
+        self._arguments += new.arguments
+        self._fresh.update(new.fresh)
+        self._batches.append(first)
+        self._late.update(new.late or ())
+        if new.settings:
+            self._settings_by_key.update(dict.fromkeys(range(first, first + len(new.steps)), new.settings))
+
+    def drop_arguments(self, ended: Iterable[int]) -> None:
+        """Release the arguments of steps that have ended, unless they may run again."""
+        for key in ended:
+            if self._scheduler.record.table.status[key].ended and not self._scheduler.can_repeat(key):
+                self._arguments[key] = _NO_ARGUMENTS
+            self._late.pop(key, None)
+
+    def finish(self) -> None:
+        """Release all arguments at the end of the run, because its results may be kept for a long time."""
+        self._arguments, self._late = [], {}
+        notes, self._notes = self._notes, None
+        if notes is not None:
+            notes.end()
+
+    # --- messages to nodes ---
+
+    def execute(self, todo: list[Execute | Abort], now_s: float) -> None:
+        """Carry out instructions of the scheduler. Brief steps for nodes of this process need no message."""
+        aborted: dict[tuple[NodeName, bool], list[int]] = {}
+        direct: dict[NodeName, list[tuple[Call, ...]]] = {}
+        sent: dict[tuple[NodeName, str], list[Execute]] = {}
+        neighbours = {} if self._values.are_remote else self._sender.neighbours(self.id)
+        is_brief = self._sender.is_brief
+        for item in map(self._bound, todo) if self._late else todo:
+            node = item.node
+            if not isinstance(item, Execute):
+                aborted.setdefault((node, item.key in self._sent_steps), []).append(item.key)
+            elif (
+                node in neighbours
+                and is_brief(item.step.function)
+                and (not item.then or all(map(is_brief, {piece.step.function for piece in item.then})))
+            ):
+                self._sent_steps.pop(item.key, None)
+                calls = tuple(map(self._call, (item, *item.then))) if item.then else (self._call(item),)
+                direct.setdefault(node, []).append(calls)
+            else:
+                settings = self._settings or self._settings_by_key.get(item.key) or settings_of(self.id, item.key)
+                sent.setdefault((node, settings), []).append(item)
+        for (node, was_sent), keys in aborted.items():
+            self._sender.cancel_calls(node, CancelCalls(self.id, tuple(keys)), sent=was_sent)
+        for node, chains in direct.items():
+            self._sender.pass_directly(neighbours[node], self.id, chains, self._values.here)
+        for (node, settings), items in sent.items():
+            self._send_calls(node, items, settings, now_s)
+
+    def _bound(self, item: Execute | Abort) -> Execute | Abort:
+        """Let a call that has waited use the function as it was submitted, if the nodes no longer have this version."""
+        late = self._late.get(item.key)
+        if late is None or not isinstance(item, Execute) or (found := late()) is None:
+            return item
+        function, self._arguments[item.key] = found
+        return msgspec.structs.replace(item, step=msgspec.structs.replace(item.step, function=function))
+
+    def _send_calls(self, node: NodeName, items: list[Execute], settings: str, now_s: float) -> None:
+        """Send chains to a node in one message, with the values that they need."""
+        message, chains = Calls(self.id, (), number=next(self._values.numbers), settings=settings), []
+        sent = now_s, message.number
+        for item in items:
+            calls, made = [], {item.key}
+            for piece in (item, *item.then):
+                self._sent_steps[piece.key] = sent
+                calls.append(self._call(piece, self._add_values(message, piece.key, node, made)))
+                made.add(piece.key)
+            chains.append(self._chain_for_pool(item.step, calls) if node == POOL else Chain(tuple(calls)))
+        self._values.send(node, message, tuple(chains))
+
+    def _chain_for_pool(self, first: Step, calls: list[Call]) -> Chain:
+        """Return a chain with all that a pool needs to choose its worker."""
+        keys, shared_by = {call.key for call in calls}, self._results.shared_by
+        names = [
+            self._name(need)
+            for call in calls
+            for need in self._rows.needs[call.key]
+            if need not in keys and need not in self._fallbacks
+        ]
+        names += [shared.name for call in calls for shared in shared_by.get(call.key, ())]
+        return Chain(tuple(calls), tuple(dict.fromkeys(names)), tuple(first.resources), first.node, self._items(keys))
+
+    def _items(self, keys: Collection[int]) -> dict[StepName, tuple[int, ...]]:
+        """Return the items that a chain uses of large results with many dependents, unless it uses more of them."""
+        rows, values = self._rows, self._results.values
+        lists = {
+            self._name(need)
+            for key in keys
+            for need in rows.needs[key]
+            if (users := len(rows.dependents[need])) >= _MANY_USERS
+            and type(value := values.get(need)) is RemoteResult
+            and value.packed_bytes > INLINE_BYTES * users
+        }
+        used: dict[StepName, list[Any]] = {}
+        for key in keys if lists else ():
+            for name, positions in self._used_items(key).items():
+                used.setdefault(name, []).extend(positions)
+        return {
+            name: tuple(dict.fromkeys(at)) for name, at in used.items() if name in lists and {*map(type, at)} == {int}
+        }
+
+    def _call(self, piece: Execute, fetches: tuple[StepName, ...] = ()) -> Call:
+        key, step = piece.key, piece.step
+        return Call(
+            key,
+            step.name,
+            step.function,
+            self._arguments[key],
+            piece.attempt,
+            bool(self._rows.needs[key]) or key in self._results.shared_by,
+            self._caching(key, step) if step.cache or step.always_run else None,
+            self._discards(key) if fetches else (),
+            fetches,
+            len(self._arguments) if self._is_open else 0,
+            (self._fallbacks and fallbacks_for(self._scheduler.record.table, self._rows.needs[key])) or None,
+            self._shortened_before(key) if self._fallbacks else (),
+        )
+
+    def _shortened_before(self, key: int) -> Shortened:
+        self._shortened = self._shortened or ShortenedLists(self._scheduler.record.table)
+        return self._shortened.before(key)
+
+    def _caching(self, key: int, step: Step) -> Caching | None:
+        scheduler = self._scheduler
+        if step.always_run:
+            scheduler.record.table.cache[key] = ALWAYS_RUNS
+            return None
+        self._notes = self._notes or RunNotes(self._history, self.id, scheduler.record, scheduler.is_current)
+        resources, fresh = tuple(sorted(step.resources)), step.name in self._fresh
+        batch = self._batches[bisect(self._batches, key) - 1]
+        return Caching(resources, step.cache_ttl_s, fresh, step.cache_files or (), step.cache_only, batch)
+
+    def _add_values(self, message: Calls, key: int, node: NodeName, made: Collection[int]) -> tuple[StepName, ...]:
+        """Add the values that a step needs, except those that the node has or computes earlier in its chain.
+
+        Returns:
+            The values that the node must fetch, unless it has them.
+        """
+        results, values, remote = self._results, message.values, []
+        fetches: tuple[StepName, ...] = ()
+        results.sending(key, node)
+        for shared in results.shared_by.get(key, ()):
+            if results.sends_shared(shared, node):
+                values[shared.name] = shared.value
+            elif shared.name not in values:
+                # The node fetches it from here if the earlier message was lost or overtaken.
+                message.held[shared.name] = RemoteResult(self._sender.name, self.id, shared.name)
+                fetches += (shared.name,)
+        has = results.on(node)
+        for need in self._rows.needs[key]:
+            if need in has or need in made or need in self._fallbacks:
+                continue
+            if type(value := results.values[need]) is RemoteResult:
+                remote.append(need)
+            else:
+                values[self._name(need)] = value
+                results.sends(key, node, need)
+        return fetches + self._add_remote_results(message, key, node, remote) if remote else fetches
+
+    def _add_remote_results(self, message: Calls, key: int, node: NodeName, needs: list[int]) -> tuple[StepName, ...]:
+        """Add the locations of results, and which of their items a step needs. Return the names of the results."""
+        held, items, names = message.held, message.items, tuple(map(self._name, needs))
+        used = None
+        for need, name in zip(needs, names, strict=True):
+            value, users, positions = self._results.values[need], len(self._rows.dependents[need]), []
+            if value.packed_bytes > INLINE_BYTES * users:  # Otherwise, its items are small.
+                used = self._used_items(key) if used is None else used
+                positions = used.get(name, [])
+            by_items = {*map(type, positions)} == {int}
+            if (value.node, value.run) == (node, self.id) or is_mpreg_server(node):  # Never discard the original.
+                by_items, part = False, None
+            elif users == 1 and not self._scheduler.is_open:
+                part = set[int]()
+            else:
+                part = set(positions) if by_items else None
+            self._results.sends(key, node, need, part)
+            self._values.note_fetch(need, node)
+            if by_items and (name in items or name not in held):
+                items[name] = tuple(dict.fromkeys((*items.get(name, ()), *positions)))
+            else:
+                items.pop(name, None)
+            held[name] = value
+        return names
+
+    def _discards(self, key: int) -> tuple[StepName, ...]:
+        """Return the results that a node fetches only for this step."""
+        return tuple([self._name(need) for need, items in self._results.partial_inputs(key).items() if not items])
+
+    def _used_items(self, key: int) -> dict[StepName, list[Any]]:
+        """Return the items that a step uses of each result. None represents the whole result."""
+        used: dict[StepName, list[Any]] = {}
+        if self._is_local:
+            # The copy of the arguments, because the caller may have modified those in the workflow.
+            for ref in references(Step(self._name(key), "function", *self._arguments[key].value())):
+                used.setdefault(ref.step, []).append(ref.path[0] if ref.path else None)
+        return used
+
+    # --- messages from nodes ---
+
+    def returned(self, node: NodeName, outcome: CallReturned, now_s: float) -> Returned:
+        """Note where a new result is, and return the event for the scheduler."""
+        if self._notes is not None:
+            self._notes.take(outcome, self._rows.steps)
+        key, usage = outcome.key, outcome.usage
+        value: Payload | RemoteResult | None = outcome.value
+        if value is None:
+            value = RemoteResult(node, self.id, self._name(key), 0 if usage is None else usage.out_bytes or 0)
+            self._values.are_remote = True
+        ended_s = known_s = now_s - outcome.idle_s
+        was_sent = key in self._sent_steps
+        if was_sent:
+            ended_s -= self._one_way_s(node, outcome, now_s)
+        may_be_large = outcome.ran_s > _TOO_BRIEF_S or outcome.value is None or outcome.cached
+        if (was_sent or may_be_large) and self._scheduler.is_current(key, outcome.attempt):
+            if usage is not None:
+                usage.in_bytes = self._received_bytes(key, node)
+            if was_sent:
+                self._results.computed(key, node)
+            if may_be_large:
+                self._values.measure(key, value)
+            if not self._rows.steps[key].retries:
+                self._arguments[key] = _NO_ARGUMENTS
+        started_s, printed = ended_s - outcome.ran_s, outcome.printed
+        return Returned(now_s, key, outcome.attempt, started_s, ended_s, value, printed, known_s, outcome.cached, usage)
+
+    def event(self, node: NodeName, outcome: Outcome, now_s: float) -> Event | None:
+        """Convert any other outcome to an event for the scheduler. None: it is outdated."""
+        if self._notes is not None and type(outcome) is CallFailed:
+            self._notes.take(outcome, self._rows.steps)
+        key, attempt = outcome.key, outcome.attempt
+        match outcome:
+            case CallStarted():
+                return Began(now_s, key, attempt, now_s, outcome.worker)
+            case CallReported():
+                return Reported(now_s, key, attempt, outcome.printed, outcome.progress)
+            case CallWaiting():
+                return Waiting(now_s, key, attempt, outcome.waiting)
+            # With another number, it is a late duplicate: the step was sent again and may have started.
+            case CallHandedBack() if outcome.number == self._sent_steps.get(key, (0.0, NOT_SENT))[1]:
+                return HandedBack(now_s, key, attempt)
+            case CallFailed(ran_s=None) if self._results.has_input_moved(key):
+                return HandedBack(now_s, key, attempt)  # The node could not fetch it from its old location.
+            case CallFailed(error=error, failure=failure, usage=usage):
+                if usage is not None and not self._scheduler.done:
+                    usage.in_bytes = self._received_bytes(key, node)
+                ended_s = now_s - outcome.idle_s - self._one_way_s(node, outcome, now_s)
+                began_s = None if outcome.ran_s is None else ended_s - outcome.ran_s
+                return Raised(
+                    now_s,
+                    key,
+                    attempt,
+                    began_s,
+                    ended_s,
+                    error,
+                    failure,
+                    outcome.printed,
+                    usage,
+                    kinds=outcome.kinds,
+                    retry_after_s=outcome.retry_after_s,
+                )
+        return None
+
+    def _one_way_s(self, node: NodeName, outcome: CallReturned | CallFailed, now_s: float) -> float:
+        """Estimate how long the transfer of an outcome took: half of the time that the call was not on its node."""
+        if node == self._sender.name or outcome.key not in self._sent_steps:
+            return 0.0
+        # If the call had to wait for its link to open, the transfer began at that moment.
+        sent_s = max(self._sent_steps[outcome.key][0], self._sender.open_since_s(node))
+        return max(0.0, now_s - sent_s - outcome.waited_s - (outcome.ran_s or 0.0) - outcome.idle_s) / 2
+
+    def _received_bytes(self, key: int, node: NodeName) -> int | None:
+        """Return the size of the values that a node has received for a step. None if no bytes were sent.
+
+        If the node received items of a list, the size is the average of those that the steps use.
+        """
+        scheduler, dependents = self._scheduler, self._rows.dependents
+        node = (scheduler.node_of(key) or node) if node == POOL else node
+        size_bytes = self._arguments[key].packed_bytes
+        size_bytes += sum(shared.value.packed_bytes for shared in self._results.shared_by.get(key, ()))
+        for need in self._rows.needs[key]:
+            if scheduler.node_of(need) != node and need in scheduler.values:
+                parts = len(dependents[need]) if need in self._results.partial_inputs(key) else 1
+                size_bytes += scheduler.values[need].packed_bytes // parts
+        return size_bytes or None
+
+    def _name(self, key: int) -> StepName:
+        return self._rows.steps[key].name

@@ -1,0 +1,1 @@
+"""Execute calls on a node, and keep their results."""

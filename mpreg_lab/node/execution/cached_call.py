@@ -1,0 +1,249 @@
+"""One call that uses the cache: finds a current result, or observes the function and caches what it returns."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from contextvars import Context
+from types import FunctionType
+from typing import Any
+
+import msgspec
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.invoke import Arguments
+from mpreg_lab.engine.tracking import FileWatch, file_changes
+from mpreg_lab.errors import MpregError, NotCachedError
+from mpreg_lab.node.cache.cache import Cache
+from mpreg_lab.node.cache.cached_results import loading_for, pack_result, unpack_result
+from mpreg_lab.node.cache.call_keys import CallKey, NotComparableError, key_of
+from mpreg_lab.protocol.file_states import FileState, Observed
+from mpreg_lab.protocol.lookups import Lookup
+from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
+from mpreg_lab.step_context import release_slot
+from mpreg_lab.values.libraries import version_of
+from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
+from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
+from mpreg_lab.workflow.names import line_of
+from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
+from mpreg_lab.workflow.text import whole
+
+from .jobs import Job
+
+_MOST_FILES = 100
+"""The number of files that the record lists for a step, and that it names as reasons."""
+_CHECKED_BYTES = 64 << 10
+"""A larger result is loaded only when it is used, unless its libraries have changed."""
+_KEEP_S = 0.02
+"""How long the result of an equal call may still be on its way to the cache."""
+_RERUN = Reason(ReasonKind.REQUESTED, "a rerun started from it")
+
+
+class _About(msgspec.Struct, frozen=True, tag="result 1"):
+    """What is cached with a result, as JSON in a further part after its buffers. Other formats count as missing.
+
+    Attributes:
+        result: The digest of the result.
+        libraries: The versions of the libraries whose objects it contains.
+    """
+
+    computed_at: float
+    ran_s: float
+    result: str
+    libraries: dict[str, str]
+    files: tuple[FileState, ...]
+    untracked: tuple[str, ...]
+
+
+class CachedCall:
+    """A call with `Call.caching`. If `find` returns None, call the function between `watch` and `keep`, then `end`.
+
+    Args:
+        settings: See `key_of`.
+        shared: See `key_of`.
+
+    Attributes:
+        problem: Why the result is not cached. Empty: there is no reason so far.
+    """
+
+    def __init__(
+        self, cache: Cache, job: Job, call: Call, function: Callable[..., Any], settings: str, *, shared: bool
+    ) -> None:
+        self._cache, self._job, self._call = cache, job, call
+        self._caching = call.caching or Caching()
+        self._reasons: tuple[Reason, ...] = (_RERUN,) if self._caching.fresh else ()
+        self._about: _About | None = None
+        self._watch: FileWatch | None = None
+        self._began_s: float | None = None
+        self._is_hit = False
+        self.problem = ""
+        self._key: CallKey | None = None
+        try:
+            self._key = key_of(job.run, call, function, job.values, settings, shared=shared)
+        except NotComparableError as error:
+            self.problem, self._reasons = str(error), (Reason(ReasonKind.INCOMPARABLE, error.reason),)
+
+    # --- before the function is called ---
+
+    def find_now(self) -> Payload | None:
+        """Return the current result, on a worker thread. If an equal call is computing it, wait for that.
+
+        Raises:
+            NotCachedError: If there is none, and the function must not be called.
+        """
+        if self._key is None or self._caching.fresh:
+            return self._missing()
+        key, cache, ttl_s = self._key.key, self._cache, self._caching.ttl_s
+        if (found := self._current(cache.find_now(key, ttl_s))) is not None or self._caching.only:
+            return found or self._missing()
+        first = claimed = cache.claim_now(self._job.origin, self._claim(key))
+        with ExitStack() as waiting:
+            if claimed.running:
+                waiting.enter_context(release_slot())  # The other call may need it for calls of its own.
+            for pause_s in _pauses():
+                if not self._waits(first, claimed):
+                    break
+                runtime.sleep(pause_s)
+                claimed = cache.claim_now(self._job.origin, self._claim(key))
+        if first.other and (found := self._current(cache.find_now(key, ttl_s))) is None:
+            runtime.sleep(_KEEP_S)
+            found = self._current(cache.find_now(key, ttl_s))
+        return found or self._missing()
+
+    async def find(self) -> Payload | None:
+        """Like `find_now`, on the loop."""
+        if self._key is None or self._caching.fresh:
+            return self._missing()
+        key, cache, ttl_s = self._key.key, self._cache, self._caching.ttl_s
+        if (found := self._current(await cache.find(key, ttl_s))) is not None or self._caching.only:
+            return found or self._missing()
+        first = claimed = await cache.claim(self._job.origin, self._claim(key))
+        for pause_s in _pauses():
+            if not self._waits(first, claimed):
+                break
+            await asyncio.sleep(pause_s)
+            claimed = await cache.claim(self._job.origin, self._claim(key))
+        if first.other and (found := self._current(await cache.find(key, ttl_s))) is None:
+            await asyncio.sleep(_KEEP_S)
+            found = self._current(await cache.find(key, ttl_s))
+        return found or self._missing()
+
+    def _claim(self, key: str) -> Claim:
+        return Claim(runtime.token_hex(8), self._job.run, self._call.key, self._call.attempt, key)
+
+    def _waits(self, first: Claimed, latest: Claimed) -> bool:
+        # For one call only. Otherwise, equal calls that fail would run one after the other.
+        return latest.running and latest.other == first.other and self._call.key not in self._job.dropped
+
+    def _missing(self) -> Payload | None:
+        step = self._call.step
+        if self._caching.only:
+            raise NotCachedError(f"step {step!r} has no current result in the cache. Run it without `only`", step=step)
+        if self._call.key in self._job.dropped:
+            raise NotCachedError(f"step {step!r} was cancelled before its function was called", step=step)
+        return None
+
+    def _current(self, packed: Packed | None) -> Payload | None:
+        """Return a cached result, unless its files have changed or it cannot be loaded here."""
+        if packed is None or not packed[1] or self._key is None:
+            return None
+        head, (*buffers, text) = packed
+        try:
+            about = msgspec.convert(json.loads(bytes(text)), _About)
+        except (ValueError, msgspec.ValidationError):
+            return None
+        if changes := file_changes(about.files):
+            self._reasons = tuple([Reason(ReasonKind.FILE, whole(str(change))) for change in changes[:_MOST_FILES]])
+            return None
+        found = Payload.packed(head, tuple(buffers))
+        try:
+            with loading_for(self._key.references):
+                if found.size_bytes < _CHECKED_BYTES or any(version_of(n) != v for n, v in about.libraries.items()):
+                    found.value()
+                found = unpack_result(found)
+        except MpregError:  # The class of the result has been changed or removed.
+            return None
+        self._about, self._reasons, self._is_hit = about, (), True
+        return found
+
+    # --- around the call ---
+
+    def watch(self, arguments: Arguments, variables: Context) -> Arguments:
+        """Begin to observe the variables and the files of the function. Return the arguments."""
+        if self._key is not None:
+            args, kwargs = arguments
+            if self._call.function == SENT_FUNCTION:
+                args = () if _only_lists(args[0]) else args[type(args[0]) is FunctionType :]
+            run = self._job.run, self._caching.batch
+            self._watch = FileWatch(self._key.parts, args, kwargs, self._caching.files, run)
+            self._key.begin()
+            variables.run(self._watch.start)
+        self._began_s = runtime.monotonic()
+        return arguments
+
+    def keep(self, result: Payload) -> None:
+        """Cache the result of the function, or set `problem`. It is encoded in the calling thread."""
+        if self._key is None or self._watch is None or self._began_s is None:
+            return
+        ran_s = runtime.monotonic() - self._began_s
+        self._watch.stop()
+        changed = self._key.end()
+        seen, made = self._watch.result(self._key.filled, self._key.reused), result.fingerprint()
+        libraries = {name: version_of(name) for name in made.libraries}
+        self._about = _About(runtime.time(), ran_s, made.digest.hex(), libraries, seen.files, seen.untracked)
+        self.problem = changed or seen.problem or ""
+        if self.problem:
+            return
+        try:
+            head, buffers = pack_result(result, self._key.references)
+        except CannotTravelError as exc:
+            self.problem = f"{exc.culprit} at {exc.path} cannot be stored"
+            return
+        text = json.dumps(msgspec.to_builtins(self._about)).encode()  # msgspec cannot encode every file name.
+        self.problem = self._cache.keep(self._key.key, (head, (*buffers, text))) or ""
+
+    def end(self) -> None:
+        """Stop observing, whatever the outcome."""
+        if self._watch is not None:
+            self._watch.stop()
+        if self._key is not None:
+            self._key.end()
+
+    # --- the report ---
+
+    def lookup(self) -> Lookup:
+        """Return what the entry node needs for the record."""
+        key, about = self._key, self._about
+        note = CacheNote(reasons=self._reasons, key="" if key is None else key.key, problem=whole(self.problem))
+        if about is not None:
+            seen = Observed(about.files)
+            read, written = seen.read, seen.written
+            note = msgspec.structs.replace(
+                note,
+                result=about.result,
+                computed_at=about.computed_at,
+                ran_s=about.ran_s,
+                read=tuple(map(whole, read[:_MOST_FILES])),
+                written=tuple(map(whole, written[:_MOST_FILES])),
+                more_files=len(read[_MOST_FILES:]) + len(written[_MOST_FILES:]),
+                untracked=tuple(map(whole, about.untracked)),
+            )
+        if key is None:
+            return Lookup(note)
+        return Lookup(note, key.arguments, key.described(line_of(self._call.step), again=not self._is_hit))
+
+
+def _only_lists(function: Any) -> bool:
+    """Whether a function lists the items of a fan-out without a call. If they are paths, it does not read the files."""
+    if type(function) is not FunctionType or not is_expression(function.__code__):
+        return False
+    return function.__name__.startswith("for ") and "(" not in function.__name__
+
+
+def _pauses() -> Iterator[float]:
+    pause_s = 0.002
+    while True:
+        yield pause_s
+        pause_s = min(0.1, pause_s * 1.5)

@@ -1,0 +1,342 @@
+"""Makes one call on a node: gives it its context, looks in the cache, invokes the function, and keeps its result."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+from collections.abc import Callable, Mapping, Sequence
+from contextvars import Context, ContextVar
+from typing import Any
+
+from msgspec.structs import replace
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.caller_context import context_of
+from mpreg_lab.engine.invoke import Arguments, end_child, invoke, invoke_async, reportable
+from mpreg_lab.engine.memory import Memory
+from mpreg_lab.engine.output import Printed, capture_with
+from mpreg_lab.engine.seeds import seeding
+from mpreg_lab.errors import NodeLostError, NotCachedError, UnknownFunctionError, UnserialisableResultError
+from mpreg_lab.node.cache.cache import Cache
+from mpreg_lab.node.functions import Function
+from mpreg_lab.node.state_lock import StateLock
+from mpreg_lab.protocol.messages import (
+    Call,
+    CallFailed,
+    CallReturned,
+)
+from mpreg_lab.step_context import enter_step
+from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.values.sizes import SCALARS
+from mpreg_lab.workflow.chunks import WithCaught
+from mpreg_lab.workflow.fallbacks import aligns, check_lengths, with_fallbacks
+from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
+from mpreg_lab.workflow.record import MEASURED_S, Usage
+from mpreg_lab.workflow.retries import asked_delay_s, kinds_of
+
+from .cached_call import CachedCall
+from .changed_variables import ChangedVariables
+from .jobs import Job
+from .module_copies import modules
+from .process_state import ProcessState
+from .values import Inputs
+
+INLINE_BYTES = 64 * 1024
+"""Packed results up to this size are sent with their outcome. Larger ones stay on the node until they are fetched."""
+_PLAIN = frozenset((int, float, str, bool, type(None)))
+_TOO_BRIEF_S = 0.00005
+"""A faster step has no time to fill much memory, so its result is not measured."""
+
+
+def _call_sent_function(function: Function, /, *args: Any, **kwargs: Any) -> Any:
+    result = function(*args, **kwargs)
+    return asyncio.run(result) if inspect.iscoroutine(result) else result
+
+
+def _get_earlier_result(step: str) -> None:
+    raise NodeLostError(
+        f"the result of step {step!r} of an earlier run was lost or discarded. Run that workflow again: run.rerun()",
+        step=step,
+    )
+
+
+INTERNAL: dict[str, Function] = {SENT_FUNCTION: _call_sent_function, EARLIER_RESULT: _get_earlier_result}
+"""See INTERNAL_FUNCTIONS."""
+
+
+class Caller:
+    """Makes the calls of one node, on any thread, and returns their outcomes.
+
+    Args:
+        node: The name of the node, for `current_step()`.
+        was_alone: Returns whether only one slot of the node has been in use since a time.
+        cache: The cache for results of equal calls. None: nothing is cached.
+        share_values: Whether functions receive the original values instead of copies.
+
+    Attributes:
+        interrupts: Whether cancelled sync functions are interrupted with a KeyboardInterrupt.
+        checks_results: Whether a result that cannot be pickled fails its step although it stays in this process.
+        variables: Context variables that all steps have, with their values.
+        process_state: None: the process belongs to the user, and keeps the changes that steps make to it.
+    """
+
+    def __init__(
+        self,
+        node: NodeName,
+        lock: StateLock,
+        was_alone: Callable[[float], bool],
+        *,
+        cache: Cache | None,
+        share_values: bool,
+        memory: Memory,
+    ) -> None:
+        self.interrupts = False
+        self.checks_results = True
+        self.variables: Sequence[tuple[ContextVar[Any], Any]] = ()
+        self.process_state: ProcessState | None = None
+        self._process = os.getpid()  # A function can fork it.
+        self._changed_variables = ChangedVariables()
+        self._node = node
+        self._lock = lock
+        self._was_alone = was_alone
+        self._cache = cache
+        self._memory = memory
+        self._share_values = share_values
+
+    def call(
+        self, job: Job, call: Call, function: Function | None, began_s: float, printed: Printed
+    ) -> CallReturned | CallFailed:
+        """Make a call on this thread, and return its outcome."""
+        if job.unfetched is not None and job.unfetched.key == call.key:
+            return job.unfetched
+        cached = None
+        try:
+            if function is None:
+                raise _missing_function(call)
+            enter_step(job.run, call.step, call.attempt, self._node, printed)
+            variables = self._enter(job, call, printed)
+            if call.fallbacks or call.shortened:
+                function, call = _with_fallbacks(function, call, printed)
+            cached = None if call.caching is None else self._cached_call(job, call, function)
+            if cached is not None and (found := cached.find_now()) is not None:
+                return self._cached(job, call, found, began_s, cached, printed)
+            value = invoke(
+                function,
+                self._arguments(job, call, printed)
+                if cached is None
+                else cached.watch(self._arguments(job, call, printed), variables),
+                job.run,
+                call.step,
+                variables,
+                call.function == SENT_FUNCTION,
+                self._share_values,
+                None if self.process_state is None else self._changed_variables.before,
+                attempt_of(job.run, call) if self.interrupts else None,
+            )
+            return self._returned(job, call, value, began_s, printed, cached)
+        except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
+            return self._raised(job, call, error, began_s, printed, cached)
+        finally:
+            if cached is not None:
+                cached.end()
+            if seeding or self.process_state is not None:
+                self._leave(job, call)
+
+    async def call_async(
+        self, job: Job, call: Call, function: Function, began_s: float, printed: Printed
+    ) -> CallReturned | CallFailed:
+        """Await a call of an async function, and return its outcome."""
+        if job.unfetched is not None and job.unfetched.key == call.key:
+            return job.unfetched
+        cached = None
+        try:
+            variables = self._enter(job, call, printed)
+            if call.fallbacks or call.shortened:
+                function, call = _with_fallbacks(function, call, printed)
+            cached = None if call.caching is None else self._cached_call(job, call, function)
+            if cached is not None and (found := await cached.find()) is not None:
+                return self._cached(job, call, found, began_s, cached, printed)
+            value = await invoke_async(
+                function,
+                self._arguments(job, call, printed)
+                if cached is None
+                else cached.watch(self._arguments(job, call, printed), variables),
+                job.run,
+                call.step,
+                variables=variables,
+                share=self._share_values,
+                observe=None if self.process_state is None else self._changed_variables.before,
+            )
+            return self._returned(job, call, value, began_s, printed, cached)
+        except asyncio.CancelledError as error:
+            if call.key in job.dropped:
+                raise
+            return self._raised(job, call, error, began_s, printed, cached)  # the function cancelled itself
+        except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the loop
+            return self._raised(job, call, error, began_s, printed, cached)
+        finally:
+            if cached is not None:
+                cached.end()
+            self._leave(job, call)
+
+    def _enter(self, job: Job, call: Call, printed: Printed) -> Context:
+        """Give a step the settings of its caller. Return its context variables, which no other step has."""
+        context = context_of(job.run, job.settings, call.key)
+        if self.process_state is not None:
+            modules.use_settings(job.settings)
+            self.process_state.begin((job.run, call.step, call.attempt), context.pandas)
+        variables = context.enter()
+        for variable, value in self.variables:
+            variables.run(variable.set, value)
+        variables.run(enter_step, job.run, call.step, call.attempt, self._node, printed)
+        variables.run(capture_with, printed)
+        return variables
+
+    def _leave(self, job: Job, call: Call) -> None:
+        step = job.run, call.step, call.attempt
+        seeding.pop(step, None)
+        if self.process_state is not None:
+            self.process_state.end(step)
+
+    def _cached_call(self, job: Job, call: Call, function: Function) -> CachedCall | None:
+        """Return a call that uses the cache. None if this node has none."""
+        if self._cache is not None:
+            settings = context_of(job.run, job.settings, call.key).settings
+            return CachedCall(self._cache, job, call, function, settings, shared=self._share_values)
+        if call.caching is not None and call.caching.only:
+            raise NotCachedError(f"step {call.step!r} is not cached: node {self._node!r} has no cache", step=call.step)
+        return None
+
+    def _cached(
+        self, job: Job, call: Call, found: Payload, began_s: float, cached: CachedCall, printed: Printed
+    ) -> CallReturned:
+        self._discard_inputs(job, call)
+        job.values[call.step] = found
+        self._memory.add(found, job.run)
+        large = job.pack and found.size_bytes > INLINE_BYTES
+        value, usage = (None, Usage(out_bytes=found.size_bytes)) if large else (found, None)
+        waited_s, found_s = began_s - job.arrived_s, runtime.monotonic() - began_s
+        return CallReturned(
+            call.key,
+            call.attempt,
+            waited_s,
+            found_s,
+            0.0,
+            value,
+            printed.take(),
+            cached=True,
+            usage=usage,
+            lookup=cached.lookup(),
+        )
+
+    def _arguments(self, job: Job, call: Call, printed: Printed) -> Arguments:
+        results: Mapping[StepName, Payload] | None = job.values if call.refers else None
+        if self._memory.has_large and results is not None:
+            results = Inputs(
+                results, self._memory, job.calls[job.position - 1].step if job.position else None, stay=not job.pack
+            )
+        arguments = call.arguments.arguments(results, self._share_values)
+        if call.discards:
+            self._discard_inputs(job, call)
+        if call.shortened:
+            check_lengths((*arguments[0], *arguments[1].values()), call.shortened, printed.write)
+        return arguments
+
+    def _discard_inputs(self, job: Job, call: Call) -> None:
+        for step in call.discards:
+            with self._lock:
+                if call.key not in job.dropped:  # Otherwise, the next attempt may have arrived, and needs the result.
+                    job.values.pop(step, None)
+
+    def _returned(
+        self, job: Job, call: Call, value: Any, began_s: float, printed: Printed, cached: CachedCall | None
+    ) -> CallReturned:
+        if os.getpid() != self._process:
+            end_child(None)
+        ran_s = runtime.monotonic() - began_s
+        usage = None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s)
+        if type(value) is WithCaught:
+            usage = usage or Usage()
+            usage.failed_calls, value = value.failed_calls, list(value)
+        payload: Payload | None
+        payload = result = Payload(value)
+        try:
+            if type(value) not in _PLAIN and self.checks_results:
+                check_serialisable(value, "its result")
+            if cached is not None:
+                payload.fingerprint()  # Now, so that it travels with the result.
+            if job.pack:
+                payload.pack()
+                if call.refers and self._memory.has_large:
+                    payload = result = payload.detached()
+        except CannotTravelError as exc:
+            raise UnserialisableResultError(
+                f"step {call.step!r}: {call.function} returned a value that cannot be sent to another node: "
+                f"{exc.path} is {exc.culprit}. Return plain data",
+                step=call.step,
+            ) from None
+        job.values[call.step] = payload
+        lookup = None
+        if cached is not None:
+            cached.keep(payload)
+            lookup = cached.lookup()
+            if cached.problem:
+                printed.write(f"not cached: {cached.problem}\n")
+        if job.pack and (usage is not None or payload.size_bytes > INLINE_BYTES):
+            usage = usage or Usage()
+            usage.out_bytes = payload.size_bytes
+            if usage.out_bytes > INLINE_BYTES:
+                result.release_buffers()
+                payload = None
+        if ran_s > _TOO_BRIEF_S and type(value) not in SCALARS:
+            self._memory.add(result, job.run)
+        waited_s = began_s - job.arrived_s
+        return CallReturned(call.key, call.attempt, waited_s, ran_s, 0.0, payload, printed.take(), False, usage, lookup)
+
+    def _raised(
+        self, job: Job, call: Call, error: BaseException, began_s: float, printed: Printed, cached: CachedCall | None
+    ) -> CallFailed:
+        if os.getpid() != self._process:
+            end_child(error)
+        ran_s = runtime.monotonic() - began_s
+        exception, description = reportable(error, (__file__,))
+        return CallFailed(
+            call.key,
+            call.attempt,
+            began_s - job.arrived_s,
+            ran_s,
+            0.0,
+            Payload(exception),
+            description,
+            printed.take(),
+            None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s),
+            None if cached is None else cached.lookup(),
+            kinds_of(type(error)),
+            asked_delay_s(error, runtime.time()),
+        )
+
+    def _usage(self, job: Job, began_s: float, ran_s: float) -> Usage:
+        """Return the processor time and the memory of a step that has just ended, if its function is not async."""
+        return Usage() if job.meter is None else job.meter.usage(ran_s, alone=self._was_alone(began_s))
+
+
+def _with_fallbacks(function: Function, call: Call, printed: Printed) -> tuple[Function, Call]:
+    """Return a call whose arguments no longer refer to steps that have failed."""
+    args, kwargs = call.arguments.value()
+    given = None if call.function == SENT_FUNCTION else function
+    called, args, kwargs = with_fallbacks(given, args, kwargs, call.fallbacks or {}, printed.write, call.shortened)
+    shortened = () if aligns(called, args) else call.shortened
+    return function if called is None else called, replace(call, arguments=Payload((args, kwargs)), shortened=shortened)
+
+
+def attempt_of(run: RunId, call: Call) -> tuple[RunId, int, int]:
+    """Identify an attempt of a call. A late interrupt of one attempt must not reach the next."""
+    return run, call.key, call.attempt
+
+
+def _missing_function(call: Call) -> UnknownFunctionError:
+    return UnknownFunctionError(
+        f"step {call.step!r}: the node no longer has a function {call.function!r}", step=call.step
+    )

@@ -1,0 +1,508 @@
+"""Executes the calls of a node: sync functions in worker threads, async functions on the loop.
+
+The calls of a chain run in sequence on one thread, and each result is available to the next call. Outcomes are reported
+in batches, at the end of a chain and every 20 ms while calls are running. `caller.py` makes each single call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Collection, Iterable
+from functools import partial
+from weakref import WeakSet
+
+from msgspec.structs import force_setattr
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.interrupt import interrupt
+from mpreg_lab.engine.memory import Memory
+from mpreg_lab.engine.output import Printed, capture, install, uninstall
+from mpreg_lab.engine.per_node_values import PerNodeValues, end_step, holding, set_ups_of
+from mpreg_lab.engine.workers import WorkerThreads
+from mpreg_lab.node.cache.cache import Cache
+from mpreg_lab.node.functions import Function
+from mpreg_lab.node.state_lock import StateLock
+from mpreg_lab.protocol.messages import (
+    Call,
+    CallFailed,
+    CallHandedBack,
+    CallReported,
+    CallReturned,
+    CallStarted,
+    CallWaiting,
+    Outcome,
+)
+from mpreg_lab.step_context import cancel_started, enter_step
+from mpreg_lab.types import FunctionName, NodeName, RunId
+
+from .caller import Caller, attempt_of
+from .dispatcher import TICK_S, Dispatcher
+from .jobs import Job, JobsByRun, Report
+
+MAX_CHAINS = 100_000
+"""The maximum number of chains on a node. It suffices for the largest workflows, and takes some hundred megabytes."""
+_IDLE_TICKS = 2
+"""If no call ends during this many reports, the waiting jobs are handed back."""
+_REPORT_TICKS = 5
+"""The output and progress of running calls is part of every fifth report."""
+_INTERRUPT_AGAIN_S = 0.01
+_ENDS = (CallReturned, CallFailed)
+
+FindFunction = Callable[[str], tuple[Function, bool] | None]
+"""Returns a function by its name, and whether it is async. None if there is no function of this name."""
+
+_executors: WeakSet[Executor] = WeakSet()
+_executors_lock = runtime.Lock()
+
+
+def runs_in_this_process(run: RunId, key: int) -> bool:
+    """Return whether a call is running on any node of this process. Killing such a node does not end its threads."""
+    with _executors_lock:
+        executors = list(_executors)
+    running = (job.current for executor in executors for job in executor._started_jobs() if job.run == run)
+    return any(found is not None and found[0].key == key for found in running)
+
+
+class Executor:
+    """Executes the jobs of one node. Methods can be called on any thread, unless a comment above them says otherwise.
+
+    Args:
+        find: See FindFunction.
+        busy: Called when the node starts working after being idle.
+        node: The name of the node, for `current_step()`.
+        cache: The cache for results of equal calls. None: nothing is cached.
+        share_values: Whether functions receive the original values instead of copies.
+        dispatcher: Gives sync functions to threads. None: the node has its own.
+        memory: Counts the results. None: they have no limit.
+
+    Attributes:
+        caller: Makes each call.
+        ended: The number of calls that have ended, successfully or not.
+        late: The number of ended calls whose result was discarded, because they had been cancelled.
+        find: See FindFunction.
+    """
+
+    def __init__(
+        self,
+        find: FindFunction,
+        slots: int,
+        report: Report,
+        busy: Callable[[], object] = lambda: None,
+        *,
+        node: NodeName,
+        cache: Cache | None = None,
+        share_values: bool = False,
+        dispatcher: Dispatcher | None = None,
+        memory: Memory | None = None,
+    ) -> None:
+        self.ended = 0
+        self.late = 0
+        self._busy = busy
+        self._node = node
+        self.find = find
+        self._slots = slots
+        self._report = report
+        self._loop = asyncio.get_running_loop()
+        self._dispatcher = Dispatcher(WorkerThreads(), StateLock()) if dispatcher is None else dispatcher
+        self._dispatcher.workers.open()
+        self._lock = self._dispatcher.lock
+        self._memory = memory = memory or Memory()
+        self.node_values = PerNodeValues()
+        """The values of functions with `per_node`."""
+        self.caller = Caller(node, self._lock, self._was_alone, cache=cache, share_values=share_values, memory=memory)
+        self._jobs: dict[Job, None] = {}  # jobs that have a thread
+        self._waiting: deque[Job] = deque()  # jobs that wait for a slot
+        self._taking = runtime.Lock()  # held while a thread moves a job from `_waiting` to `_jobs`
+        self._without_slot = JobsByRun()  # jobs that have a task, or whose inputs are being fetched
+        self._used = 0  # slots in use; can briefly exceed `_slots` when a waiting step resumes
+        self._shared_s = 0.0  # when several slots were last in use
+        self._outbox: deque[tuple[Job, Outcome, float]] = deque()
+        self._woken = False
+        self._typical_s: dict[FunctionName, float] = {}  # the duration of the last call of each function
+        self._next_end: asyncio.Future[None] | None = None
+        self._idle_ticks = 0  # reports since the last call ended
+        self._ticks = 0
+        self._ended_before = 0
+        self._stopped = False
+        with _executors_lock:
+            _executors.add(self)
+
+    def submit(self, *jobs: Job) -> None:
+        """Add chains. Has no effect after `stop`."""
+        with self._lock:
+            if self._stopped or not jobs:
+                return
+            install(self)
+            if not self.unfinished:
+                self._busy()
+            now_s = runtime.monotonic()
+            for job in jobs:
+                if job.executor is not self:  # Otherwise, its chain continues.
+                    job.executor, job.arrived_s = self, now_s
+                self._schedule(job)
+            self.start_waiting()
+            self._dispatcher.observe(self)
+
+    def expect(self, jobs: Iterable[Job]) -> None:
+        """Add chains whose inputs are being fetched, so that they can be cancelled. `submit_expected` starts them."""
+        with self._lock:
+            if not self.unfinished:
+                self._busy()
+            for job in jobs:
+                self._without_slot.add(job)
+
+    def submit_expected(self, jobs: Collection[Job]) -> None:
+        """Start chains that were passed to `expect`, unless they were cancelled."""
+        with self._lock:
+            for job in jobs:
+                self._without_slot.remove(job)
+            self.submit(*[job for job in jobs if job.calls[0].key not in job.dropped])
+
+    def cancel(self, run: RunId, keys: Iterable[int]) -> None:
+        """Cancel calls of a run. Calls that have not started are skipped, and async calls are cancelled.
+
+        A sync call may continue. Its result is discarded, and another thread uses its slot. The calls and runs that
+        the functions have started are cancelled too.
+        """
+        cancelled = frozenset(keys)
+        with self._lock:
+            for job in self._jobs_of(run):
+                if own := [call.key for call in job.calls if call.key in cancelled]:
+                    self._cancel(job, own)
+
+    def cancel_jobs(self, matches: Callable[[Job], bool]) -> None:
+        """Cancel all calls of the jobs for which the function returns True."""
+        with self._lock:
+            for job in self._all_jobs():
+                if matches(job):
+                    self._cancel(job, [call.key for call in job.calls])
+
+    def _cancel(self, job: Job, keys: Iterable[int]) -> None:
+        job.dropped = job.dropped.union(keys)
+        # A task that has not started checks this itself. If it were cancelled now, its code would never run, and the
+        # job would never finish.
+        if (running := job.current) is not None and running[0].key in job.dropped:
+            self._lock.send(partial(cancel_started, job.run, running[0].step, running[0].attempt))
+            if job.task is not None:
+                self._lock.send(job.task.cancel)
+            else:
+                job.batch.free_slots()
+                if self.caller.interrupts:
+                    interrupting = partial(self._interrupt, attempt_of(job.run, running[0]))
+                    self._lock.send(partial(self._loop.call_soon_threadsafe, interrupting))
+
+    def _interrupt(self, call: tuple[RunId, int, int], tries: int = 10) -> None:
+        """Interrupt a call, or try again later if it cannot be interrupted at the moment."""
+        if not interrupt(call) and tries:
+            self._loop.call_later(_INTERRUPT_AGAIN_S, self._interrupt, call, tries - 1)
+
+    async def ended_calls(self, run: RunId, keys: frozenset[int]) -> None:
+        """Wait until none of these calls is running."""
+        while True:
+            with self._lock:
+                running = [job.current for job in self._jobs_of(run)]
+                if not any(found is not None and found[0].key in keys for found in running):
+                    return
+                next_end = self._next_end = self._next_end or self._loop.create_future()
+            # Shielded, because several callers can wait for this future and one of them may be cancelled.
+            await asyncio.shield(next_end)
+
+    @property
+    def full(self) -> bool:
+        """Whether the node accepts no more chains."""
+        return self.unfinished >= MAX_CHAINS
+
+    @property
+    def unfinished(self) -> int:
+        """The number of chains that are waiting or running."""
+        return len(self._jobs) + len(self._waiting) + self._without_slot.count
+
+    @property
+    def under_way(self) -> int:
+        """The number of chains with a running call."""
+        return sum(job.since_s is not None for job in self._started_jobs())
+
+    def stop(self) -> None:
+        """Start no more calls, cancel async calls, and end the threads. Running sync calls continue unobserved."""
+        with self._lock:
+            if self._stopped:
+                return
+            self._stopped = True
+            uninstall(self)
+            self._lock.send(self.node_values.close)
+            for job in self._all_jobs():
+                job.dropped = frozenset(call.key for call in job.calls)
+                if job.task is not None:
+                    self._lock.send(job.task.cancel)
+            self._dispatcher.forget(self)
+            self._dispatcher.workers.close()
+
+    def join(self, timeout_s: float) -> None:
+        """Wait until the threads have ended, or until the timeout."""
+        self._dispatcher.workers.join(timeout_s)
+
+    # --- scheduling ---
+
+    def _schedule(self, job: Job) -> None:
+        call = job.calls[job.position]
+        found = self.find(call.function)
+        if found is not None and found[1]:
+            self._jobs.pop(job, None)  # The job is in `_jobs` if its chain began with a sync function.
+            self._without_slot.add(job)
+            self._lock.send(partial(self._start_task, job))
+        elif self._used < self._slots and not self._dispatcher.is_brief(call.function):
+            self._start(job)
+        else:
+            self._waiting.append(job)
+
+    def _start(self, job: Job) -> None:
+        """Execute a job on a thread of its own."""
+        self.use_slot()
+        self._jobs[job] = None
+        start = partial(self._dispatcher.start, self, job)
+        if job.pack and self._lock.on_loop and self._typical_s.get(job.function, 1.0) > TICK_S:
+            # Report the start before the call begins: a C function can hold the GIL and delay the report by seconds.
+            job.told = True
+            now_s = runtime.monotonic()
+            self._outbox.append((job, _started(job, job.calls[job.position], now_s), now_s))
+            self._flush()
+            # Later, so that the report has left this process.
+            self._lock.send(partial(self._loop.call_soon, start))
+        else:
+            start()
+
+    def _start_task(self, job: Job) -> None:
+        if not self._stopped:
+            job.task = self._loop.create_task(self._run_async(job))
+
+    # --- for the dispatcher. The caller has the lock, except for `take_waiting` and `make_calls` ---
+
+    def use_slot(self) -> None:
+        """Occupy a slot. A step that resumes after waiting for other steps does so even if none is free."""
+        self._used += 1
+
+    def free_slot(self) -> None:
+        """Stop using a slot."""
+        if self._used > 1:
+            self._shared_s = runtime.monotonic()
+        self._used -= 1
+        self.start_waiting()
+
+    def start_waiting(self) -> None:
+        """Execute waiting jobs if there are free slots."""
+        while self._used < self._slots and not self._stopped and (job := self._next_waiting()) is not None:
+            if self._dispatcher.is_brief(job.function):
+                self._waiting.appendleft(job)
+                if self._dispatcher.add_brief(self):
+                    self.use_slot()
+                return
+            self._start(job)
+
+    def take_waiting(self) -> Job | None:
+        """Return the next job that waits for a slot, for a thread that has one. None: there is none."""
+        with self._taking:
+            job = self._next_waiting()
+            if job is not None:
+                self._jobs[job] = None
+        return job
+
+    def _all_jobs(self) -> tuple[Job, ...]:
+        with self._taking:
+            return (*self._started_jobs(), *self._waiting)
+
+    def _started_jobs(self) -> list[Job]:
+        return [*self._jobs, *self._without_slot.all()]
+
+    def _jobs_of(self, run: RunId) -> list[Job]:
+        with self._taking:
+            with_slots = [job for job in (*self._jobs, *self._waiting) if job.run == run]
+        return [*with_slots, *self._without_slot.of(run)]
+
+    def _next_waiting(self) -> Job | None:
+        try:
+            return self._waiting.popleft() if self._waiting else None
+        except IndexError:  # Another thread may have taken the last one.
+            return None
+
+    def make_calls(self, job: Job) -> bool:
+        """Make the calls of a chain on this thread. Return whether it continues with an async function."""
+        meter, printed = job.meter, job.printed
+        assert meter is not None
+        is_async = False
+        while job.position < len(job.calls):
+            call = job.calls[job.position]
+            function, is_async = self.find(call.function) or (None, False)
+            if self._memory.is_tight and not is_async:
+                self._memory.wait(partial(self._can_yield, job, call))
+            if is_async or (began_s := self._begin(job, call)) is None:
+                break
+            if began_s >= meter.due_s:
+                meter.read(began_s, alone=self._used == 1)
+            printed.place = self.node_values, call.key, call.submitted
+            # Not in a variable: an exception refers to this frame, and would keep itself and all arguments alive.
+            if not self._put(job, self.caller.call(job, call, function, began_s, printed)):
+                break
+        job.meter = None
+        if not is_async:
+            self._jobs.pop(job, None)
+        return is_async
+
+    def report_waiting(self, job: Job, *, waiting: bool) -> None:
+        """Report that the function releases its slot while it waits for other steps, or that it resumes."""
+        call, self._shared_s = job.calls[job.position], runtime.monotonic()
+        self._outbox.append((job, CallWaiting(call.key, call.attempt, waiting), self._shared_s))
+
+    def report_ended(self) -> None:
+        """Report the calls that have ended."""
+        if self._next_end is not None:
+            self._lock.send(self._notify_end)
+        if not self._outbox or self._outbox[-1][0].direct():
+            self._flush()
+        elif not self._woken:
+            # On the loop, which sends the outcomes of several chains together.
+            self._woken = True
+            self._lock.send(self._flush_on_loop)
+
+    def report_running(self) -> None:
+        """Report the calls that have started since the last report, and the output of those that are running."""
+        self._ticks += 1
+        if self._ticks % _REPORT_TICKS == 0:
+            self._memory.check()
+        now_s = runtime.monotonic()
+        for job in self._started_jobs():
+            if (running := job.current) is None:
+                continue
+            if not job.told:
+                job.told = True
+                self._outbox.append((job, _started(job, *running), now_s))
+            elif self._ticks % _REPORT_TICKS == 0:
+                news = job.printed.news()
+                # If the job has continued in the meantime, it can be the output of the next call.
+                if news is not None and job.current == running:
+                    self._outbox.append((job, CallReported(running[0].key, running[0].attempt, *news), now_s))
+        self._flush()
+        self._idle_ticks = self._idle_ticks + 1 if self.ended == self._ended_before else 0
+        self._ended_before = self.ended
+        if self._idle_ticks >= _IDLE_TICKS and self._waiting and self._used >= self._slots:
+            self._hand_back()
+
+    # --- calls ---
+
+    @staticmethod
+    def _begin(job: Job, call: Call) -> float | None:
+        """Note that a call begins. Return the time, or None if the call was cancelled."""
+        # In this order, because `cancel` does the opposite: it marks the call and then looks whether it is running.
+        job.since_s = began_s = runtime.monotonic()
+        if call.key in job.dropped:
+            job.since_s = None
+            return None
+        return began_s
+
+    def _flush_on_loop(self) -> None:
+        with self._lock:
+            self._woken = False
+            self._flush()
+
+    async def _run_async(self, job: Job) -> None:
+        with capture() as printed:
+            ended = await self._await_calls(job, printed)
+        job.task = None
+        with self._lock:
+            self._without_slot.remove(job)
+            if not ended and not self._stopped:
+                self._schedule(job)
+                self.start_waiting()
+            self.report_ended()
+
+    async def _await_calls(self, job: Job, printed: Printed) -> bool:
+        """Execute the async calls of a chain up to the next sync call. Return whether the chain has ended."""
+        job.printed = printed
+        while job.position < len(job.calls):
+            call = job.calls[job.position]
+            function, is_coroutine = self.find(call.function) or (None, False)
+            if function is None or not is_coroutine:
+                return call.key in job.dropped
+            if self._memory.is_tight:
+                await self._memory.wait_async(partial(self._can_yield, job, call))
+            if (began_s := self._begin(job, call)) is None:
+                break
+            enter_step(job.run, call.step, call.attempt, self._node, printed)
+            printed.place = self.node_values, call.key, call.submitted
+            try:
+                # Not in a variable, as in `make_calls`.
+                if not self._put(job, await self.caller.call_async(job, call, function, began_s, printed)):
+                    break
+            except asyncio.CancelledError:
+                end_step((job.run, call.step, call.attempt))
+                job.since_s = None
+                break
+        return True
+
+    def _can_yield(self, job: Job, call: Call) -> bool:
+        """Whether a call has no inputs, and can wait for running calls, which may free memory."""
+        return not call.refers and call.key not in job.dropped and self.under_way > 0
+
+    def _was_alone(self, since_s: float) -> bool:
+        """Whether only one slot has been in use since this time."""
+        return self._used == 1 and self._shared_s <= since_s
+
+    def _put(self, job: Job, outcome: CallReturned | CallFailed) -> bool:
+        """Store an outcome for the next report. Return whether the chain continues."""
+        if holding:
+            attempt = job.run, job.calls[job.position].step, outcome.attempt
+            if outcome.usage is not None and job.since_s is not None:
+                outcome.usage.set_ups = set_ups_of(attempt, job.since_s)
+            end_step(attempt)
+        if outcome.ran_s is not None:
+            function = job.calls[job.position].function
+            self._typical_s[function] = outcome.ran_s
+            self._dispatcher.has_run(function, outcome.ran_s)
+        job.told = False
+        job.since_s = None
+        self._outbox.append((job, outcome, runtime.monotonic()))
+        job.position += 1
+        return type(outcome) is CallReturned and outcome.key not in job.dropped
+
+    # --- reports. The caller has the lock ---
+
+    def _notify_end(self) -> None:
+        if self._next_end is not None:
+            self._next_end.set_result(None)
+            self._next_end = None
+
+    def _flush(self) -> None:
+        if self._stopped:
+            return
+        now_s = runtime.monotonic()
+        outbox = self._outbox
+        found: dict[tuple[RunId, Report | None], list[Outcome]] = {}
+        while outbox:
+            job, outcome, since_s = outbox.popleft()
+            if type(outcome) in _ENDS:
+                self.ended += 1
+                if outcome.key in job.dropped:
+                    self.late += 1
+                elif now_s > since_s:  # The worker thread may have read the clock after this one.
+                    force_setattr(outcome, "idle_s", now_s - since_s)  # It has not been sent yet.
+            if outcome.key not in job.dropped:
+                found.setdefault((job.run, job.report), []).append(outcome)
+        for (run, report), outcomes in found.items():
+            (report or self._report)(run, outcomes)
+
+    def _hand_back(self) -> None:
+        """Return waiting jobs to the entry nodes that sent them, if other calls of the same entry nodes are running."""
+        busy = {job.origin for job in self._started_jobs() if job.since_s is not None}
+        kept: list[Job] = []
+        while (job := self._next_waiting()) is not None:
+            if job.position or job.origin is None or job.origin not in busy:
+                kept.append(job)
+                continue
+            first = job.calls[0]
+            self._outbox.append((job, CallHandedBack(first.key, first.attempt, job.number), runtime.monotonic()))
+        self._waiting.extend(kept)
+        self._flush()
+
+
+def _started(job: Job, call: Call, at_s: float) -> CallStarted:
+    return CallStarted(call.key, call.attempt, at_s - job.arrived_s)

@@ -1,0 +1,80 @@
+"""Loads the functions that a client sends to a node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.usage import has_own_process
+from mpreg_lab.errors import (
+    FunctionError,
+    MpregError,
+    UnserialisableResultError,
+)
+from mpreg_lab.node.functions import Function, function_name
+from mpreg_lab.protocol.messages import (
+    Register,
+)
+from mpreg_lab.types import FunctionName
+
+_latest_classes: list[type] = []
+"""Keeps the latest versions of classes alive. Otherwise, loading an old result would restore an earlier version."""
+
+
+async def load_functions(message: Register) -> tuple[dict[FunctionName, Function], float]:
+    """Return the functions in a message (none if it contains classes), and the processor time for loading them.
+
+    They are loaded in a thread, because they may import modules.
+
+    Raises:
+        FunctionError: If they cannot be loaded on this node, or are not callable.
+    """
+    loop = asyncio.get_running_loop()
+    loaded: asyncio.Future[Any] = loop.create_future()
+
+    def load() -> None:
+        began_s = runtime.thread_time()
+        try:
+            value, error = message.functions.value(), None
+        except MpregError as exc:
+            value, error = None, exc
+        with contextlib.suppress(RuntimeError):  # the node was stopped and its loop closed
+            loop.call_soon_threadsafe(_settle, loaded, (value, runtime.thread_time() - began_s), error)
+
+    # Not in the thread pool of the loop: Python waits for these threads at exit, and an import may never end.
+    runtime.Thread(target=_import_in, args=([load],), name="mpreg-loads-functions", daemon=True).start()
+    try:
+        functions, took_s = await loaded
+    except UnserialisableResultError as exc:
+        raise FunctionError(f"a function cannot be loaded on the node: {exc}") from exc
+    if isinstance(functions, list):
+        _latest_classes[:] = functions
+        return {}, took_s
+    if not isinstance(functions, dict):
+        raise FunctionError(f"only a dict of functions can be registered, not {functions!r:.60}")
+    return {function_name(function, name): function for name, function in functions.items()}, took_s
+
+
+def _import_in(work: list[Callable[[], None]]) -> None:
+    """Call the function in a list, without keeping it. If it imports modules in a node process, never return.
+
+    A native library can take the thread that imports it for the main one. On Windows, the allocator of polars crashes
+    in later threads if that one has ended.
+    """
+    modules = len(sys.modules)
+    work.pop()()
+    if has_own_process() and len(sys.modules) > modules:
+        runtime.Event().wait()
+
+
+def _settle(loaded: asyncio.Future[Any], value: Any, error: MpregError | None) -> None:
+    if loaded.done():
+        return
+    if error is None:
+        loaded.set_result(value)
+    else:
+        loaded.set_exception(error)

@@ -1,0 +1,1 @@
+"""Call the nodes and servers of MPREG itself."""
