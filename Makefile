@@ -122,7 +122,7 @@ lock: $(READY)
 # Tests the newest releases of libraries, as far as constraints.txt has older ones, with the parts of the package that use
 # libraries.
 USE_LIBRARIES := $(addprefix tests/,protocol transport view engine notebook testing \
-	cluster/test_dask.py cluster/test_dask_data.py cluster/test_dask_elsewhere.py cluster/test_joblib.py \
+	cluster/dask_pool/test_dask.py cluster/dask_pool/test_dask_data.py cluster/dask_pool/test_dask_elsewhere.py cluster/test_joblib.py \
 	cluster/test_libraries.py)
 newest: $(READY)
 	rm -rf build/newest && mkdir -p build/newest

@@ -54,7 +54,15 @@ def test_dask_clusters_work_with_the_lowest_version_of_distributed(tmp_path: Pat
     [requirement] = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["dask"]
     needed = ("filelock", "hypothesis", "jupyter-client", "numpy", "pytest-timeout", "trustme")
     home = environment(tmp_path / "lowest", "test", requirement.replace(">=", "=="), *needed)
-    tests = [home / "python", "-m", "pytest", "-q", "-p", "no:cacheprovider", "tests/cluster/test_dask_elsewhere.py"]
+    tests = [
+        home / "python",
+        "-m",
+        "pytest",
+        "-q",
+        "-p",
+        "no:cacheprovider",
+        "tests/cluster/dask_pool/test_dask_elsewhere.py",
+    ]
 
     done = subprocess.run(tests, cwd=ROOT, capture_output=True, text=True, check=False)
 

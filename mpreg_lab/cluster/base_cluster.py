@@ -44,9 +44,9 @@ from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.text import plain
 
-from .functions import FunctionRegistry
 from .launcher import Handle, Launcher, ListenConfig, all_done
-from .sent_functions import Registration
+from .sending.functions import FunctionRegistry
+from .sending.sent_functions import Registration
 from .spec import resource_names
 
 if TYPE_CHECKING:

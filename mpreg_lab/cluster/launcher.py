@@ -32,7 +32,7 @@ from mpreg_lab.values.module_state import Place
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.record import FaultNote
 
-from .sent_functions import SentFunctions
+from .sending.sent_functions import SentFunctions
 from .spec import NodeSpec
 
 CLIENT = "client"

@@ -62,7 +62,7 @@ from .node_process import (
 from .spec import NodeSpec
 
 if TYPE_CHECKING:
-    from .sent_functions import SentFunctions
+    from .sending.sent_functions import SentFunctions
 
 _THREAD_LIMITS = (
     "OMP_NUM_THREADS",

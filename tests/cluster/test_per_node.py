@@ -14,7 +14,7 @@ from mpreg_lab import DaskCluster, LocalCluster, Step, Workflow, parse_workflow,
 from mpreg_lab.errors import FunctionError
 from mpreg_lab.view.charts import timeline, timeline_svg
 from mpreg_lab.view.tables import usage_texts
-from tests.cluster.test_definitions import Notebook
+from tests.cluster.sending.test_definitions import Notebook
 
 MODEL = """
 @cluster.per_node

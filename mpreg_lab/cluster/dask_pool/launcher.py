@@ -14,10 +14,10 @@ from weakref import WeakSet
 
 from msgspec.structs import replace
 
-from mpreg_lab.cluster.functions import FunctionRegistry
 from mpreg_lab.cluster.inprocess import InProcessLauncher
 from mpreg_lab.cluster.launcher import Handle, Launcher, ListenConfig, Location, all_done
-from mpreg_lab.cluster.sent_functions import Registration
+from mpreg_lab.cluster.sending.functions import FunctionRegistry
+from mpreg_lab.cluster.sending.sent_functions import Registration
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import ClusterError, MpregError
 from mpreg_lab.node.functions import describe

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from mpreg_lab.cluster.launcher import Handle, Location
-from mpreg_lab.cluster.sent_functions import SentFunctions
+from mpreg_lab.cluster.sending.sent_functions import SentFunctions
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import ClusterError, ConnectionLostError, FunctionError
 from mpreg_lab.node.execution.module_copies import Differences

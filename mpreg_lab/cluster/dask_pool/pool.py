@@ -21,7 +21,7 @@ from weakref import WeakSet
 from msgspec.structs import force_setattr
 
 from mpreg_lab import runtime
-from mpreg_lab.cluster.sent_functions import Registration
+from mpreg_lab.cluster.sending.sent_functions import Registration
 from mpreg_lab.engine.output import failure
 from mpreg_lab.errors import (
     ConnectError,

@@ -6,12 +6,11 @@ import functools
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
+from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import FunctionError
 from mpreg_lab.node.functions import Function
 from mpreg_lab.types import FunctionName, Resource
 from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
-
-from .spec import NodeSpec
 
 
 @dataclass(frozen=True)

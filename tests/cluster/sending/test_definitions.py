@@ -21,8 +21,8 @@ from IPython.extensions.autoreload import ModuleReloader
 from sklearn.linear_model import LinearRegression
 
 from mpreg_lab import Client, DaskCluster, LocalCluster, Ref, Step, Workflow
-from mpreg_lab.cluster import module_files
-from mpreg_lab.cluster.versions import FunctionVersions
+from mpreg_lab.cluster.sending import module_files
+from mpreg_lab.cluster.sending.versions import FunctionVersions
 from mpreg_lab.errors import UnknownFunctionError
 from mpreg_lab.types import FunctionName, StepName
 from tests.cluster.launching import WAYS, launched

@@ -5,10 +5,10 @@ from __future__ import annotations
 import warnings
 from collections.abc import Collection, Mapping
 
+from mpreg_lab.cluster.launcher import Launcher
 from mpreg_lab.node.router import JOINED_NODES
 from mpreg_lab.types import FunctionName, NodeName
 
-from .launcher import Launcher
 from .sent_functions import Registration
 
 

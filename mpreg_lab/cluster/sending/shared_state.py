@@ -15,13 +15,13 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
+from mpreg_lab.cluster.launcher import Handle, Launcher
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.fingerprint import ReadOnce
 from mpreg_lab.values.libraries import is_importable
 from mpreg_lab.values.module_state import Content, Place, content_at, places_in
 from mpreg_lab.values.parts import Parts, State
 
-from .launcher import Handle, Launcher
 from .module_files import ModuleFiles, Version
 from .update import Update
 from .variables import settings_in

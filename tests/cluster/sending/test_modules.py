@@ -11,7 +11,7 @@ import warnings
 import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow
-from mpreg_lab.cluster import module_files, shared_state
+from mpreg_lab.cluster.sending import module_files, shared_state
 
 _numbers = itertools.count()
 

@@ -13,6 +13,7 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.client.aio import AsyncClient
+from mpreg_lab.cluster.launcher import Handle, Launcher, Location
 from mpreg_lab.errors import FunctionError, MpregError
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import BUILTINS, Function, describe
@@ -26,7 +27,6 @@ from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 
 from .joined_nodes import JoinedNodes
 from .late_variables import LateVariables
-from .launcher import Handle, Launcher, Location
 from .sent_functions import Registration, SentFunctions
 from .shared_state import SharedState, Use, has_shared
 from .variables import FUNCTIONS, namesake, with_current_variables

@@ -7,6 +7,7 @@ import warnings
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 
+from mpreg_lab.cluster.launcher import Handle
 from mpreg_lab.errors import ClusterError
 from mpreg_lab.node.execution.module_copies import Assignment
 from mpreg_lab.values.code_pickling import always_as_code
@@ -15,7 +16,6 @@ from mpreg_lab.values.libraries import is_always_code, is_library
 from mpreg_lab.values.module_state import Content, Place, content_at, pack_variables
 from mpreg_lab.values.payload import CannotTravelError, Payload, Separate
 
-from .launcher import Handle
 from .variables import warn_of_generator
 
 _HARMLESS = ("_thread.", "mpreg_lab.")

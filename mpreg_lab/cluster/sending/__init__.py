@@ -1,0 +1,1 @@
+"""Keep the functions, classes and modules of the program current on the nodes."""
