@@ -25,17 +25,12 @@ def loads(packed: Packed) -> Any:
 
 
 _SAME_NAME = (
-    "blame",
-    "code_pickling",
-    "error_pickling",
-    "fingerprint",
-    "module_state",
-    "payload",
-    "reducers",
-    "skeletons",
+    *("blame", "code_pickling", "differences", "error_pickling", "fingerprint"),
+    *("module_state", "moved_values", "payload", "reducers", "skeletons"),
 )
 _MOVED = {
     **{f"mpreg_lab.protocol.{name}": f"mpreg_lab.values.{name}" for name in _SAME_NAME},
+    "mpreg_lab.node.call_keys": "mpreg_lab.node.cache.call_keys",
     "mpreg_lab.protocol.resources": "mpreg_lab.values.handles",
     "mpreg_lab.protocol.cached_results": "mpreg_lab.node.cache.cached_results",
 }

@@ -44,6 +44,14 @@ LEVELS = {
 }
 """The level of each module and package directly in `mpreg_lab`. These units may import units of lower levels."""
 
+INNER_LEVELS = {
+    "node": {"peers": 1, "cache": 2, "execution": 3, "entry": 4, "mpreg": 4, "node": 5},
+}
+"""The levels within a package. Its other modules have level 0."""
+
+SENDING_SEES = ("cluster.sending", "cluster.launcher", "cluster.spec")
+"""The parts of `cluster` that `cluster.sending` may import."""
+
 BASE = {"errors", "runtime", "step_context", "system", "types"}
 """All units may import these, even those of level 0: loop_thread uses the exceptions in errors."""
 
@@ -294,6 +302,13 @@ def _inner_problems(module: Module, imported: Import) -> Iterator[str]:
         return
     if unit != other and other not in BASE and (unit, other) not in ALSO and LEVELS[other] >= LEVELS[unit]:
         yield f"{unit} (level {LEVELS[unit]}) must not import {other} (level {LEVELS[other]})"
+    if unit == other and (levels := INNER_LEVELS.get(unit)):
+        own, used = ([*name.split("."), ""][1] for name in (module.name, imported.target))
+        if own != used and used in levels and levels[used] >= levels.get(own, 0):
+            yield f"{f'{unit}.{own}' if own in levels else unit} must not import {unit}.{used}"
+    is_seen = other != "cluster" or any(_inside(imported.target, part) for part in SENDING_SEES)
+    if _inside(module.name, "cluster.sending") and not is_seen:
+        yield f"cluster.sending must not import {imported.target}"
     for part, known in SEES_ONLY.items():
         if _inside(module.name, part) and not any(_inside(imported.target, one) for one in known):
             yield f"{part} knows only {', '.join(known)}; not {imported.target}"

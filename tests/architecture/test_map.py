@@ -27,7 +27,7 @@ def test_modules_that_the_code_names_as_text_exist():
         name.rstrip(".")
         for path in (ROOT / "mpreg_lab").rglob("*.py")
         for name in re.findall(r'"(mpreg_lab\.\w+\.[\w.]*)"', path.read_text(encoding="utf-8"))
-        if path.name != "unpickling.py"  # It has the earlier names of modules.
+        if path.name not in ("record.py", "unpickling.py")  # They have deprecated and earlier names.
     }
     paths = {name: ROOT.joinpath(*name.split(".")) for name in named}
 
