@@ -279,7 +279,7 @@ def _run_file(path: Path) -> ModuleType:
 
 
 def _public(module: ModuleType) -> tuple[Callable[..., Any], ...]:
-    own = (value for name, value in vars(module).items() if not name.startswith("_") and name != "nodes")
+    own = (value for name, value in vars(module).copy().items() if not name.startswith("_") and name != "nodes")
     return tuple(value for value in own if callable(value) and getattr(value, "__module__", "") == module.__name__)
 
 

@@ -122,7 +122,7 @@ class RunError(MpregError):
 
     def __reduce__(self) -> tuple[Any, ...]:
         # Do not pickle the run, because it holds a connection.
-        return type(self), self.args, {k: v for k, v in self.__dict__.items() if k != "run"} | {"run": None}
+        return type(self), self.args, {k: v for k, v in self.__dict__.copy().items() if k != "run"} | {"run": None}
 
 
 class RunFailedError(RunError, ExceptionGroup):

@@ -346,7 +346,7 @@ def _buffers(payload: Payload) -> _Buffers:
 
 def _versions() -> dict[str, str]:
     """Return the versions of Python and of all imported packages."""
-    imported = {name.partition(".")[0] for name in sys.modules}
+    imported = {name.partition(".")[0] for name in sys.modules.copy()}
     found = {
         name for package, names in metadata.packages_distributions().items() if package in imported for name in names
     }

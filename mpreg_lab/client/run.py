@@ -723,7 +723,7 @@ class Run(SavedRun):
             return
         key = self._plan.keys.get(StepName(error.step or ""), -1)
         wanted = "" if key < 0 else self.record.table.functions[key]
-        program = [name for name, value in tuple(vars(sys.modules["__main__"]).items()) if callable(value)]
+        program = [name for name, value in vars(sys.modules["__main__"]).copy().items() if callable(value)]
         hint = did_you_mean(wanted, [name for name in program if self._owner.function(FunctionName(name))], "")
         if hint.endswith("?"):
             error.args = (f"{str(error).partition('. ')[0]}. {hint}",)

@@ -252,11 +252,11 @@ class Session:
         contact = self._contact = _Contact(Peer(connection, self._on_message, on_close=on_close, dialled=True), settled)
         self.loop = asyncio.get_running_loop()
         self._forget_regularly()
-        seen = {run_id: active.seen for run_id, active in list(self._active.items())}
+        seen = {run_id: active.seen for run_id, active in self._active.copy().items()}
         # Other threads add runs, which would end an iteration over the dictionary itself.
         kept = tuple(run.id for ref in list(self._runs.values()) if (run := ref()) is not None and run.id not in seen)
         contact.peer.post(Attach(contact.peer.next_u(), seen, kept))
-        for run_id, active in list(self._active.items()):
+        for run_id, active in self._active.copy().items():
             if active.cancelled:
                 contact.peer.post(Cancel(run_id))
         for known in list(self._runs.values()):

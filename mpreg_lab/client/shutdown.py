@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import sys
-import weakref
 from collections.abc import Callable
 from contextlib import suppress
 
 from mpreg_lab import runtime
+from mpreg_lab.values.libraries import imported
+from mpreg_lab.weak_set import WeakSet
 
 from .blocking import plain_wait, wait
 from .futures import CALLBACK_THREAD, CallFuture, print_output
 from .rows import RowRun
 from .submitter import Submitter
 
-_clients = weakref.WeakSet[Submitter]()
+_clients = WeakSet[Submitter]()
 
 
 def shut_down(client: Submitter, close: Callable[[], object], *, blocks: bool, cancel_waiting: bool) -> None:
@@ -83,7 +84,7 @@ def _wait_for_future(client: Submitter, future: CallFuture) -> None:
 
 
 def _before_exit() -> None:
-    kernel = sys.modules.get("ipykernel.kernelapp")
+    kernel = imported("ipykernel.kernelapp")
     if kernel is not None and kernel.IPKernelApp.initialized():
         return  # Whoever restarts a kernel wants its work to end.
     if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):

@@ -358,7 +358,7 @@ class _UnsavedRun:
                 yield from _packed(key, payload)
         if ended:
             keys = {name: key for key, name in enumerate(table.names)}
-            for name, error in tuple(self._run._errors.items()):
+            for name, error in self._run._errors.copy().items():
                 yield from _packed(keys[name], Payload(error))
             if self._run._refused is not None:
                 yield from _packed(CAUSE, Payload(self._run._refused))

@@ -112,7 +112,7 @@ class StatusWatch(ABC):
 
     def _call_listeners(self) -> None:
         status = self.status()
-        for listener, before in tuple(self._listeners.items()):
+        for listener, before in self._listeners.copy().items():
             if status != before:
                 self._listeners[listener] = status
                 listener(status)

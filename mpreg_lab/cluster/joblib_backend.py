@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import traceback
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -33,6 +32,7 @@ from mpreg_lab.types import StepName
 from mpreg_lab.values.copying import StepMemo, copied
 from mpreg_lab.values.differences import warn_of_uncopied
 from mpreg_lab.values.handles import is_mapped
+from mpreg_lab.values.libraries import imported
 from mpreg_lab.values.payload import Payload, add_note
 from mpreg_lab.view.values import short_text
 from mpreg_lab.workflow.attributes import attribute_of
@@ -197,7 +197,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         """Return the entry for a large argument, sending it first if necessary. Return None for small ones."""
         if (known := self._large.get(id(value))) is not None:
             return known
-        numpy = sys.modules.get("numpy")
+        numpy = imported("numpy")
         is_array = numpy is not None and issubclass(type(value), numpy.ndarray) and not value.dtype.hasobject
         if is_array and is_mapped(value):
             return None  # Tasks can write their results to its file.

@@ -17,6 +17,7 @@ from functools import cache, lru_cache
 from typing import Any
 
 from mpreg_lab.types import RunId
+from mpreg_lab.values.libraries import imported
 
 Options = Mapping[str, Any]
 
@@ -129,8 +130,7 @@ def _copy_decimal_context() -> None:
 
 def _sklearn() -> Any:
     """Return the module with the configuration of scikit-learn. None if it has not been imported completely."""
-    module = sys.modules.get("sklearn._config")
-    return module if module is not None and "config_context" in vars(module) else None
+    return imported("sklearn._config")
 
 
 # --- for other processes ------------------------------------------------------------------------------------------
@@ -164,7 +164,7 @@ _DECIMAL_DEFAULTS = _decimal_options(
 def _read_variables() -> dict[str, Options]:
     """Return the settings that the current context variables hold."""
     found = {"decimal": _changed_decimal_options(repr(decimal.getcontext()))}
-    if (numpy := sys.modules.get("numpy")) is not None and "get_printoptions" in vars(numpy):
+    if (numpy := imported("numpy")) is not None:
         for name, read in (("numpy errors", numpy.geterr), ("numpy printing", numpy.get_printoptions)):
             found[name] = _changed(read(), _defaults(read))
     return found
@@ -227,7 +227,7 @@ def pandas_options() -> Options:
     before, changed = _last_pandas
     if tree != before:
         before = _copy_of(tree)
-        defaults = {name: option.defval for name, option in tuple(config._registered_options.items())}
+        defaults = {name: option.defval for name, option in config._registered_options.copy().items()}
         changed = _changed({name: _at(before, name, default) for name, default in defaults.items()}, defaults)
         _last_pandas = before, changed
     return changed
@@ -249,7 +249,7 @@ def set_pandas_options(wanted: Options) -> None:
 
 
 def _copy_of(tree: Options) -> dict[str, Any]:
-    return {name: _copy_of(value) if type(value) is dict else value for name, value in tuple(tree.items())}
+    return {name: _copy_of(value) if type(value) is dict else value for name, value in dict(tree).items()}
 
 
 def _at(tree: Options, name: str, default: Any) -> Any:

@@ -18,6 +18,7 @@ from mpreg_lab.system.files import TemporaryFile, temporary_folders
 from mpreg_lab.system.machine import is_in_memory
 from mpreg_lab.system.permissions import make_folder
 from mpreg_lab.values.mappings import Region
+from mpreg_lab.weak_set import WeakSet
 
 _RESERVE_BYTES = 200_000_000
 """This much of a disk always stays free."""
@@ -38,7 +39,7 @@ class Disk:
         self._preferred = folder
         self.folder: Path | None = None
         """The folder that was last used."""
-        self._files: weakref.WeakSet[_File] = weakref.WeakSet()
+        self._files: WeakSet[_File] = WeakSet()
         self._last: weakref.ref[_File] | None = None
         self._sizes: dict[int, int] = {}
 

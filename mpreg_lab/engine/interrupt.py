@@ -54,7 +54,7 @@ def interrupt(key: object) -> bool:
     import, and code of this package would leave its objects in an invalid state.
     """
     possible = True
-    for thread, running in tuple(_running.items()):
+    for thread, running in _running.copy().items():
         if running == key:
             _interrupting.add(thread)
             # The function may have ended before the thread was added.

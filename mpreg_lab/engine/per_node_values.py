@@ -15,12 +15,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Any, NamedTuple
-from weakref import WeakSet
 
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.record import SetUp
 
 from .definitions import Definition, family_of

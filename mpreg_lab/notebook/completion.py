@@ -573,6 +573,6 @@ class Hints:
     def _known_names(self, line: str) -> KnownNames:
         """The names for the cluster that the line of a magic selects with -c."""
         names, hidden = self._shell.user_ns, self._shell.user_ns_hidden
-        visible = [name for name in names if not name.startswith("_") and name not in hidden]
+        visible = [name for name in names.copy() if not name.startswith("_") and name not in hidden]
         selected = (value for flag, value in pairwise(line.split()) if flag in ("-c", "--cluster"))
         return KnownNames(names, next(selected, None), visible)

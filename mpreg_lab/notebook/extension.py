@@ -142,7 +142,7 @@ class Rebinding:
             sys.stdout.write(f"The cluster {name!r} was stopped: no variable holds it any more.\n")
 
     def _in_variables(self) -> Iterable[Launched]:
-        names = self._shell.user_ns
+        names = self._shell.user_ns.copy()
         return [value for name, value in names.items() if not name.startswith("_") and isinstance(value, Launched)]
 
     def _forget_output(self, shown: object) -> None:
@@ -156,7 +156,7 @@ class Rebinding:
         for number in [number for number, value in outputs.items() if is_it(value)]:
             del outputs[number]
         for known in (names, hidden):
-            for name in [name for name, value in known.items() if name.startswith("_") and is_it(value)]:
+            for name in [name for name, value in known.copy().items() if name.startswith("_") and is_it(value)]:
                 del known[name]
                 if name in ("_", "__", "___"):
                     # The names must exist and equal the values of the hook. Otherwise they are variables of the user.

@@ -7,7 +7,6 @@ import contextlib
 import contextvars
 import shlex
 import threading
-import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from html import escape
@@ -28,6 +27,7 @@ from mpreg_lab.types import StepName
 from mpreg_lab.view.html import run_html, without_math
 from mpreg_lab.view.style import counted, line
 from mpreg_lab.view.values import Rendered, rendered
+from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.growth import sketch
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import levels, validate
@@ -177,7 +177,7 @@ class RunDisplay:
         raise MpregError("the notebook has no name for this run. Keep it in a variable: %%mpreg_workflow -o run")
 
 
-_displayed = weakref.WeakSet[RunDisplay]()
+_displayed = WeakSet[RunDisplay]()
 
 
 def _execution() -> int | None:
@@ -202,7 +202,7 @@ def _variable_of(run: Run) -> tuple[str, dict[str, Any]]:
     """Return the name of the notebook's variable that holds a run, or an empty name, and all variables."""
     shell = get_ipython()
     names: dict[str, Any] = {} if shell is None else shell.user_ns
-    return next((name for name, value in tuple(names.items()) if value is run and name[:1] != "_"), ""), names
+    return next((name for name, value in names.copy().items() if value is run and name[:1] != "_"), ""), names
 
 
 _views: list[Callable[[], object]] = []

@@ -26,6 +26,7 @@ from mpreg_lab.client import blocking
 from mpreg_lab.client.blocking import plain_wait
 from mpreg_lab.client.frontend import Waitable
 from mpreg_lab.loop_thread import LoopThread
+from mpreg_lab.values.libraries import imported
 
 _WAITS = (LoopThread.wait.__code__, blocking.wait.__code__)
 """The functions in which a callback waits for a cluster."""
@@ -45,7 +46,7 @@ def wait(run: Waitable, ended: threading.Event, timeout_s: float | None) -> bool
     Raises:
         KeyboardInterrupt: If the wait was interrupted, or the kernel is shutting down.
     """
-    base = sys.modules.get("ipykernel.kernelbase")
+    base = imported("ipykernel.kernelbase")
     if base is None or not base.Kernel.initialized():
         return plain_wait(ended, timeout_s)
     kernel = base.Kernel.instance()

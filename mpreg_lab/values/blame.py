@@ -180,10 +180,10 @@ def _children(value: Any) -> Iterator[tuple[str, Any]]:
         yield from ((f".{name}", getattr(value, name)) for name in ("func", "args", "keywords"))
     elif isinstance(value, type):
         # Python's own attributes, such as `_abc_impl`, are not pickled.
-        yield from ((f".{name}", item) for name, item in vars(value).items() if name[0] != "_" or callable(item))
+        yield from ((f".{name}", item) for name, item in vars(value).copy().items() if name[0] != "_" or callable(item))
         yield from ((f"'s base class {base.__name__}", base) for base in value.__bases__)
     elif isinstance(getattr(value, "__dict__", None), dict):
-        for name, item in vars(value).items():
+        for name, item in vars(value).copy().items():
             yield f".{name}", item
         if not is_importable(type(value)) and not is_library(module_of(type(value))):
             yield "'s class", type(value)

@@ -14,7 +14,9 @@ from enum import Enum
 from itertools import count
 from types import CodeType, FunctionType, MappingProxyType, SimpleNamespace
 from typing import Any, ClassVar
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakKeyDictionary
+
+from mpreg_lab.weak_set import WeakSet
 
 from .bytecode import mentions
 from .libraries import is_always_code, is_library, unimportable

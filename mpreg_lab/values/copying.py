@@ -43,6 +43,7 @@ from mpreg_lab.workflow.model import Ref
 from .dataframes import copy_frame
 from .handles import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
 from .hashing import digest_of
+from .libraries import imported
 from .mappings import place_of, writable
 from .reducers import library_generators, reducer_of, restore_figure, set_chain
 from .shared_memory import SHARED_BYTES, written
@@ -252,7 +253,7 @@ def _find_copier(kind: type) -> _Copier:
         return _share
     if package == "pathlib" and issubclass(kind, PurePath):
         return _share
-    if (numpy := sys.modules.get("numpy")) is not None and issubclass(kind, (numpy.ndarray, numpy.generic)):
+    if (numpy := imported("numpy")) is not None and issubclass(kind, (numpy.ndarray, numpy.generic)):
         if issubclass(kind, numpy.ndarray):
             _COPIERS[numpy.ndarray] = _copy_array
             return _copy_array

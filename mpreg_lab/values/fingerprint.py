@@ -404,7 +404,7 @@ def _contents(value: Any, kind: type) -> Iterable[Any]:
         return (
             value._name_,
             value._value_,
-            {key: item for key, item in vars(value).items() if key[0] != "_" or key[-1] != "_"},
+            {key: item for key, item in vars(value).copy().items() if key[0] != "_" or key[-1] != "_"},
         )
     if module_of(kind).startswith(_OUTSIDE):
         raise TypeError("its state is in another process")
@@ -434,7 +434,7 @@ def _of_method(method: MethodType) -> Iterable[Any]:
     function, owner = method.__func__, method.__self__
     if type(function) is FunctionType and {*function.__code__.co_freevars} <= {"__class__"}:
         kinds = owner.__mro__ if isinstance(owner, type) else type(owner).__mro__
-        for kind, name, found in [(each, *member) for each in kinds for member in tuple(vars(each).items())]:
+        for kind, name, found in [(each, *member) for each in kinds for member in vars(each).copy().items()]:
             found = found.__func__ if type(found) is classmethod else found
             if type(found) is FunctionType and found.__code__ == function.__code__:
                 return kind, name, owner

@@ -29,6 +29,12 @@ def is_library(module: str | None) -> bool:
     return found is not None and _is_installed(getattr(found, "__spec__", None))
 
 
+def imported(name: str) -> Any:
+    """Return a module of a library without importing it. None also while it is being imported, and lacks attributes."""
+    module = sys.modules.get(name)
+    return None if getattr(getattr(module, "__spec__", None), "_initializing", False) else module
+
+
 def module_of(definition: Any) -> str:
     """Return the name of the module of a function or class. Empty if it has none, as some classes of Cython."""
     module = getattr(definition, "__module__", None)
@@ -74,10 +80,9 @@ def own_modules() -> dict[str, ModuleType]:
 @functools.lru_cache(1)
 def _own_names(*_state: object) -> list[str]:
     """Search all modules. That takes a millisecond, so it is repeated only after an import."""
-    modules = tuple(sys.modules.items())
     return [
         name
-        for name, module in modules
+        for name, module in sys.modules.copy().items()
         if not is_library(name) and isinstance(module, ModuleType) and is_own_module(module)
     ]
 
@@ -94,7 +99,7 @@ def own_variable(value: Any) -> tuple[str, str] | None:
     found = (
         (name, key)
         for name, module in own_modules().items()
-        for key, item in tuple(vars(module).items())
+        for key, item in vars(module).copy().items()
         if item is value
     )
     return next(found, None)

@@ -118,7 +118,7 @@ def _find_reducer(kind: type) -> Reducer | None:
         if kind is not defaultdict and is_changed and not _overrides(kind, native, _PICKLING):
             return partial(_reduce_subclass, native)
     elif is_library(kind.__module__) and kind.__eq__ is object.__eq__ and not _overrides(kind, object, _PICKLING):
-        variables = tuple(getattr(sys.modules.get(kind.__module__), "__dict__", {}).items())
+        variables = getattr(sys.modules.get(kind.__module__), "__dict__", {}).copy().items()
         if markers := [name for name, value in variables if type(value) is kind and is_stateless(value)]:
             return partial(_reduce_marker, markers)
     return None
@@ -264,7 +264,7 @@ def attributes_of(value: Any) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the attributes in the `__dict__` of an object, and those in its slots."""
     slots = {}
     for owner in type(value).__mro__:
-        for name, slot in vars(owner).items() if "__slots__" in vars(owner) else ():
+        for name, slot in vars(owner).copy().items() if "__slots__" in vars(owner) else ():
             if type(slot) is MemberDescriptorType:
                 with suppress(AttributeError):
                     slots[name] = slot.__get__(value)

@@ -9,6 +9,8 @@ from itertools import islice
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
+from .libraries import imported
+
 SCALARS = frozenset((type(None), bool, int, float, complex))
 """Types whose values are too small to count."""
 _FLAT = SCALARS | {str, bytes, bytearray}
@@ -47,7 +49,7 @@ def _size(value: Any, seen: set[int], depth: int) -> int:
     if issubclass(kind, _SHARED):
         return 0
     package = str(kind.__module__).partition(".")[0]
-    if (numpy := sys.modules.get("numpy")) is not None and issubclass(kind, numpy.ndarray):
+    if (numpy := imported("numpy")) is not None and issubclass(kind, numpy.ndarray):
         items = value.flat[:: max(1, value.size // _SAMPLE)].tolist() if value.dtype.kind == "O" else ()
         return int(value.nbytes + _of_items(items, seen, depth) * value.size // max(1, len(items)))
     if package == "pandas" and hasattr(value, "_mgr"):  # `sys.getsizeof` would visit each string.

@@ -69,7 +69,7 @@ def ordered_attributes(kind: type, attributes: Namespace) -> Namespace:
     """Restore the order of class attributes, which cloudpickle sorts, and those that equal an inherited one."""
     return {
         name: attributes.get(name, value)
-        for name, value in vars(kind).items()
+        for name, value in vars(kind).copy().items()
         if name in attributes
         or (not name.startswith("_") and any(vars(base).get(name, base) is value for base in kind.__bases__))
     } | attributes

@@ -218,7 +218,7 @@ class _Replacement:
         elif attributes:
             _attributes(new).update({name: self._attribute(item) for name, item in attributes.items()})
         for owner in type(container).__mro__:
-            for slot in vars(owner).values():
+            for slot in vars(owner).copy().values():
                 if type(slot) is MemberDescriptorType:  # such as the factory of a defaultdict
                     with suppress(AttributeError):  # It has no value, or is read-only.
                         slot.__set__(new, self._attribute(slot.__get__(container)))

@@ -20,6 +20,7 @@ LEVELS = {
     "runtime": 0,
     "system": 0,
     "types": 0,
+    "weak_set": 0,
     "step_context": 0,
     "loop_thread": 0,
     "workflow": 1,

@@ -16,7 +16,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import count, islice
 from typing import Any, Protocol
-from weakref import WeakSet
 
 from msgspec.structs import force_setattr
 
@@ -52,6 +51,7 @@ from mpreg_lab.types import POOL, FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.libraries import unimportable
 from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.values.shared_memory import SHARED_BYTES
+from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.scheduler import lost_in_progress
 

@@ -21,6 +21,7 @@ from mpreg_lab.types import FunctionName
 from mpreg_lab.values.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.parts import Parts, parts_of
 from mpreg_lab.values.payload import CannotTravelError, Payload, is_plain
+from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
@@ -55,7 +56,7 @@ class FunctionRegistry:
         self._packed = SentFunctions({})
         """The functions that were last sent together, because nodes are often restarted together."""
         self._versions = FunctionVersions(by_code=by_code)
-        self.clients = clients = weakref.WeakSet[AsyncClient]()
+        self.clients = clients = WeakSet[AsyncClient]()
         self._is_busy: Callable[[FunctionName], bool] = lambda name: any(client.uses(name) for client in tuple(clients))
         self._shared = SharedState(launcher, self._is_busy, self._versions.outdate) if by_code else None
         self._late = LateVariables()

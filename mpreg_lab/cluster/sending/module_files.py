@@ -41,7 +41,7 @@ class ModuleFiles:
         now_s = runtime.monotonic()
         found = {
             name: _version(loaded)
-            for name, known in tuple(self._modules.items())
+            for name, known in self._modules.copy().items()
             if (loaded := sys.modules.get(name)) and _is_newer(loaded, known, files=now_s > self._next_s)
         }
         if not found and now_s > self._next_s:

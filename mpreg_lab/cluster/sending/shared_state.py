@@ -21,6 +21,7 @@ from mpreg_lab.values.fingerprint import ReadOnce
 from mpreg_lab.values.libraries import is_importable
 from mpreg_lab.values.module_state import Content, Place, content_at, places_in
 from mpreg_lab.values.parts import Parts, State
+from mpreg_lab.weak_set import WeakSet
 
 from .module_files import ModuleFiles, Version
 from .update import Update
@@ -55,7 +56,7 @@ class SharedState:
         self._places: dict[Place, Content] = {}
         self._classes = weakref.WeakKeyDictionary[type, State | None]()
         """The classes of the notebook as nodes have them. None: they may have any version."""
-        self._module_classes = weakref.WeakSet[type]()
+        self._module_classes = WeakSet[type]()
         self._users: dict[Place | int, set[FunctionName]] = {}
         self._current: set[State] = set()
         """States of parts that need no update."""
@@ -117,7 +118,7 @@ class SharedState:
     async def prepare(self, handle: Handle) -> None:
         """Give a new node the modules that the others have."""
         places, read = {}, ReadOnce()
-        for place, known in tuple(self._places.items()):
+        for place, known in self._places.copy().items():
             with suppress(AttributeError, KeyError, ImportError):  # It was deleted.
                 places[place] = content_at(place, read) if place.module in sys.modules else _UNKNOWN
                 if places[place] != known:  # The nodes now differ from each other.

@@ -47,7 +47,7 @@ def settings_in(parts: Parts) -> list[type]:
 def _has_no_methods(kind: type) -> bool:
     return all(
         owner.__module__ == "__main__"
-        and not any(isinstance(value, _OF_METHODS) for value in vars(owner).values())
+        and not any(isinstance(value, _OF_METHODS) for value in vars(owner).copy().values())
         and not any(place_of(item)[1].startswith(f"{owner.__qualname__}.") for item in _data_of(owner).values())
         for owner in kind.__mro__[:-1]
     )
@@ -56,7 +56,7 @@ def _has_no_methods(kind: type) -> bool:
 def _data_of(kind: type) -> dict[str, Any]:
     """Return the attributes of a class and its base classes, except those that Python defines."""
     owners = reversed(kind.__mro__[:-1])
-    return {name: value for owner in owners for name, value in vars(owner).items() if not name.startswith("__")}
+    return {name: value for owner in owners for name, value in vars(owner).copy().items() if not name.startswith("__")}
 
 
 def with_current_variables(
@@ -104,7 +104,7 @@ def with_current_variables(
         )
         functools.update_wrapper(new, value)
         new.__dict__.clear()
-        new.__dict__.update({name: copy(item) for name, item in value.__dict__.items()})
+        new.__dict__.update({name: copy(item) for name, item in value.__dict__.copy().items()})
         new.__defaults__ = value.__defaults__ and tuple(map(copy, value.__defaults__))
         new.__kwdefaults__ = value.__kwdefaults__ and {name: copy(item) for name, item in value.__kwdefaults__.items()}
         for cell, new_cell in zip(closure, new_closure, strict=True):

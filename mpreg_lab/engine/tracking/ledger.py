@@ -306,7 +306,7 @@ class Ledger:
         """Decide for each named file whether it is an input or an output."""
         known = {self._absolute(name) for name, aspect in [*self._inputs] if aspect == "content"}
         known.update(map(self._absolute, self._outputs))
-        for name, before in [*self._named.items()]:
+        for name, before in self._named.copy().items():
             if self._absolute(name) in known:
                 continue
             is_used = self._is_opaque or name in self._certain
@@ -328,7 +328,7 @@ class Ledger:
 
     def _output_states(self) -> list[FileState]:
         found: dict[str, FileState] = {}
-        for name, what in [*self._outputs.items()]:
+        for name, what in self._outputs.copy().items():
             kind = kind_of(status_of(self._place(name)))
             if kind == FOLDER and what == "tree":
                 now = self._stamps_of(os.path.join(name, each) for each in files_below(self._place(name)))

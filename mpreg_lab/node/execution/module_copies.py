@@ -296,7 +296,7 @@ def _functions_in(variables: dict[str, Any]) -> list[FunctionType]:
     """Return the functions and methods that a module defines."""
     values = [*variables.values()]
     own = [kind for kind in values if isinstance(kind, type) and kind.__module__ == variables["__name__"]]
-    values += [member for kind in own for member in vars(kind).values()]
+    values += [member for kind in own for member in vars(kind).copy().values()]
     values += [value.fget for value in values if type(value) is property]
     values += [value.__func__ for value in values if type(value) in (staticmethod, classmethod)]
     for value in values:
