@@ -507,9 +507,9 @@ class AsyncClient:
         values: dict[int, Payload | RemoteResult] = {}
         local = LocalRun(NO_STEPS, run.record, values) if peer.connection.carries_objects else None
         run.copies_results, run.lazy, run.can_define = not self._share_values, True, self._functions is not None
-        if self.runs.stored is not None and run._is_listed:
+        if self.runs.stored is not None and run.is_listed:
             run.produced = values
-        contexts[run.id] = run._contexts
+        contexts[run.id] = run.queue.contexts
         run.at_end(partial(contexts.pop, run.id, None))
         workflow = Workflow((), name=run.record.name)
         submit = Submit(run.id, workflow, (), (), timeout_s=run.timeout, keep=True, local=local, open=True)

@@ -26,7 +26,8 @@ from mpreg_lab.workflow.plan import SENT_FUNCTION, Plan, function_name
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepState, StepStatus, in_doubt
 
 from .kept_arguments import COPY_BYTES, release_arguments
-from .rows import Row, RowOwner, RowRun
+from .row_queue import Row, RowQueue
+from .rows import RowOwner, RowRun
 from .run import Run
 
 MOST_CALLS = 10_000
@@ -36,13 +37,25 @@ _TINY_BYTES = 256
 _TIMES = ("ready_s", "sent_s", "started_s", "ended_s", "known_s")
 
 
+class _QueueOfCalls(RowQueue):
+    def _added_row(self) -> None:
+        """Leave the numbering to the thread that sends the rows, which handles many at once."""
+
+    def _keep_steps(self, rows: Sequence[Row]) -> None:
+        """Leave the arguments to the rows. See `release_arguments`."""
+        for row in rows if self.sends_bytes else ():  # An entry node in this process has the same object.
+            if row.arguments is not None and row.arguments.packed_bytes >= COPY_BYTES:
+                row.arguments = None
+
+
 class CallsRun(RowRun):
     """The calls that a client submits outside of open runs. It ends when it is full, or when it has become idle.
 
     Each row holds its own result. The nodes release it when nothing refers to the row any more.
     """
 
-    _is_listed = False
+    _queue_type = _QueueOfCalls
+    is_listed = False
 
     def __init__(self, owner: RowOwner, release_with: Callable[[Row], object]) -> None:
         super().__init__(owner, "calls")
@@ -54,28 +67,19 @@ class CallsRun(RowRun):
     @property
     def has_room(self) -> bool:
         """Whether more calls should be added."""
-        return self._record.can_grow and len(self._names) < MOST_CALLS
+        return self._record.can_grow and len(self.queue.keys) < MOST_CALLS
 
     def cancel(self) -> None:
         """Do nothing. The calls are unrelated, and the step that has submitted the first one may be cancelled."""
 
-    def _added_row(self, row: Row) -> None:
-        """Leave the numbering to the thread that sends the rows, which handles many at once."""
-
-    def _keep_steps(self, rows: Sequence[Row]) -> None:
-        """Leave the arguments to the rows. See `release_arguments`."""
-        for row in rows if self._sends_settings else ():  # An entry node in this process has the same object.
-            if row.arguments is not None and row.arguments.packed_bytes >= COPY_BYTES:
-                row.arguments = None
-
-    def _tick(self) -> None:
-        count, self._count_at_tick = self._count_at_tick, len(self._names)
-        if count == self._count_at_tick and not self._unfinished and not self._new:
+    def tick(self) -> None:
+        count, self._count_at_tick = self._count_at_tick, len(self.queue.keys)
+        if count == self._count_at_tick and self.queue.is_idle:
             self.close()
 
-    def _give_up_if_idle(self) -> bool:
-        with self._growing:
-            if self._unfinished or self._new:
+    def give_up_if_idle(self) -> bool:
+        with self.queue.lock:
+            if not self.queue.is_idle:
                 return False
             self._record.can_grow = False
             return True
@@ -86,14 +90,14 @@ class CallsRun(RowRun):
         row.payload = row.payload or payload
         if row.ended:
             return
-        release_arguments(row, were_pickled=self._sends_settings)
+        release_arguments(row, were_pickled=self.queue.sends_bytes)
         if payload is None or not _is_tiny(payload):
             self._release_with(row)
 
-    def _holds_result(self, row: Row) -> bool:
+    def holds_result(self, row: Row) -> bool:
         return row.payload is not None
 
-    def _result_of(self, row: Row) -> Any:
+    def result_of(self, row: Row) -> Any:
         payload = row.payload or self._fetch(row.name)
         if type(payload) is not _Taken:
             value = payload.copy() if self.copies_results else payload.value()
@@ -104,12 +108,12 @@ class CallsRun(RowRun):
         return row.payload.value()
 
     def _end_step(self, key: int) -> None:
-        if (row := self._rows.get(key)) is not None and not self._record.table.status[key].succeeded:
+        if (row := self.queue.rows.get(key)) is not None and not self._record.table.status[key].succeeded:
             self._labels[key], row.arguments = row.step.name, None
         super()._end_step(key)
 
-    def _error_of(self, key: int) -> Exception | None:
-        error = super()._error_of(key)
+    def error_of(self, key: int) -> Exception | None:
+        error = super().error_of(key)
         if error is None or error is not self._refused or not isinstance(error, MpregError):
             return error
         # Each call gets an exception of its own, which does not name the others.
@@ -232,7 +236,7 @@ class RunOfRows(Run):
             replace(each, **{n: s - began_s for n in _TIMES if (s := getattr(each, n, None)) is not None})
             for each in state.earlier
         )
-        if state.because is not None and (key := self._whole._names[state.because]) in self._positions:
+        if state.because is not None and (key := self._whole.queue.keys[state.because]) in self._positions:
             state.because = self._record.table.names[self._positions[key]]
         return state
 
@@ -251,7 +255,7 @@ class RunOfRows(Run):
             if not status.ended:  # An input that this run no longer waits for.
                 record.table.status[position] = StepStatus.CANCELLED
         stopped = [key for key in self._own_keys if whole.record.table.status[key] is StepStatus.CANCELLED]
-        self._refused = self._refused or next(filter(None, map(whole._error_of, stopped)), None)
+        self._refused = self._refused or next(filter(None, map(whole.error_of, stopped)), None)
         if stopped and self._refused is None:
             self._refused = RunCancelledError("the run was cancelled", run=self)
         if isinstance(self._refused, RunCancelledError | RunTimeoutError):
@@ -268,7 +272,8 @@ class RunOfRows(Run):
         if not self.done:
             steps = ", ".join(in_doubt(self.record)[:8]) or "no step"
             error = RunTimeoutError(f"the run took longer than {self.timeout:g} s. In progress: {steps}", run=self)
-            self._refused = self._whole._refusals[self._own_keys[0]] = error
+            self._refused = error
+            self._whole.refuse_rows(self._own_keys[0], error)
             self.cancel()
 
     @property
@@ -286,18 +291,18 @@ class RunOfRows(Run):
         failed = (
             (name, self._keys[position]) for position, name in enumerate(table.names) if position in table.failure
         )
-        return {name: error for name, key in failed if (error := self._whole._error_of(key)) is not None}
+        return {name: error for name, key in failed if (error := self._whole.error_of(key)) is not None}
 
     def _as_it_came(self, error: Exception) -> Exception:
         self.raised = True
-        self._whole._received(self._refused, *self._errors.values())
-        return error.with_traceback(self._whole._frames.get(id(error)))
+        self._whole.received(self._refused, *self._errors.values())
+        return error.with_traceback(self._whole.traceback_of(error))
 
     def _result(self, name: StepName) -> Any:
         self._check_result(name)
         if self._row is not None and self._keys[self._plan.keys[name]] == self._row.key:
-            return self._whole._result_of(self._row)
-        return self._whole._result(self._name_on_nodes(name))
+            return self._whole.result_of(self._row)
+        return self._whole.value_of(self._name_on_nodes(name))
 
     def single_result(self) -> Any:
         return self._result(self.workflow.steps[0].name)
@@ -310,23 +315,23 @@ class _OwnerOfRows:
         self._whole, self._keys, self._names = whole, keys, names
 
     def cancel(self, run: RunId) -> None:
-        self._whole._drop(self._keys)
+        self._whole.queue.drop(self._keys)
 
     def fetch(self, run: RunId, step: StepName) -> Future[Payload]:
-        return self._whole._owner.fetch(run, self._names[step])
+        return self._whole.owner.fetch(run, self._names[step])
 
     def function(self, name: FunctionName) -> Callable[..., Any] | None:
-        return self._whole._owner.function(name)
+        return self._whole.owner.function(name)
 
     def rerun(self, plan: Plan, timeout: float | None) -> Future[Run]:
-        return self._whole._owner.rerun(plan, timeout)
+        return self._whole.owner.rerun(plan, timeout)
 
     def has_run(self, run: Run) -> bool:
-        return self._whole._owner.has_run(run)
+        return self._whole.owner.has_run(run)
 
     def call_soon(self, function: Callable[[], object]) -> None:
-        self._whole._owner.call_soon(function)
+        self._whole.owner.call_soon(function)
 
     @property
     def here(self) -> bool:
-        return self._whole._owner.here
+        return self._whole.owner.here

@@ -26,7 +26,8 @@ from mpreg_lab.workflow.plan import EARLIER_RESULT, validate
 from .blocking import hide_internal_frames, wait
 from .call_runs import RunOfRows, without_arguments
 from .kept_arguments import step_with_arguments
-from .rows import Row, RowRun, when_ended
+from .row_queue import Row, when_ended
+from .rows import RowRun
 from .run import Run
 
 CALLBACK_THREAD = "mpreg-callback"
@@ -42,13 +43,13 @@ class CallFuture(Future[Any]):
         thread: The id of the thread that submitted the call.
     """
 
-    _row: Row | None = None
+    row: Row | None = None
     """None: the call could not be submitted."""
     _run: Run | None = None
     _done: runtime.Event | None = None
-    _output: list[str] | None = None
+    output: list[str] | None = None
     """What the call has printed, until it is printed here."""
-    _cluster: object = None
+    cluster: object = None
     """The cluster, while only it has the result."""
     _fetch_error: Exception | None = None
     """Why the result could not be fetched before the cluster ended."""
@@ -75,9 +76,9 @@ class CallFuture(Future[Any]):
         """
         if self._state != "FINISHED":  # The methods of the base class take a lock each.
             self._wait(timeout)
-        row = self._row
-        if self._output:
-            print_output(self._output)
+        row = self.row
+        if self.output:
+            print_output(self.output)
         if (error := self._exception) is not None:
             self._note_error()
             raise _with_exit(error) if type(error) is RemoteError and error.type_name == "SystemExit" else error
@@ -85,7 +86,7 @@ class CallFuture(Future[Any]):
         if row is not None:
             if self._fetch_error is not None:
                 raise self._fetch_error
-            value, self._cluster = _run_of(row)._result_of(row), None
+            value, self.cluster = _run_of(row).result_of(row), None
         return value
 
     @hide_internal_frames
@@ -111,13 +112,13 @@ class CallFuture(Future[Any]):
         with self._condition:
             if self._state == "CANCELLED":  # Otherwise, another thread was faster.
                 self.set_running_or_notify_cancel()
-        if (row := self._row) is not None and not row.ended:
-            _run_of(row)._drop([row])
+        if (row := self.row) is not None and not row.ended:
+            _run_of(row).queue.drop([row])
         return True
 
     def running(self) -> bool:
         """Whether the call was sent to a node and has not ended."""
-        row = self._row
+        row = self.row
         if row is None or self.done():
             return False
         table = row.run.record.table
@@ -130,11 +131,11 @@ class CallFuture(Future[Any]):
     @property
     def run(self) -> Run | None:
         """The run of the call, with its node, times and output. None while the call waits for the results of others."""
-        row = self._row
+        row = self.row
         if self._run is not None or row is None:
             return self._run
         whole = _run_of(row)
-        whole._number()
+        whole.queue.number()
         if row.key < 0:
             return None
         table = whole.record.table
@@ -190,7 +191,7 @@ class CallFuture(Future[Any]):
                 self.on_end(run.cancel)
                 self.set_result(run.wait()[run.workflow.steps[0].name])
             except Exception as error:  # noqa: BLE001  # the future raises it
-                self._end(error)
+                self.end(error)
 
         runtime.Thread(target=follow, name="mpreg-starts", daemon=True).start()
 
@@ -201,41 +202,41 @@ class CallFuture(Future[Any]):
 
     # --- for the client ---
 
-    def _follow(self, row: Row) -> None:
+    def follow(self, row: Row) -> None:
         """End when a row ends. Must be called before the row is added."""
-        self._row = row
+        self.row = row
         row.on_end.append(self._row_ended)
 
-    def _withdraw(self) -> None:
+    def withdraw(self) -> None:
         """Cancel the call, unless it has started."""
-        if self._row is not None:
-            _run_of(self._row)._drop([self._row], unless_started=True)
+        if self.row is not None:
+            _run_of(self.row).queue.drop([self.row], unless_started=True)
 
     @property
-    def _is_unfetched(self) -> bool:
+    def is_unfetched(self) -> bool:
         """Whether the call, which has ended, has a result that is only on a node."""
-        row = self._row
-        return row is not None and not _run_of(row)._holds_result(row) and not self.cancelled() and self.error is None
+        row = self.row
+        return row is not None and not _run_of(row).holds_result(row) and not self.cancelled() and self.error is None
 
     def _fetch(self) -> None:
         """Bring the result into this process, because the cluster is about to end."""
         try:
-            if self._row is not None:
-                _run_of(self._row)._fetch_result(self._row)
+            if self.row is not None:
+                _run_of(self.row).fetch_result(self.row)
         except Exception as error:  # noqa: BLE001  # `result` raises it
             self._fetch_error = error.with_traceback(None)
 
     def _row_ended(self, row: Row) -> None:
         run = _run_of(row)
-        if printed := run._record.table.printed.get(row.key):
-            self._output = [printed]
-        if run._was_cancelled(row.key):
+        if printed := run.table.printed.get(row.key):
+            self.output = [printed]
+        if run.was_cancelled(row.key):
             self.cancel()
         else:
-            self._end(None if run._replacement(row.key) else run._error_of(row.key))
+            self.end(None if run.replaces(row.key) else run.error_of(row.key))
 
     @uninterrupted  # Otherwise, it could count as done without notifying those that wait for it.
-    def _end(self, error: Exception | None) -> None:
+    def end(self, error: Exception | None) -> None:
         try:
             self.set_result(None) if error is None else self.set_exception(error)
         except InvalidStateError:
@@ -258,6 +259,13 @@ class CallFuture(Future[Any]):
             self._callbacks_done = self._callbacks_done or runtime.Event()
             return self._callbacks_done
 
+    def after_callbacks(self, function: Callable[[], object]) -> bool:
+        """Call a function when the done callbacks have returned. Return False instead if the ended call has none."""
+        if self._called_back() is None:
+            return False
+        self._after_callbacks = function
+        return True
+
     def _wait(self, timeout: float | None) -> None:
         if self.done():
             return
@@ -272,8 +280,8 @@ class CallFuture(Future[Any]):
     def _note_error(self) -> None:
         if (error := self.error) is not None:
             self.error_seen = True
-            if self._row is not None:
-                _run_of(self._row)._received(error)
+            if self.row is not None:
+                _run_of(self.row).received(error)
 
     def _invoke_callbacks(self) -> None:
         """Called by the base class when the future has ended, once."""

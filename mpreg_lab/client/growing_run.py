@@ -21,7 +21,7 @@ from mpreg_lab.workflow.record import RunStatus
 from .futures import CallFuture
 from .open_run import OpenRun
 from .run import Run
-from .submitter import Submitter
+from .submitter import Submitting
 
 Earlier = Mapping[StepName, tuple[Run, StepName]]
 """Steps whose results are reused: the earlier run, and the name of the step there."""
@@ -46,7 +46,7 @@ class GrowingRun(OpenRun):
 
     def __init__(
         self,
-        client: Submitter,
+        client: Submitting,
         workflow: GrowingWorkflow,
         timeout: float | None,
         earlier: Earlier | None = None,
@@ -68,10 +68,10 @@ class GrowingRun(OpenRun):
         try:
             self._add_known_steps()
             if earlier is not None:
-                client._call(client._aio.check_accepted(self), "rerun()")
+                self._submitter.call(self._submitter.aio.check_accepted(self), "rerun()")
             if self._refusals and earlier is not None:
                 raise next(iter(self._refusals.values()))
-            self._request()
+            self.queue.flush()
         except BaseException:
             self.cancel()
             self.close()
@@ -80,8 +80,8 @@ class GrowingRun(OpenRun):
 
     def cancel(self) -> None:
         """Cancel all steps that have not ended, and start no others."""
-        with self._growing:
-            self._cancelled = self._cancelled or not self.done
+        with self.queue.lock:
+            self.queue.cancelled = self.queue.cancelled or not self.done
             self.close()
         super().cancel()
 
@@ -110,9 +110,9 @@ class GrowingRun(OpenRun):
                 self._changes.clear()
                 if self._record.can_grow:
                     self._add_known_steps()
-                    self._request()
+                    self.queue.flush()
         except Exception as error:  # noqa: BLE001  # `wait` raises it
-            if not self._cancelled and self._record.status is RunStatus.RUNNING:
+            if not self.queue.cancelled and self._record.status is RunStatus.RUNNING:
                 self._refuse(len(self._record.table), error)
         finally:
             for length in self._lengths.values():
@@ -130,12 +130,12 @@ class GrowingRun(OpenRun):
                 self._add(steps)
             # Some steps of a fan-out can be added later than others, and an empty one has no steps.
             known, added = {group.name for group in self._record.groups}, set(self._record.table.names)
-            self._add_groups([g for g in self._growth.groups if g.name not in known and added.issuperset(g.steps)])
+            self.queue.add_groups([g for g in self._growth.groups if g.name not in known and added.issuperset(g.steps)])
             if not steps:
                 break
         if self._whole.keep == "returned":
-            kept = {*self._growth.needed, *self._growth.returned(self._steps), *self._not_kept}
-            self._keep_no_results([key for key, step in enumerate(self._steps) if step.name not in kept])
+            kept = {*self._growth.needed, *self._growth.returned(self.queue.steps), *self.queue.not_kept}
+            self.queue.keep_no_results([key for key, step in enumerate(self.queue.steps) if step.name not in kept])
 
     def _add(self, steps: list[Step]) -> None:
         here = {step.name for step in steps}
@@ -150,22 +150,22 @@ class GrowingRun(OpenRun):
         plan = replace(plan, earlier={**plan.earlier, **earlier}, fresh=fresh)
         # A list must have a value, so that its length is known. Other reused results are computed if a step needs them.
         lists = [plan.keys[name] for name in here & self._growth.lists]
-        self._client._add_plan(self, plan, self._context, "run()", needed=lists, keeps_names=True)
+        self._submitter.add_plan(self, plan, self._context, "run()", needed=lists, keeps_names=True)
 
     def _describe(self, fan_out: FanOut) -> Items | None:
         """Return the length and the parameters of a list, or None if they are not known yet."""
-        key = self._names.get(fan_out.items, -1)
+        key = self.queue.keys.get(fan_out.items, -1)
         if key < 0:
             return None
-        if not self._has_ended(key):
+        if not self.queue.has_ended(key):
             changes = self._changes  # The listener must not refer to `self`, as results would stay until a collection.
-            self._listen(key, lambda _: changes.set())
+            self.queue.listen(key, lambda _: changes.set())
             return None
         if not self._record.table.status[key].succeeded:
             return NO_ITEMS
         if (length := self._lengths.get(fan_out.items)) is None:
             arguments = Ref(fan_out.items, run=self), fan_out.variables
-            length = self._lengths[fan_out.items] = self._client._submit_call(described_items, arguments, {})
+            length = self._lengths[fan_out.items] = self._submitter.submit_call(described_items, arguments, {})
             length.on_end(self._changes.set)
         if not length.done():
             return None
@@ -176,7 +176,7 @@ class GrowingRun(OpenRun):
 
 
 def start_growing(
-    client: Submitter,
+    client: Submitting,
     workflow: GrowingWorkflow,
     timeout: float | None,
     earlier: Earlier | None = None,
@@ -193,7 +193,7 @@ def start_growing(
     def start() -> None:
         try:
             run = GrowingRun(client, workflow, timeout, earlier, context, fresh)
-            client._aio.runs.add(run)
+            client.submitter.aio.runs.add(run)
             started.set_result(run)
         except Exception as error:  # noqa: BLE001  # raised where the result is requested
             started.set_exception(error)

@@ -15,7 +15,7 @@ from mpreg_lab.values.payload import Payload
 from mpreg_lab.values.sizes import SCALARS, estimated_bytes
 from mpreg_lab.workflow.model import Ref, Step
 
-from .rows import Row
+from .row_queue import Row
 from .weak import Watched, Weak, release_unused, weak_reference
 
 COPY_BYTES = 16 << 10

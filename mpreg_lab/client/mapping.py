@@ -53,8 +53,8 @@ class MapRun(RowRun):
 
     def cancel(self) -> None:
         """Cancel the calls that have not ended, and make no others."""
-        with self._growing:
-            self._cancelled = self._cancelled or not self.done
+        with self.queue.lock:
+            self.queue.cancelled = self.queue.cancelled or not self.done
             self.close()
         super().cancel()
 
@@ -100,7 +100,7 @@ class Mapping:
         _check_size("chunksize", chunksize)
         if buffersize is not None:
             _check_size("buffersize", buffersize)
-        self.owner = RunOwner(client._aio)
+        self.owner = RunOwner(client.aio)
         self._client, self._function, self._context = client, function, CallerContext()
         self._until_s = None if timeout is None else runtime.monotonic() + timeout
         self._name = function if isinstance(function, str) else name_of(function)
@@ -124,7 +124,7 @@ class Mapping:
         self._failures = 0
         sized = [items for items in iterables if isinstance(items, Sized)] if self._max_failures else []
         self._size = min(map(len, sized), default=None)
-        self._open_run = client._open_run()
+        self._open_run = client.open_run()
         self._run: RowRun | None = None
         self._group = StepName(self._name)
         self._rows: deque[tuple[RowRun, range]] = deque()
@@ -164,11 +164,11 @@ class Mapping:
             while self._rows:
                 run, keys = self._rows[0]
                 for key in keys:
-                    if not run._has_ended(key):
+                    if not run.queue.has_ended(key):
                         self._wait(run, key)
                     if self._unread is not None:
                         self._read_next()
-                    if not run._record.table.status[key].succeeded:
+                    if not run.table.status[key].succeeded:
                         yield from self._instead(run, key)
                     elif self._chunksize == 1:
                         yield self._take(run, key)
@@ -200,7 +200,7 @@ class Mapping:
             if isinstance(run, MapRun):
                 run.cancel()
             else:
-                run._drop(keys)
+                run.queue.drop(keys)
         self.close()
 
     def cancel_and_wait(self) -> None:
@@ -228,7 +228,7 @@ class Mapping:
 
     def _read_next(self) -> None:
         try:
-            self._client._check_accepts_calls()
+            self._client.check_accepts_calls()
             self._read(self._chunksize)
         except Exception as error:  # noqa: BLE001  # raised after the results of the calls that have begun
             self._error = error
@@ -237,7 +237,7 @@ class Mapping:
     def _add(self, calls: Calls) -> None:
         futures = futures_in(list(chain.from_iterable(calls)))
         waits = not all(future.done() for future in futures)
-        function = self._client._offered(self._function, waits=waits)
+        function = self._client.offered(self._function, waits=waits)
         called, first = (function, ()) if isinstance(function, str) else (SENT_FUNCTION, (function,))
         size, kwargs = self._chunksize, {} if self._chunksize == 1 else {CHUNK: len(calls[0])}
         if size > 1 and self._returns_exceptions:
@@ -246,7 +246,7 @@ class Mapping:
             calls = [tuple(chain.from_iterable(calls[i : i + size])) for i in range(0, len(calls), size)]
         while True:
             run = self._next_run()
-            name, options = self._group, self._client._with_cache(self._options)
+            name, options = self._group, self._client.with_cache(self._options)
             steps = [
                 Step(f"{name}[{i}]", called, (*first, *args), kwargs, **options)
                 for i, args in enumerate(calls, self._count)
@@ -256,34 +256,33 @@ class Mapping:
             names = [step.name for step in steps]
             is_whole = self._buffered is None and not self._count
             plan = validate(Workflow(steps, None, [Group(name, names)] if is_whole else ()))
-            if (placed := self._client._add_plan(run, plan, self._context, "map()")) is not None:
+            if (placed := self._client.add_plan(run, plan, self._context, "map()")) is not None:
                 break
-            if run._cancelled or run._refused is not None:
-                raise run._refused or CancelledError()
+            if run.queue.cancelled or run.refusal is not None:
+                raise run.refusal or CancelledError()
             self._run = self._open_run = None
         self._rows.append((run, placed.own))
         self._count += len(steps)
         if not is_whole:
-            with run._growing:
-                run._add_members(name, {run._record.table.names[key]: {} for key in placed.own})
-        run._request()
+            run.queue.add_members(name, {run.table.names[key]: {} for key in placed.own})
+        run.queue.flush()
 
     def _next_run(self) -> RowRun:
         """Return the run for further calls. An endless map begins new ones, so that the tables stay small."""
         run = self._run
-        if run is not None and (not isinstance(run, MapRun) or len(run._record.table) < MOST_CALLS):
+        if run is not None and (not isinstance(run, MapRun) or len(run.table) < MOST_CALLS):
             return run
         if run is not None:
             run.close()
         if self._open_run is not None:
             self._run = self._open_run
             if self._buffered is not None:
-                self._group = self._run._unique(self._name)
+                self._group = self._run.queue.unique(self._name)
             return self._run
         self._run = run = MapRun(self.owner, self._name)
-        self._client._aio.runs.add(run)
+        self._client.aio.runs.add(run)
         self._client.calls.add(run)
-        self._client._keep_cluster_for(run)
+        self._client.keep_cluster_for(run)
         run.at_end(partial(self._client.calls.discard, run))
         return run
 
@@ -292,7 +291,7 @@ class Mapping:
     @hide_internal_frames
     def _wait(self, run: RowRun, key: int) -> None:
         step = _AwaitedStep(self.cancel)
-        run._listen(key, step.end)
+        run.queue.listen(key, step.end)
         left_s = None if self._until_s is None else max(0.0, self._until_s - runtime.monotonic())
         if not wait(step, step.ended, left_s):
             self.cancel_and_wait()
@@ -300,19 +299,19 @@ class Mapping:
 
     def _instead(self, run: RowRun, key: int) -> list[Any]:
         """Return what is yielded for a step without a result, or raise its exception."""
-        table, step = run._record.table, run._steps[key]
+        table, step = run.table, run.queue.steps[key]
         if key in table.printed:
             terminal.write(warn_again(table.printed[key]))
-        error, fallback = run._error_of(key), table.fallback.get(key)
+        error, fallback = run.error_of(key), table.fallback.get(key)
         if error is None:
             error = CancelledError(f"step {table.names[key]!r} was cancelled, or a call whose result it needs")
-        run._received(error)
+        run.received(error)
         if fallback is not None and table.status[key] is StepStatus.FAILED:
             self._failures += 1
             if are_too_many(self._failures, self._size or max(self._count, FEWEST_FOR_SHARE), self._max_failures):
                 add_note(error, f"more calls have failed than max_failures={self._max_failures:g} allows")
                 self.cancel_and_wait()
-                raise run._as_it_came(error)
+                raise run.with_own_traceback(error)
         if self._returns_exceptions and (
             fallback is not None or (table.status[key] is StepStatus.SKIPPED and step.max_failures is None)
         ):
@@ -323,21 +322,21 @@ class Mapping:
         if table.status[key] is StepStatus.FAILED and step.on_error == RAISE:
             add_note(error, _GO_ON)
         self.cancel_and_wait()
-        raise run._as_it_came(error)
+        raise run.with_own_traceback(error)
 
     def _take(self, run: RowRun, key: int) -> Any:
         """Return a result, and release it if it is large. With a store, it may still have to be saved."""
-        table = run._record.table
+        table = run.table
         name = table.names[key]
         if key in table.printed:
             terminal.write(warn_again(table.printed[key]))
-        value = run._result(name)
-        if self._buffered is not None and isinstance(run, MapRun) and not is_small(run._steps[key].args):
-            run._steps[key] = without_arguments(run._steps[key])
-        if self._client._aio.runs.stored is not None or is_small(value):
-            return run._noted(name, value)
-        run._discard(name)
-        self.owner.call_soon(partial(self._client._aio._session.forget, run.id, name))
+        value = run.value_of(name)
+        if self._buffered is not None and isinstance(run, MapRun) and not is_small(run.queue.steps[key].args):
+            run.queue.steps[key] = without_arguments(run.queue.steps[key])
+        if self._client.aio.runs.stored is not None or is_small(value):
+            return run.keep_value(name, value)
+        run.discard_value(name)
+        self._client.forget(run, name)
         return value
 
 

@@ -18,17 +18,18 @@ from .aio import RunOwner
 from .blocking import hide_internal_frames
 from .frontend import frontend
 from .futures import CallFuture
-from .rows import Row, RowRun
+from .row_queue import Row
+from .rows import RowRun
 from .run import Run
-from .submitter import Submitter, collecting
+from .submitter import Submitting, collecting
 
 _group: ContextVar[tuple[StepName, Mapping[str, ParameterValue]] | None] = ContextVar("mpreg_group", default=None)
 """The fan-out to which calls are added, and what views show as their arguments."""
 
 
-def open_run_of(client: Submitter) -> OpenRun | None:
+def open_run_of(client: Submitting) -> OpenRun | None:
     """Return the open run whose `with` block submits a call or workflow now, if it belongs to this client."""
-    run = client._open_run()
+    run = client.submitter.open_run()
     return run if isinstance(run, OpenRun) else None
 
 
@@ -44,17 +45,17 @@ class OpenRun(RowRun):
         timeout: See Run.
     """
 
-    def __init__(self, client: Submitter, name: str, *, timeout: float | None = None) -> None:
-        self._client = client
+    def __init__(self, client: Submitting, name: str, *, timeout: float | None = None) -> None:
+        self._client, self._submitter = client, client.submitter
         self._token: Token[Any] | None = None
         self._show_end: Any = lambda: None
         self._counts: Counter[StepName] = Counter()
         self._joining: dict[StepName, tuple[StepName, Mapping[str, ParameterValue]]] = {}
         """The fan-outs and arguments of calls that have a name, but no row yet."""
-        super().__init__(RunOwner(client._aio), name, timeout=timeout)
+        super().__init__(RunOwner(client.submitter.aio), name, timeout=timeout)
 
     def __enter__(self) -> Self:
-        self._token = collecting.set((weakref.ref(self._client), weakref.ref(self)))
+        self._token = collecting.set((weakref.ref(self._submitter), weakref.ref(self)))
         self._show_end = frontend().show_live(self)
         return self
 
@@ -79,7 +80,7 @@ class OpenRun(RowRun):
             group: The fan-out to which the calls belong. See `new_group`.
             arguments: The arguments of the calls. Views show the ones that differ within the fan-out.
         """
-        token = collecting.set((weakref.ref(self._client), weakref.ref(self)))
+        token = collecting.set((weakref.ref(self._submitter), weakref.ref(self)))
         group_token = _group.set(None if group is None else (group, arguments))
         try:
             yield
@@ -89,7 +90,7 @@ class OpenRun(RowRun):
 
     def new_group(self, name: str) -> StepName:
         """Add a fan-out without steps, and return its name."""
-        return self._unique(name)
+        return self.queue.unique(name)
 
     def join(self, timeout: float | None = None) -> bool:
         """Same as `wait`, but raise no exception of the run. Return whether the run has ended."""
@@ -101,23 +102,25 @@ class OpenRun(RowRun):
         self._check_outside()
         return await super().join_async(timeout)
 
-    def _name_of_call(self, function: str) -> StepName:
+    def name_of_call(self, function: str) -> StepName:
         if (joining := _group.get()) is None:
-            return self._unique(function)
-        with self._growing:
-            name = self._unique(f"{joining[0]}[{self._counts[joining[0]]}]")
+            return self.queue.unique(function)
+        with self.queue.lock:
+            name = self.queue.unique(f"{joining[0]}[{self._counts[joining[0]]}]")
             self._counts[joining[0]] += 1
             self._joining[name] = joining
             return name
 
-    def _added_row(self, row: Row) -> None:
-        super()._added_row(row)
-        if (joining := self._joining.pop(row.name, None)) is not None:
-            self._add_members(joining[0], {row.name: joining[1]})
+    def add_row(self, row: Row) -> bool:
+        with self.queue.lock:
+            is_added = super().add_row(row)
+            if (joining := self._joining.pop(row.name, None)) is not None and is_added:
+                self.queue.add_members(joining[0], {row.name: joining[1]})
+            return is_added
 
     def _new_errors(self) -> list[Exception]:
         """Return the exceptions that the block has not received from futures or runs."""
-        cause = None if self._cancelled and isinstance(self._refused, RunCancelledError) else self._refused
+        cause = None if self.queue.cancelled and isinstance(self._refused, RunCancelledError) else self._refused
         errors = (*self._untolerated().values(), *self._refusals.values(), cause)
         return list(
             {id(error): error for error in errors if error is not None and id(error) not in self._seen}.values()
@@ -137,7 +140,7 @@ class OpenRun(RowRun):
     def add_call(self, step: Step, needs: Sequence[CallFuture], future: CallFuture) -> Row | None:
         """Deprecated: submit the call in the block, or in `collecting`. Adds a step that has its outcome."""
         warn_deprecated("OpenRun.add_call", instead="`with run.collecting(): cluster.submit(...)`")
-        return None if future._row is None else self._input(future._row)
+        return None if future.row is None else self.input_for(future.row)
 
     def add_run(self, run: Run) -> None:
         """Deprecated: submit the workflow in the block, or in `collecting`. Waits for it, and adds its results."""
@@ -152,10 +155,10 @@ class OpenRun(RowRun):
     def steps_of(self, part: Row | None) -> dict[int, Step]:
         """Deprecated: use `workflow.steps`."""
         warn_deprecated("OpenRun.steps_of", instead="run.workflow.steps")
-        return {} if part is None else {part.key: self._steps[part.key]}
+        return {} if part is None else {part.key: self.queue.steps[part.key]}
 
     def _add_results(self, run: Run) -> None:
         run.join()
         for name, step in run.record.steps.items():
             if step.status.succeeded:
-                self._input(self._client._row_of(Ref(name, run=run)))
+                self.input_for(self._submitter.row_of(Ref(name, run=run)))

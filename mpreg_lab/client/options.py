@@ -13,7 +13,7 @@ from mpreg_lab.workflow.step_options import SKIP, exceptions_in
 from .blocking import hide_internal_frames
 from .futures import CallFuture
 from .mapping import Mapping as MapCalls
-from .submitter import Submitter
+from .submitter import Submitting
 
 _FIELDS = ("resources", *OPTION_DEFAULTS)
 _SHORT = {"retry": "retries", "on": "node", "per_node": "limit_per_node"} | {
@@ -28,7 +28,7 @@ class CallOptions(Executor):
     It has no resources of its own. `shutdown` and the end of a `with` block leave the cluster running.
     """
 
-    def __init__(self, client: Submitter, options: Mapping[str, Any], check: Callable[[], object]) -> None:
+    def __init__(self, client: Submitting, options: Mapping[str, Any], check: Callable[[], object]) -> None:
         self._client, self._check = client, check
         self._options = _fields(options)
         # `map` with `return_exceptions` needs no `on_error` for `max_failures`.
@@ -45,8 +45,8 @@ class CallOptions(Executor):
         if isinstance(fn, Workflow):
             raise TypeError("options() are for calls of functions. In a workflow, give them to the steps")
         self._check()
-        self._client._check_accepts_calls()
-        return self._client._submit_call(fn, args, kwargs, self._options)
+        self._client.submitter.check_accepts_calls()
+        return self._client.submitter.submit_call(fn, args, kwargs, self._options)
 
     @hide_internal_frames
     def map(
@@ -64,9 +64,9 @@ class CallOptions(Executor):
         single call, such as a rate, retries or `on_error`.
         """
         self._check()
-        self._client._check_accepts_calls()
+        self._client.submitter.check_accepts_calls()
         return MapCalls(
-            self._client,
+            self._client.submitter,
             fn,
             iterables,
             timeout=timeout,

@@ -963,6 +963,12 @@ class _NextChange:
         self._run.cancel()
 
 
+def place_on_nodes(run: Run, step: StepName) -> tuple[Run, StepName, int]:
+    """Return the run in which the nodes know a step, and its name and key there."""
+    whole, name = run._on_nodes, run._name_on_nodes(step)
+    return whole, name, whole._plan.keys[name]
+
+
 def in_coroutine(stop: StopIteration) -> RemoteError:
     """Return the exception to raise instead of a StopIteration, which a coroutine cannot raise."""
     error = RemoteError(message_of(stop), type_name=type(stop).__name__)

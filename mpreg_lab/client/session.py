@@ -35,7 +35,8 @@ from mpreg_lab.types import FunctionName, RunId, StepName
 from mpreg_lab.view.style import listed
 from mpreg_lab.workflow.record import RunRecord, in_doubt
 
-from .rows import Row, RowRun
+from .row_queue import Row
+from .rows import RowRun
 from .run import Run
 from .weak import release_unused
 
@@ -429,7 +430,7 @@ class Session:
             return
         if self._deleted_rows or self._deleted:
             self._send_forgotten()
-        for message, held in active.run._take_changes():
+        for message, held in active.run.queue.take_changes():
             active.appends[message.number] = message, held
             contact = self._contact
             if contact is not None and contact.peer.deliver(message) and not contact.peer.closed:
@@ -453,7 +454,7 @@ class Session:
             try:
                 contact.peer.post(each)
             except MpregError as error:
-                each = run._without_values(each, error)
+                each = run.queue.without_values(each, error)
                 active.appends[each.number] = each, []
                 contact.peer.post(each)
 
@@ -492,7 +493,7 @@ class Session:
         release_unused()
         self._send_forgotten()
         for active in [active for active in list(self._active.values()) if isinstance(active.run, RowRun)]:
-            active.run._tick()  # type: ignore[attr-defined]
+            active.run.tick()  # type: ignore[attr-defined]
             self.send_changes(active.run.id)
 
     def _send_forgotten(self) -> None:
@@ -562,7 +563,7 @@ class Session:
             for number in [number for number in tuple(active.appends) if number < message.appended]:
                 active.appends.pop(number, None)
             if is_current and message.ended:  # Otherwise, the missing changes come with their outcomes.
-                active.run._take_outcomes(message.ended)
+                active.run.take_outcomes(message.ended)
             if self._deleted_rows:
                 self._send_forgotten()
         self._finish_if_complete(active)
@@ -619,7 +620,7 @@ class Session:
         if len(self) and self._contact is not None and self._contact.peer is peer:
             for active in list(self._active.values()):
                 if isinstance(active.run, RowRun):
-                    if active.run._give_up_if_idle():
+                    if active.run.give_up_if_idle():
                         self._end_run(active, RunCancelledError("the connection has ended"))
                 elif active.shared is not None:
                     # The client must not see what happens on the node until it has reconnected.

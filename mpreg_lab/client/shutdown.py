@@ -25,16 +25,18 @@ def shut_down(client: Submitter, close: Callable[[], object], *, blocks: bool, c
         blocks: Whether to block until it is closed.
         cancel_waiting: Whether to cancel the calls that have not started.
     """
-    client._is_shut_down = True
+    client.is_shut_down = True
     if cancel_waiting:
         for call in tuple(client.calls):
-            if isinstance(call, CallFuture | RowRun):
-                call._withdraw()
+            if isinstance(call, CallFuture):
+                call.withdraw()
+            elif isinstance(call, RowRun):
+                call.queue.withdraw()
 
     def end() -> None:
         try:
             _wait_for_calls(client)
-            for future in tuple(client._unfetched):
+            for future in tuple(client.unfetched):
                 future._fetch()
         finally:
             close()
@@ -53,7 +55,7 @@ def cancel_calls(client: Submitter) -> None:
 
 def has_work(client: Submitter) -> bool:
     """Whether calls have not ended, or futures have results that are only on nodes."""
-    return bool(client.calls or client._unfetched)
+    return bool(client.calls or client.unfetched)
 
 
 def wait_at_exit(client: Submitter) -> None:
@@ -71,13 +73,13 @@ def _wait_for_calls(client: Submitter) -> None:
             else:
                 wait(call, call._done, None)
             client.calls.discard(call)
-    for output in tuple(client._outputs):
+    for output in tuple(client.outputs):
         print_output(output)
 
 
 def _wait_for_future(client: Submitter, future: CallFuture) -> None:
     wait(future, future._ended(), None)
-    client._note_outcome(future)  # The thread that has ended it may not have got that far.
+    client.note_outcome(future)  # The thread that has ended it may not have got that far.
     # A callback that shuts the cluster down would wait for itself.
     if (called_back := future._called_back()) is not None and runtime.current_thread().name != CALLBACK_THREAD:
         plain_wait(called_back, None)
@@ -91,7 +93,7 @@ def _before_exit() -> None:
         return
     with suppress(KeyboardInterrupt):
         for client in tuple(_clients):
-            if client._loop.alive:
+            if client.loop.alive:
                 _wait_for_calls(client)
 
 

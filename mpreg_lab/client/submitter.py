@@ -9,7 +9,7 @@ from concurrent.futures import CancelledError
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
 
@@ -37,8 +37,10 @@ from .aio import OTHER_CLUSTER, AsyncClient, RunOwner, with_saved_results
 from .arguments import are_plain, check_arguments, check_wholly, have_plain_arguments, shared_arguments
 from .call_runs import CallsRun
 from .futures import CallFuture, futures_in
-from .rows import Row, RowRun
-from .run import Run
+from .row_queue import Row
+from .rows import RowRun
+from .run import Run, place_on_nodes
+from .session import call_soon
 
 T = TypeVar("T")
 
@@ -65,38 +67,46 @@ class Placed(NamedTuple):
     own: range
 
 
+class Submitting(Protocol):
+    """A blocking client."""
+
+    @property
+    def submitter(self) -> Submitter: ...
+
+
 class Submitter:
     """The part of a blocking client that adds rows to runs. Can be used from any thread."""
 
     def __init__(self, loop: LoopThread, client: AsyncClient, *, owns_loop: bool) -> None:
-        self._loop, self._aio, self._owns_loop = loop, client, owns_loop
+        self.loop, self.aio, self.owns_loop = loop, client, owns_loop
         self.calls: set[CallFuture | Run] = set()
         """The submitted calls that have not ended, or whose callbacks run. A run contains those of `map`."""
         self.caches = False
         """Whether all steps and calls use the cache, except those with `always_run`."""
         self._calls_run: Callable[[], CallsRun | None] = lambda: None
         self._choosing = runtime.Lock()
-        self._is_shut_down = False
-        self._cluster: Callable[[], object] = lambda: None
+        self.is_shut_down = False
+        self.cluster: Callable[[], object] = lambda: None
         """Returns the cluster that stops when nothing refers to it. Calls keep it, as with other executors."""
-        self._outputs: deque[list[str]] = deque(maxlen=_MOST_OUTPUTS)
+        self.outputs: deque[list[str]] = deque(maxlen=_MOST_OUTPUTS)
         """The output of the last calls that have printed. Those whose result is never requested print it at the end."""
-        self._unfetched = weakref.WeakSet[CallFuture]()
+        self.unfetched = weakref.WeakSet[CallFuture]()
         """The futures whose results were left on their nodes."""
 
-    def _check_accepts_calls(self) -> None:
+    def check_accepts_calls(self) -> None:
+        """Raise ClusterStoppedError after `shutdown`."""
         # A call that `shutdown` waits for can submit further ones.
-        if self._is_shut_down and not is_in_step():
+        if self.is_shut_down and not is_in_step():
             raise ClusterStoppedError("cannot schedule new futures after shutdown. Create another cluster or client")
 
-    def _open_run(self) -> RowRun | None:
+    def open_run(self) -> RowRun | None:
         """Return the open run whose `with` block submits a call or workflow now, if it belongs to this client."""
         found = collecting.get()
         run = found[1]() if found is not None and found[0]() is self else None
-        return run if run is not None and run._record.can_grow else None
+        return run if run is not None and run.queue.is_open else None
 
     def _run_for_calls(self) -> RowRun:
-        found = self._open_run()
+        found = self.open_run()
         if found is not None:
             return found
         if (run := self._calls_run()) is not None and run.has_room:
@@ -104,20 +114,25 @@ class Submitter:
         with self._choosing:
             if (full := self._calls_run()) is not None and full.has_room:
                 return full
-            run = CallsRun(RunOwner(self._aio), self._aio._session.release_with)
-            self._keep_cluster_for(run)
+            run = CallsRun(RunOwner(self.aio), self.aio._session.release_with)
+            self.keep_cluster_for(run)
             self._calls_run = weakref.ref(run)  # The session keeps it until it has ended.
         if full is not None:
             full.close()
         return run
 
-    def _keep_cluster_for(self, run: Run) -> None:
+    def keep_cluster_for(self, run: Run) -> None:
+        """Keep the cluster running until a run has ended."""
         # It is released on the loop, because a thread of a node cannot wait for the end of that node.
-        run.at_end(partial(self._loop.call_soon, [self._cluster()].clear))
+        run.at_end(partial(self.loop.call_soon, [self.cluster()].clear))
+
+    def forget(self, run: Run, step: StepName) -> None:
+        """Let the nodes release a result."""
+        call_soon(self.aio._session.loop, self.aio._session.forget, run.id, step)
 
     # --- single calls ---
 
-    def _submit_call(
+    def submit_call(
         self,
         function: str | Callable[..., Any],
         args: tuple[Any, ...],
@@ -128,21 +143,21 @@ class Submitter:
         needs = futures_in((*args, *kwargs.values()) if kwargs else args)
         waits = bool(needs) and not all(need.done() for need in needs)
         options = options and with_keys(options, function)
-        function = self._offered(function, waits=waits)
-        if waits and (functions := self._aio._functions) is not None:
+        function = self.offered(function, waits=waits)
+        if waits and (functions := self.aio._functions) is not None:
             args = tuple(map(functions.kept_argument, args))
             kwargs = {key: functions.kept_argument(value) for key, value in kwargs.items()}
         name = function if isinstance(function, str) else name_of(function)
         future = CallFuture()
         try:
-            future._on_end.append(partial(self._call_ended, future))
+            future.on_end(partial(self._call_ended, future))
             self.calls.add(future)
             if isinstance(function, str):
                 step = Step(name, function, args, kwargs, cache=self.caches)
             else:
                 step = Step(name, SENT_FUNCTION, (function, *args), kwargs, cache=self.caches)
             if options:
-                step = Step(name, step.function, step.args, kwargs, **self._with_cache(options))
+                step = Step(name, step.function, step.args, kwargs, **self.with_cache(options))
             self._add_call(future, with_futures_as_references(step) if needs else step, waits=waits)
         except KeyboardInterrupt:
             future.cancel()
@@ -153,13 +168,13 @@ class Submitter:
             self._fail(future, name, error)
         return future
 
-    def _with_cache(self, options: Mapping[str, Any]) -> Mapping[str, Any]:
+    def with_cache(self, options: Mapping[str, Any]) -> Mapping[str, Any]:
         """Return the options of a call, with `cache` if the cluster caches all steps."""
         return {"cache": True, **options} if self.caches and not options.get("always_run") else options
 
     def _add_call(self, future: CallFuture, step: Step, *, waits: bool) -> None:
-        self._loop.check_not_here("submit()")
-        aio, context = self._aio, CallerContext()
+        self.loop.check_not_here("submit()")
+        aio, context = self.aio, CallerContext()
         is_plain = not step.kwargs and are_plain(step.args) and Ref not in map(type, step.args)
         refs = () if is_plain else references(step)
         if not is_plain:
@@ -171,11 +186,11 @@ class Submitter:
             step, kept, is_plain = with_sent_functions(_unchecked_plan(step), objects).workflow.steps[0], None, False
         while True:
             run = self._run_for_calls()
-            inputs = {(ref.run, ref.step): run._input(self._row_of(ref)) for ref in refs}
+            inputs = {(ref.run, ref.step): run.input_for(self.row_of(ref)) for ref in refs}
             if None in inputs.values():
                 continue  # The run has just ended.
             own = with_references(step, partial(_local, inputs)) if refs else step
-            row = Row(run, run._name_of_call(step.name), own, tuple(dict.fromkeys(filter(None, inputs.values()))))
+            row = Row(run, run.name_of_call(step.name), own, tuple(dict.fromkeys(filter(None, inputs.values()))))
             arguments = own.args, own.kwargs
             if not is_plain and not aio._share_values and (waits or not aio._session.sends_bytes):
                 arguments = copied_arguments(own.args, own.kwargs, SubmittedMemo())
@@ -184,36 +199,34 @@ class Submitter:
                 self._capture((own,), (row.arguments,))
             if kept is not None:
                 row.late = partial(self._as_submitted, kept, arguments)
-            future._follow(row)
-            if run._add_row(row):
+            future.follow(row)
+            if run.add_row(row):
                 return
 
     def _call_ended(self, future: CallFuture) -> None:
-        self._note_outcome(future)
-        if future._called_back() is None:
+        self.note_outcome(future)
+        if not future.after_callbacks(partial(self.calls.discard, future)):
             self.calls.discard(future)
-        else:
-            future._after_callbacks = partial(self.calls.discard, future)
 
-    def _note_outcome(self, future: CallFuture) -> None:
+    def note_outcome(self, future: CallFuture) -> None:
         """Remember what `shutdown` must print and fetch. May be called repeatedly."""
-        if future._output:
-            self._outputs.append(future._output)
-        if future._is_unfetched:
-            future._cluster = self._cluster()
-            self._unfetched.add(future)
+        if future.output:
+            self.outputs.append(future.output)
+        if future.is_unfetched:
+            future.cluster = self.cluster()
+            self.unfetched.add(future)
 
     def _fail(self, future: CallFuture, name: str, error: Exception) -> None:
         """End a call that could not be submitted. An open run shows it as a failed step."""
-        future._row = None
-        if (run := self._open_run()) is not None:
+        future.row = None
+        if (run := self.open_run()) is not None:
             with suppress(MpregError):
-                future._row = run._add_failed(Step(name or "call", name or "call"), error)
-        future._end(error)
+                future.row = run.add_failed(Step(name or "call", name or "call"), error)
+        future.end(error)
 
-    def _offered(self, function: str | Callable[..., Any], *, waits: bool = False) -> str | Callable[..., Any]:
+    def offered(self, function: str | Callable[..., Any], *, waits: bool = False) -> str | Callable[..., Any]:
         """Return the name of a function if the nodes have it. See LocalFunctions."""
-        functions = self._aio._functions
+        functions = self.aio._functions
         return function if functions is None or isinstance(function, str) else functions.offered(function, waits=waits)
 
     def _by_name(self, step: Step) -> tuple[Step, Callable[..., Any] | None]:
@@ -221,8 +234,8 @@ class Submitter:
 
         Its variables may be large. It is only sent if the nodes receive another version until the call starts.
         """
-        functions = self._aio._functions
-        if step.function != SENT_FUNCTION or functions is None or self._aio._session.sends_bytes:
+        functions = self.aio._functions
+        if step.function != SENT_FUNCTION or functions is None or self.aio._session.sends_bytes:
             return step, None
         name = functions.name_of_kept(step.args[0])
         return (step, None) if name is None else (replace(step, function=name, args=step.args[1:]), step.args[0])
@@ -231,26 +244,26 @@ class Submitter:
         self, kept: Callable[..., Any], arguments: tuple[tuple[Any, ...], dict[str, Any]]
     ) -> tuple[FunctionName, Payload] | None:
         """See `NewSteps.late`."""
-        assert self._aio._functions is not None
-        if self._aio._functions.name_of_kept(kept) is not None:
+        assert self.aio._functions is not None
+        if self.aio._functions.name_of_kept(kept) is not None:
             return None
         return SENT_FUNCTION, Payload(((kept, *arguments[0]), arguments[1]))
 
-    def _row_of(self, ref: Ref) -> Row:
+    def row_of(self, ref: Ref) -> Row:
         """Return the row that a reference to a future or to a step of an earlier run refers to."""
         if isinstance(ref.run, Row):
             return ref.run
-        run, name = ref.run._on_nodes, ref.run._name_on_nodes(ref.step)
-        if not self._aio.has_run(run):
+        run, name, key = place_on_nodes(ref.run, ref.step)
+        if not self.aio.has_run(run):
             raise WorkflowError(OTHER_CLUSTER)
         # It refers to `ref.run`, which keeps the result of a single call.
         row = Row(run, name, Step(ref.step, EARLIER_RESULT, (ref.run,)))
-        row.key, row.ended = run._plan.keys[name], True
+        row.key, row.ended = key, True
         return row
 
     # --- workflows ---
 
-    def _add_plan(
+    def add_plan(
         self,
         run: RowRun,
         plan: Plan,
@@ -262,7 +275,7 @@ class Submitter:
         waits: bool = False,
         keeps_names: bool = False,
     ) -> Placed | None:
-        """Add the steps of a workflow to a run. Return None if it accepts no more. Its `_request` must follow.
+        """Add the steps of a workflow to a run. Return None if it accepts no more. A `flush` must follow.
 
         Args:
             plan: Its steps can refer to rows that the run has, as to steps of earlier runs.
@@ -271,32 +284,34 @@ class Submitter:
             waits: Whether the caller does not modify the arguments until the steps have ended.
             keeps_names: Whether steps that represent results of other runs are added under their own names.
         """
-        self._loop.check_not_here(doing, waits=waits)
+        self.loop.check_not_here(doing, waits=waits)
         check_arguments(plan.workflow.steps)
         objects = self._prepare(plan.workflow.steps, uses_earlier=bool(plan.earlier), doing=doing)
         inputs = {
-            name: self._row_of(Ref(there, run=source))
+            name: self.row_of(Ref(there, run=source))
             for name, (source, there) in plan.earlier.items()
             if plan.workflow.steps[plan.keys[name]].function == EARLIER_RESULT and (source is run or not keeps_names)
         }
-        groups = named_groups(plan.workflow, run._owner.function)
-        names = _reserved(run, [*(name for name in plan.keys if name not in inputs), *(each.name for each in groups)])
+        groups = named_groups(plan.workflow, run.owner.function)
+        names = run.queue.reserve(
+            [*(name for name in plan.keys if name not in inputs), *(each.name for each in groups)]
+        )
         rows: dict[StepName, Row] = {}
         for name, source in inputs.items():
-            if (row := run._input(source)) is None:
+            if (row := run.input_for(source)) is None:
                 return None
             rows[name], names[name] = row, row.name
         earlier = {name: source for name, source in plan.earlier.items() if name not in rows}
         plan, results = with_saved_results(replace(plan, earlier=earlier))
-        reused, sources = self._aio.earlier_steps(plan)
+        reused, sources = self.aio.earlier_steps(plan)
         workflow = _renamed(replace(plan.workflow, groups=groups), names)
         positions = [position for position, name in enumerate(plan.keys) if name not in rows]
         steps = [workflow.steps[position] for position in positions] if rows else workflow.steps
         sent = (
             with_sent_functions(replace(plan, workflow=Workflow(steps)), objects).workflow.steps if objects else steps
         )
-        memo = None if waits or self._aio._share_values else SubmittedMemo()
-        arguments, shared = shared_arguments(sent, memo, run._unique, self._aio._may_share)
+        memo = None if waits or self.aio._share_values else SubmittedMemo()
+        arguments, shared = shared_arguments(sent, memo, run.queue.unique, self.aio._may_share)
         payloads = tuple(map(Payload, arguments))
         self._capture(sent, (*payloads, *[each.value for each in shared]))
 
@@ -317,9 +332,9 @@ class Submitter:
 
         @uninterrupted
         def add() -> Placed | None:
-            with run._growing:
-                run._number()
-                first = len(run._record.table)
+            with run.queue.lock:
+                run.queue.number()
+                first = len(run.table)
                 own = range(first, first + len(steps))
                 keys: Sequence[int] = own
                 if rows:
@@ -327,12 +342,12 @@ class Submitter:
                     keys = [rows[name].key if name in rows else next(new_keys) for name in plan.keys]
                 placed = Placed(keys, own)
                 held = (*sources, *rows.values())
-                if not run._add_steps(steps, new_steps(keys, first), workflow.groups, context, held):
+                if not run.queue.add_steps(steps, new_steps(keys, first), workflow.groups, context, held):
                     return None
                 if plan.workflow.keep == "returned":
-                    run._keep_no_results(sorted({*own} - {keys[position] for position in plan.wanted}))
+                    run.queue.keep_no_results(sorted({*own} - {keys[position] for position in plan.wanted}))
                 if listen is not None:
-                    run._listeners.update(dict.fromkeys(own, listen(placed)))
+                    run.queue.listen_to_new(own, listen(placed))
                 return placed
 
         return add()
@@ -343,17 +358,17 @@ class Submitter:
         self, steps: Sequence[Step], *, uses_earlier: bool, doing: str
     ) -> Mapping[FunctionName, Callable[..., Any]]:
         """Connect, and send the functions of the steps if necessary. Return those that must be sent with the steps."""
-        aio = self._aio
+        aio = self.aio
         functions = aio._functions
-        if self._loop.alive and aio._session.is_connected:
+        if self.loop.alive and aio._session.is_connected:
             aio.check_room()
             if functions is None or functions.is_current(steps, uses_earlier=uses_earlier):
                 return {}
-        return self._call(aio.connect_for(Workflow(steps), None, uses_earlier=uses_earlier), doing)
+        return self.call(aio.connect_for(Workflow(steps), None, uses_earlier=uses_earlier), doing)
 
     def _capture(self, steps: Sequence[Step], payloads: Sequence[Payload]) -> None:
         """Pickle arguments now if they will be pickled at all. The caller can then modify them."""
-        aio = self._aio
+        aio = self.aio
         if aio._session.sends_bytes:
             try:
                 for payload in payloads:
@@ -365,14 +380,16 @@ class Submitter:
         elif aio._functions is not None and not have_plain_arguments(steps):
             aio._functions.capture(payloads)
 
-    def _check_open(self, coroutine: Coroutine[Any, Any, Any]) -> None:
-        if self._owns_loop and not self._loop.alive:
+    def check_open(self, coroutine: Coroutine[Any, Any, Any]) -> None:
+        """Close a coroutine and raise ConnectionLostError if the client was closed."""
+        if self.owns_loop and not self.loop.alive:
             coroutine.close()
             raise ConnectionLostError("the client was closed. Create another one: Client(url, token=...)")
 
-    def _call(self, coroutine: Coroutine[Any, Any, T], doing: str) -> T:
-        self._check_open(coroutine)
-        return self._loop.call(coroutine, doing=doing)
+    def call(self, coroutine: Coroutine[Any, Any, T], doing: str) -> T:
+        """Run a coroutine on the loop of the client, and return its result."""
+        self.check_open(coroutine)
+        return self.loop.call(coroutine, doing=doing)
 
 
 def with_futures_as_references(step: Step) -> Step:
@@ -383,7 +400,7 @@ def with_futures_as_references(step: Step) -> Step:
     """
 
     def reference(future: CallFuture) -> Any:
-        row = future._row
+        row = future.row
         return future.result() if row is None else Ref(row.step.name, run=row)
 
     return with_references(step, reference, CallFuture)
@@ -407,15 +424,6 @@ def _without_runs(step: Step) -> Step:
 
 def _local(inputs: Mapping[tuple[Any, StepName], Any], ref: Ref) -> Ref:
     return Ref(inputs[ref.run, ref.step].name, ref.path, ref.otherwise)
-
-
-def _reserved(run: RowRun, names: Sequence[StepName]) -> dict[StepName, StepName]:
-    """Reserve names in a run. Return the name that each one has there."""
-    with run._growing:
-        if run._names.keys().isdisjoint(names):
-            run._names.update(dict.fromkeys(names, -1))
-            return dict(zip(names, names, strict=True))
-        return {name: run._unique(name) for name in names}
 
 
 def _renamed(workflow: Workflow, names: Mapping[StepName, StepName]) -> Workflow:

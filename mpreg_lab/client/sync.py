@@ -52,7 +52,7 @@ T = TypeVar("T")
 _ANSWER_S = 1.0
 
 
-class Client(Submitter, Executor):
+class Client(Executor):
     """A connection to one node of a cluster, through which workflows run on all nodes. Can be used from any thread.
 
     It is also an executor, as in `concurrent.futures`.
@@ -88,9 +88,24 @@ class Client(Submitter, Executor):
         return blocking
 
     def _use(self, loop: LoopThread, client: AsyncClient, *, owns_loop: bool) -> None:
-        super().__init__(loop, client, owns_loop=owns_loop)
+        self._loop, self._aio = loop, client
+        self.submitter = Submitter(loop, client, owns_loop=owns_loop)
         self._watch: RemoteWatch | None = None
-        wait_at_exit(self)
+        wait_at_exit(self.submitter)
+
+    @property
+    def calls(self) -> set[CallFuture | Run]:
+        """The submitted calls that have not ended, or whose callbacks run. A run contains those of `map`."""
+        return self.submitter.calls
+
+    @property
+    def caches(self) -> bool:
+        """Whether all steps and calls use the cache, except those with `always_run`."""
+        return self.submitter.caches
+
+    @caches.setter
+    def caches(self, caches: bool) -> None:
+        self.submitter.caches = caches
 
     @hide_internal_frames
     def run(
@@ -123,8 +138,8 @@ class Client(Submitter, Executor):
             work = kwargs.pop("workflow")
         if isinstance(work, Workflow):
             return self._submit_workflow(work, None, *args, **kwargs)
-        self._check_accepts_calls()
-        return self._submit_call(work, args, kwargs)
+        self.submitter.check_accepts_calls()
+        return self.submitter.submit_call(work, args, kwargs)
 
     def open_run(self, name: str = "") -> OpenRun:
         """Return a run that grows: `with cluster.open_run("grid") as run:`.
@@ -163,9 +178,9 @@ class Client(Submitter, Executor):
             TimeoutError: If the next result is not available within the timeout.
             Exception: The exception of the next call, if it failed. The other calls are cancelled.
         """
-        self._check_accepts_calls()
+        self.submitter.check_accepts_calls()
         return Mapping(
-            self,
+            self.submitter,
             fn,
             iterables,
             timeout=timeout,
@@ -208,7 +223,7 @@ class Client(Submitter, Executor):
             wait: Whether to return only then.
             cancel_futures: Whether to cancel the calls that have not started.
         """
-        shut_down(self, self.close, blocks=wait, cancel_waiting=cancel_futures)
+        shut_down(self.submitter, self.close, blocks=wait, cancel_waiting=cancel_futures)
 
     def has_run(self, run: Run) -> bool:
         """Whether workflows of this client can use results of a run by reference: see `run.ref`."""
@@ -236,13 +251,13 @@ class Client(Submitter, Executor):
             if options.get("listed", True):
                 self.runs.add(started[-1])
             return started[-1]
-        if (open_run := self._open_run()) is not None:
+        if (open_run := self.submitter.open_run()) is not None:
             added = self._add_workflow(open_run, workflow, timeout, context, doing, waits=options.get("waits", False))
             if added is not None:
                 started.append(added)
                 return added
         if not (self._loop.alive and self._aio.begin_now(workflow, timeout, started, context, **options)):
-            self._call(self._aio.begin(workflow, timeout, started, context, **options), doing)
+            self.submitter.call(self._aio.begin(workflow, timeout, started, context, **options), doing)
         return started[-1]
 
     def _cached(self, workflow: Workflow) -> Workflow:
@@ -289,9 +304,9 @@ class Client(Submitter, Executor):
             runs.append(RunOfRows(whole, replace(plan, earlier={}), placed.keys, placed.own, timeout=timeout))
             return runs[0].row_ended
 
-        if self._add_plan(whole, plan, context, doing, listen=listen, waits=waits) is None:
+        if self.submitter.add_plan(whole, plan, context, doing, listen=listen, waits=waits) is None:
             return None
-        whole._request()
+        whole.queue.flush()
         if timeout is not None:
             self._loop.call_soon(runs[0].limit, timeout)
         return runs[0]
@@ -318,7 +333,7 @@ class Client(Submitter, Executor):
     def _call_now(self, step: Step, *, waits: bool) -> SingleCall | None:
         """Make a call without a run. Return None if that is not possible. See AsyncClient.call_now."""
         # After a fork, this process has no thread that would pass on the answer.
-        can_call = self._loop.alive and not step.cache and self._open_run() is None
+        can_call = self._loop.alive and not step.cache and self.submitter.open_run() is None
         return self._aio.call_now(step, waits=waits) if can_call else None
 
     @hide_internal_frames
@@ -329,7 +344,7 @@ class Client(Submitter, Executor):
     @hide_internal_frames
     def members(self) -> tuple[Member, ...]:
         """Return the nodes of the cluster, with their resources and functions."""
-        return self._call(self._aio.members(), "members()")
+        return self.submitter.call(self._aio.members(), "members()")
 
     # --- cluster status ---
 
@@ -343,7 +358,7 @@ class Client(Submitter, Executor):
         async def status() -> ClusterStatus:
             return await when_heard(await self._watching(), _ANSWER_S)
 
-        return self._call(status(), "status()")
+        return self.submitter.call(status(), "status()")
 
     @hide_internal_frames
     def watch(self, listener: Callable[[ClusterStatus], object]) -> Callable[[], None]:
@@ -361,7 +376,7 @@ class Client(Submitter, Executor):
             watch.add(listener)
             return watch
 
-        watch = self._call(add(), "watch()")
+        watch = self.submitter.call(add(), "watch()")
         return partial(self._loop.call_soon, watch.remove, listener)
 
     def view(self) -> object:
@@ -378,7 +393,7 @@ class Client(Submitter, Executor):
     @hide_internal_frames
     def clear_cache(self) -> None:
         """Delete the results that nodes store for steps with `cache`."""
-        self._call(self._aio.clear_cache(), "clear_cache()")
+        self.submitter.call(self._aio.clear_cache(), "clear_cache()")
 
     # --- async variants, for any event loop ---
 
@@ -398,7 +413,7 @@ class Client(Submitter, Executor):
         return mark_when_awaited(self, workflow, await self._submit_async(workflow, timeout))
 
     async def _submit_async(self, workflow: Workflow, timeout: float | None = None, **options: bool) -> Run:
-        if (open_run := self._open_run()) is not None:
+        if (open_run := self.submitter.open_run()) is not None:
             add = partial(self._add_workflow, open_run, workflow, timeout, CallerContext(), "submit()", waits=False)
             if (added := await in_a_thread(add)) is not None:
                 return added
@@ -448,7 +463,7 @@ class Client(Submitter, Executor):
             if self._watch is not None:
                 self._loop.call_soon(self._watch.close)
             self._loop.call(self._aio.close(), doing="close()")
-            if self._owns_loop:
+            if self.submitter.owns_loop:
                 self._loop.stop()
                 # Other threads may have started runs in the meantime.
                 self._aio._session._lose_all("the client was closed")
@@ -456,12 +471,12 @@ class Client(Submitter, Executor):
     close_async = async_variant(close)
 
     async def _awaited(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        self._check_open(coroutine)
+        self.submitter.check_open(coroutine)
         return await asyncio.wrap_future(self._loop.spawn(coroutine))
 
     def __exit__(self, error: object, *_: object) -> None:
         if error is not None:
-            cancel_calls(self)
+            cancel_calls(self.submitter)
         self.shutdown()
 
     async def __aenter__(self) -> Self:

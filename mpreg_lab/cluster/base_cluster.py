@@ -118,7 +118,7 @@ class BaseCluster(Executor, ABC):
         self._keep_token()
         self._client = Client.on(self._loop, self._aio)
         self._client.caches = bool(cache)
-        self._client._cluster = weakref.ref(self)
+        self._client.submitter.cluster = weakref.ref(self)
         if self._stored_runs is not None:
             from mpreg_lab.client.loaded_runs import restore_for  # It imports the store.
 
@@ -227,11 +227,11 @@ class BaseCluster(Executor, ABC):
             cancel_futures: Whether to cancel the calls that have not started.
         """
         if self.running:
-            shut_down(self._client, self.stop, blocks=wait, cancel_waiting=cancel_futures)
+            shut_down(self._client.submitter, self.stop, blocks=wait, cancel_waiting=cancel_futures)
 
     def __exit__(self, error: object, *_: object) -> None:
         if error is not None:
-            cancel_calls(self._client)
+            cancel_calls(self._client.submitter)
         self.shutdown()
 
     @property

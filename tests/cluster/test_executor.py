@@ -96,7 +96,7 @@ def test_after_shutdown_waiting_calls_are_cancelled_running_ones_end_and_new_one
 
 def test_a_call_that_shutdown_waits_for_can_submit_others():
     def outer():
-        until(lambda: cluster._client._is_shut_down)
+        until(lambda: cluster._client.submitter.is_shut_down)
         return cluster.submit(add, 1, 2).result()
 
     with LocalCluster(1) as cluster:
@@ -268,7 +268,7 @@ def test_a_future_keeps_neither_its_arguments_nor_its_inputs(cluster, without_co
     first = cluster.submit(np.negative, array)
     inside = np.ones(100_000)
     futures = [cluster.submit(model.fit), cluster.submit(np.sum, first), cluster.submit(len, {"x": inside})]
-    gone = [weakref.ref(each) for each in (model, array, inside, first, first._row)]
+    gone = [weakref.ref(each) for each in (model, array, inside, first, first.row)]
     del model, array, inside, first
 
     assert [future.result() for future in futures] == [1, -20_000, 1]
@@ -337,7 +337,7 @@ def test_a_call_whose_result_is_computed_again_has_no_exception(tmp_path):
         cluster.restart("node-2")
         second = cluster.submit(len, first)
         until((tmp_path / "again").exists)
-        error = run._error_of(first._row.key)
+        error = run.error_of(first.row.key)
         (tmp_path / "go").touch()
 
     assert (error, second.result()) == (None, 1_000_000)
