@@ -212,6 +212,10 @@ class Launcher(Protocol):
         """Prepare the start of the first node. Raises ConnectError if no node can listen on the address."""
         return
 
+    async def prepare(self, specs: Sequence[NodeSpec]) -> None:
+        """Do the common part of starting these nodes, whose `start` follows."""
+        return
+
     async def start(self, spec: NodeSpec) -> Handle:
         """Start a node. Raises ClusterError if the node does not start."""
 

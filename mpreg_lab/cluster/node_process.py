@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import importlib
 import json
 import os
@@ -20,7 +21,7 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.node.execution.module_copies import Differences, modules
 from mpreg_lab.node.execution.process_state import ProcessState
 from mpreg_lab.protocol.messages import Member
-from mpreg_lab.system import children, loops
+from mpreg_lab.system import children, forks, loops
 from mpreg_lab.system.machine import return_large_blocks_at_once
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.faulty import Network, NetworkFaults
@@ -42,6 +43,14 @@ def main() -> None:
     stand_in_for_main()
     return_large_blocks_at_once()
     loops.run(_live(orders, answers))
+
+
+def fork() -> None:
+    """Import what all nodes need, and return in the process of each."""
+    websocket.load()
+    _import(("cloudpickle", "encodings.idna", "multiprocessing.reduction"))
+    gc.freeze()  # Otherwise, the first collection of each node would copy the memory that they share.
+    forks.fork()
 
 
 async def _live(orders: int, answers: int) -> None:
@@ -134,14 +143,12 @@ def _watch(orders: int, take: Callable[[bytes], object]) -> None:
     children.end_at_once()
 
 
-BOOT = (
-    "import json, sys; "
-    # Unbuffered, because other code reads the following lines.
-    "sys.path[:] = json.loads(open(0, 'rb', buffering=0, closefd=False).readline()); "
-    "from mpreg_lab.cluster.node_process import main; "
-    "main()"
-)
+# Unbuffered, because other code reads the following lines.
+_READ_PATH = "import json, sys; sys.path[:] = json.loads(open(0, 'rb', buffering=0, closefd=False).readline())"
+BOOT = f"{_READ_PATH}; from mpreg_lab.cluster.node_process import main; main()"
 """The code that starts the process. It first reads the import path."""
+BOOT_SEVERAL = f"{_READ_PATH}; from mpreg_lab.cluster.node_process import fork; fork(); {BOOT}"
+"""The code for `forks.start_pythons`."""
 
 
 class SetUp(msgspec.Struct, frozen=True, tag="set-up"):

@@ -33,7 +33,9 @@ from mpreg_lab.protocol.messages import (
     Register,
     Unregister,
 )
-from mpreg_lab.system.children import describe_end, start_python
+from mpreg_lab.system.children import Child, describe_end, start_python
+from mpreg_lab.system.forks import start_pythons
+from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.faulty import NetworkFaults
 from mpreg_lab.transport.peer import Peer
@@ -46,6 +48,7 @@ from .inprocess import InProcessLauncher, has_joined, joined_to
 from .launcher import CLIENT, Handle, Launcher, ListenConfig, Location, all_done
 from .node_process import (
     BOOT,
+    BOOT_SEVERAL,
     Answer,
     ApplyFaults,
     CompareModules,
@@ -108,6 +111,7 @@ class ProcessHandle(Handle):
         dial: Opens a connection to the node.
         on_slow: Called when a function was slow to load.
         hash_seed: The value of PYTHONHASHSEED.
+        started: A process that exists already, and the location that it has inherited.
 
     Raises:
         ClusterError: If the process cannot be started.
@@ -120,7 +124,12 @@ class ProcessHandle(Handle):
     pausable = True
 
     def __init__(
-        self, spec: NodeSpec, dial: Dial, on_slow: Callable[[ProcessHandle], None], hash_seed: str = "random"
+        self,
+        spec: NodeSpec,
+        dial: Dial,
+        on_slow: Callable[[ProcessHandle], None],
+        hash_seed: str = "random",
+        started: tuple[Child, Location] | None = None,
     ) -> None:
         self.spec = spec
         self.stopping = False
@@ -128,7 +137,6 @@ class ProcessHandle(Handle):
         self._dial = dial
         self._on_slow = on_slow
         self._importing_s = 0.0  # for the modules of the function that is registered next
-        self._location = Location.here()
         self._peer: Peer | None = None
         self._member: Member | None = None
         self._loop = asyncio.get_running_loop()
@@ -137,15 +145,7 @@ class ProcessHandle(Handle):
         self._log = _Tail(LOG_BYTES)
         self._registering = asyncio.Lock()
         self._is_open = False
-        limits = dict.fromkeys(_THREAD_LIMITS, spec.threads)
-        limits |= dict.fromkeys(_PROCESSOR_LIMITS, spec.threads * spec.slots)
-        environment = {name: str(limit) for name, limit in limits.items()} | os.environ | MATPLOTLIB_BACKEND
-        environment.pop("MPREG_TOKEN", None)
-        environment["PYTHONHASHSEED"] = hash_seed
-        try:
-            self._popen = start_python(["-c", BOOT, "mpreg node", spec.name], environment)
-        except OSError as exc:
-            raise ClusterError(f"cannot start a process for node {spec.name!r}: {exc}") from exc
+        self._popen, self._location = started or _start_alone(spec, hash_seed)
         self.pid = self._popen.pid
         self._waiter = runtime.Thread(target=self._wait, name=f"mpreg-waits-{spec.name}", daemon=True)
         self._waiter.start()
@@ -174,6 +174,7 @@ class ProcessHandle(Handle):
         if self.killed:
             self._popen.close()  # `kill` did not know these pipes yet.
         self._write(encode(self._location.import_path))
+        self._loop.call_soon(websocket.load)  # while the process starts
 
     @property
     def member(self) -> Member:
@@ -455,6 +456,7 @@ class ProcessLauncher(Launcher):
         self.handles: dict[str, Handle] = {}
         self.replacing: defaultdict[NodeName, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._processes: set[ProcessHandle] = set()
+        self._prepared: dict[NodeName, ProcessHandle] = {}
         self._spare: ProcessHandle | None = None
         self._spare_libraries: tuple[str, ...] = ()
         self._ahead: asyncio.Future[None] | None = None
@@ -476,10 +478,23 @@ class ProcessLauncher(Launcher):
         entry.node.sender.restart_to_cancel, entry.node.losing = self._restart_to_cancel, self._losing
         entry.node.router.has_joined = partial(has_joined, self.handles)
 
+    async def prepare(self, specs: Sequence[NodeSpec]) -> None:
+        """Start their processes with a single import, which is most of the work, if the system can."""
+        if len(specs) < 2:
+            return
+        location, environment = Location.here(), _environment(specs[0], self._hash_seed)
+        asyncio.get_running_loop().call_soon(websocket.load)  # while the process starts
+        arguments = "-c", BOOT_SEVERAL, "mpreg node"
+        children = await start_pythons(len(specs), arguments, environment, encode(location.import_path))
+        for spec, child in zip(specs, children, strict=False):
+            self._prepared[spec.name] = self._start_process(spec, (child, location))
+
     async def start(self, spec: NodeSpec) -> ProcessHandle:
         spare = self._spare
         if spare is not None and spare.alive and self.replacing[spec.name].locked():
             handle, self._spare = spare, None
+        elif spec.name in self._prepared:
+            handle = self._prepared.pop(spec.name)
         else:
             handle = self._start_process(spec)
         async with AsyncExitStack() as cleanup:
@@ -499,8 +514,8 @@ class ProcessLauncher(Launcher):
     def joined(self) -> Sequence[Member]:
         return joined_to(self.nodes_here, self.handles)
 
-    def _start_process(self, spec: NodeSpec) -> ProcessHandle:
-        handle = ProcessHandle(spec, self._here.dial_url, self._plan_spare, self._hash_seed)
+    def _start_process(self, spec: NodeSpec, started: tuple[Child, Location] | None = None) -> ProcessHandle:
+        handle = ProcessHandle(spec, self._here.dial_url, self._plan_spare, self._hash_seed, started)
         self._processes.add(handle)
         handle.on_end(partial(self._processes.discard, handle))
         return handle
@@ -649,6 +664,22 @@ class ProcessLauncher(Launcher):
 
     async def look(self, member: Member) -> Connection:
         return await self._here.look(member)
+
+
+def _start_alone(spec: NodeSpec, hash_seed: str) -> tuple[Child, Location]:
+    location = Location.here()
+    try:
+        return start_python(["-c", BOOT, "mpreg node", spec.name], _environment(spec, hash_seed)), location
+    except OSError as exc:
+        raise ClusterError(f"cannot start a process for node {spec.name!r}: {exc}") from exc
+
+
+def _environment(spec: NodeSpec, hash_seed: str) -> dict[str, str]:
+    limits = dict.fromkeys(_THREAD_LIMITS, spec.threads)
+    limits |= dict.fromkeys(_PROCESSOR_LIMITS, spec.threads * spec.slots)
+    environment = {name: str(limit) for name, limit in limits.items()} | os.environ | MATPLOTLIB_BACKEND
+    environment.pop("MPREG_TOKEN", None)
+    return environment | {"PYTHONHASHSEED": hash_seed}
 
 
 def _hash_seed() -> str:

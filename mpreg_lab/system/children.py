@@ -188,27 +188,29 @@ if sys.platform == "win32":
 
 else:
 
-    class _Child(Child):
+    class PosixChild(Child):
         """The last argument is the descriptor of a pipe that stays open as long as this process lives."""
 
-        def __init__(self, arguments: Sequence[str], environment: Mapping[str, str]) -> None:
+        _life: IO[bytes]
+        _readers: tuple[asyncio.ReadTransport, ...] = ()
+        _writer: asyncio.WriteTransport | None = None
+
+        def __init__(self, arguments: Sequence[str], environment: Mapping[str, str], pipes: Sequence[int] = ()) -> None:
             life, held = os.pipe()
             self._life = os.fdopen(held, "wb")
             try:
-                super().__init__([sys.executable, *arguments, str(life)], environment, pass_fds=(life,))
+                super().__init__([sys.executable, *arguments, str(life)], environment, pass_fds=(*pipes, life))
             except OSError:
                 self._life.close()
                 raise
             finally:
                 os.close(life)
-            self._readers: list[asyncio.ReadTransport] = []
-            self._writer: asyncio.WriteTransport | None = None
 
         async def connect(self, output: asyncio.Protocol, errors: asyncio.Protocol) -> None:
             loop = asyncio.get_running_loop()
             stdin, stdout, stderr = self._pipes()
-            self._readers.append((await loop.connect_read_pipe(lambda: output, stdout))[0])
-            self._readers.append((await loop.connect_read_pipe(lambda: errors, stderr))[0])
+            self._readers += ((await loop.connect_read_pipe(lambda: output, stdout))[0],)
+            self._readers += ((await loop.connect_read_pipe(lambda: errors, stderr))[0],)
             self._writer, _ = await loop.connect_write_pipe(asyncio.BaseProtocol, stdin)
 
         def write(self, data: bytes) -> None:
@@ -241,6 +243,8 @@ else:
             # macOS raises a PermissionError if only zombies are left in the process group.
             with suppress(ProcessLookupError, PermissionError):
                 os.killpg(self.pid, number)
+
+    _Child = PosixChild
 
 
 # --- the child ---

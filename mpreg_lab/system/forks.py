@@ -1,0 +1,159 @@
+"""Start several children that import their modules only once. Linux only.
+
+A new Python imports the modules, forks once per child, and exits. This process adopts the forks, so they are its
+children like those of `children.start_python`. It never forks itself: it has threads, and the data of the user.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from mpreg_lab import runtime
+
+from . import children
+
+if sys.platform != "linux":
+
+    async def start_pythons(
+        count: int, arguments: Sequence[str], environment: Mapping[str, str], first_input: bytes
+    ) -> list[children.Child]:
+        """Return no children: other systems cannot adopt a process."""
+        return []
+
+    def fork() -> None:
+        """Do nothing, because `start_pythons` starts no process."""
+
+else:
+    _SET_SUBREAPER, _GET_SUBREAPER = 36, 37
+    _PIPES = 4
+    """A child has stdin, stdout, stderr and the pipe of `children.end_with_parent`."""
+    _adopting = runtime.Lock()
+
+    async def start_pythons(
+        count: int, arguments: Sequence[str], environment: Mapping[str, str], first_input: bytes
+    ) -> list[children.Child]:
+        """Start this Python, which must call `fork`, and return the forks. The caller starts any that are missing.
+
+        Args:
+            first_input: What it reads from stdin before it calls `fork`.
+        """
+        forks: list[_Fork] = []
+        with suppress(OSError), ExitStack() as cleanup:
+            cleanup.callback(lambda: [each.close() for each in forks if not each.pid])
+            with ExitStack() as passed:
+                reports, report = os.pipe()
+                cleanup.callback(os.close, reports)
+                passed.callback(os.close, report)
+                theirs = [report]
+                for _ in range(count):
+                    forks.append(_Fork(theirs, passed))
+                template = children.PosixChild([*arguments, ",".join(map(str, theirs))], environment, theirs)
+            cleanup.callback(_discard, template)
+            assert template.stdin is not None
+            orders = os.dup(template.stdin.fileno())
+            cleanup.callback(os.close, orders)
+            os.write(orders, first_input)
+            # Its output is discarded. If it fails, so do the children that are started instead, which report it.
+            await template.connect(asyncio.Protocol(), asyncio.Protocol())
+            await _readable(reports)
+            if os.read(reports, 1):
+                # This takes milliseconds, and does not await: a cancellation would leave forks without an owner.
+                with _adoption(), os.fdopen(reports, closefd=False) as lines:
+                    os.write(orders, b"\n")
+                    for line in lines:
+                        number, pid = map(int, line.split())
+                        forks[number].pid = pid
+                    template.wait()
+        return [each for each in forks if each.pid]
+
+    def fork() -> None:
+        """Return in each fork, which must then wait for input and call `children.end_with_parent`."""
+        os.close(int(sys.argv.pop()))  # It ends with the parent anyway, because its input does.
+        report, *pipes = map(int, sys.argv.pop().split(","))
+        if len(list(Path("/proc/self/task").iterdir())) > 1:  # A fork would lack the threads, as of a debugger.
+            os._exit(0)
+        os.write(report, b"\n")
+        for number in range(len(pipes) // _PIPES if os.read(0, 1) else 0):
+            if os.fork() == 0:
+                os.setsid()
+                *standard, life = pipes[number * _PIPES : (number + 1) * _PIPES]
+                for target, pipe in enumerate(standard):
+                    os.dup2(pipe, target)
+                os.write(report, f"{number} {os.getpid()}\n".encode())
+                for pipe in {report, *pipes} - {life}:
+                    os.close(pipe)
+                sys.argv.append(str(life))
+                return
+        os._exit(0)
+
+    class _Fork(children.PosixChild):
+        """Has the pipes of a child, and its id once it exists. `Popen` cannot wait for a process that it did not start.
+
+        Args:
+            theirs: Receives the other ends of the pipes, which `passed` closes.
+        """
+
+        def __init__(self, theirs: list[int], passed: ExitStack) -> None:
+            ours = []
+            for mode in ("wb", "rb", "rb", "wb"):
+                own, other = os.pipe()[:: 1 if mode == "rb" else -1]
+                passed.callback(os.close, other)
+                theirs.append(other)
+                ours.append(os.fdopen(own, mode, buffering=0))
+            self.stdin, self.stdout, self.stderr, self._life = ours
+            self.args, self.pid, self.returncode = sys.executable, 0, None
+            self._ended = runtime.Event()
+
+        def poll(self) -> int | None:
+            return self.returncode
+
+        def wait(self, timeout: float | None = None) -> int:
+            if not self._ended.wait(timeout):
+                raise subprocess.TimeoutExpired(self.args, timeout or 0.0)
+            assert self.returncode is not None
+            return self.returncode
+
+        def wait_and_clean_up(self) -> None:
+            try:
+                self.returncode = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
+            except ChildProcessError:  # The program ignores SIGCHLD.
+                self.returncode = 0
+            self._ended.set()
+            super().wait_and_clean_up()
+
+    def _discard(template: children.Child) -> None:
+        if template.poll() is None:
+            template.end(by_force=True)
+        template.wait()
+        template.close()
+
+    async def _readable(pipe: int) -> None:
+        loop, ready = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_reader(pipe, ready.set)
+        try:
+            await ready.wait()
+        finally:
+            loop.remove_reader(pipe)
+
+    @contextmanager
+    def _adoption() -> Iterator[None]:
+        """Become the parent of the descendants whose parents end in this context. Raises OSError if that is refused."""
+        before = ctypes.c_int()
+        with _adopting:
+            _prctl(_GET_SUBREAPER, ctypes.addressof(before))
+            _prctl(_SET_SUBREAPER, 1)
+            try:
+                yield
+            finally:
+                _prctl(_SET_SUBREAPER, before.value)
+
+    def _prctl(option: int, value: int) -> None:
+        if ctypes.CDLL(None, use_errno=True).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0))):
+            raise OSError(ctypes.get_errno(), "prctl has failed")
