@@ -21,7 +21,7 @@ from mpreg_lab.workflow.record import RunStatus
 from .futures import CallFuture
 from .open_run import OpenRun
 from .run import Run
-from .submitter import Submitting
+from .submitter import Submitter
 
 Earlier = Mapping[StepName, tuple[Run, StepName]]
 """Steps whose results are reused: the earlier run, and the name of the step there."""
@@ -46,7 +46,7 @@ class GrowingRun(OpenRun):
 
     def __init__(
         self,
-        client: Submitting,
+        client: Submitter,
         workflow: GrowingWorkflow,
         timeout: float | None,
         earlier: Earlier | None = None,
@@ -97,7 +97,9 @@ class GrowingRun(OpenRun):
     def _rerun(self, keep: tuple[StepName, ...], from_step: str | None, timeout: float | None) -> Future[Run]:
         earlier = {step: (self, step) for step in keep}
         timeout = self.timeout if timeout is None else timeout
-        return start_growing(self._client, with_latest_functions(self._whole), timeout, earlier, self._fresh(from_step))
+        return start_growing(
+            self._submitter, with_latest_functions(self._whole), timeout, earlier, self._fresh(from_step)
+        )
 
     def _refuse(self, key: int, error: Exception) -> None:
         super()._refuse(key, error)
@@ -176,7 +178,7 @@ class GrowingRun(OpenRun):
 
 
 def start_growing(
-    client: Submitting,
+    client: Submitter,
     workflow: GrowingWorkflow,
     timeout: float | None,
     earlier: Earlier | None = None,
@@ -193,7 +195,7 @@ def start_growing(
     def start() -> None:
         try:
             run = GrowingRun(client, workflow, timeout, earlier, context, fresh)
-            client.submitter.aio.runs.add(run)
+            client.aio.runs.add(run)
             started.set_result(run)
         except Exception as error:  # noqa: BLE001  # raised where the result is requested
             started.set_exception(error)

@@ -31,13 +31,13 @@ from .aio import RunOwner
 from .growing_run import start_growing
 from .run import Run
 from .session import connection_lost
+from .starter import Starter
 from .stored_runs import INTERRUPTED, SavedArgument, _refuse, _Unavailable, _unavailable
-from .sync import Client
 
 _logger = logging.getLogger("mpreg_lab.client.stored_runs")
 
 
-def restore_for(client: Client, store: Store) -> Callable[[LoadedRun], Run | None]:
+def restore_for(client: Starter, store: Store) -> Callable[[LoadedRun], Run | None]:
     """Return the function for `StoredRuns.attach`. It does not keep the client alive."""
     held = weakref.ref(client)
     return lambda loaded: None if (found := held()) is None else _run(loaded, found, store)
@@ -52,7 +52,7 @@ def _runnable(step: Step) -> Step:
     return replace(step, function=SENT_FUNCTION, args=(partial(_refuse, error), *references(step)), kwargs={})
 
 
-def _run(loaded: LoadedRun, client: Client, store: Store) -> Run:
+def _run(loaded: LoadedRun, client: Starter, store: Store) -> Run:
     """Return a run that has ended, with the results and exceptions in the store."""
     try:
         workflow: Workflow = map_steps(_value(store, loaded.id, WORKFLOW), _runnable)
@@ -126,8 +126,8 @@ def _grown(loaded: LoadedRun, template: GrowingWorkflow | None, store: Store) ->
 class StoredRunOwner(RunOwner):
     """Loads the results of a run from the store, and runs it again on a new cluster."""
 
-    def __init__(self, client: Client, store: Store, plan: Plan) -> None:
-        super().__init__(client._aio)
+    def __init__(self, client: Starter, store: Store, plan: Plan) -> None:
+        super().__init__(client.aio)
         self._blocking, self._store, self._keys = client, store, plan.keys
 
     def fetch(self, run: RunId, step: StepName) -> Future[Payload]:

@@ -21,7 +21,7 @@ from .futures import CallFuture
 from .row_queue import Row
 from .rows import RowRun
 from .run import Run
-from .submitter import Submitting, collecting
+from .submitter import Submitter, Submitting, collecting
 
 _group: ContextVar[tuple[StepName, Mapping[str, ParameterValue]] | None] = ContextVar("mpreg_group", default=None)
 """The fan-out to which calls are added, and what views show as their arguments."""
@@ -45,14 +45,14 @@ class OpenRun(RowRun):
         timeout: See Run.
     """
 
-    def __init__(self, client: Submitting, name: str, *, timeout: float | None = None) -> None:
-        self._client, self._submitter = client, client.submitter
+    def __init__(self, client: Submitter | Submitting, name: str, *, timeout: float | None = None) -> None:
+        self._submitter = client if isinstance(client, Submitter) else client.submitter
         self._token: Token[Any] | None = None
         self._show_end: Any = lambda: None
         self._counts: Counter[StepName] = Counter()
         self._joining: dict[StepName, tuple[StepName, Mapping[str, ParameterValue]]] = {}
         """The fan-outs and arguments of calls that have a name, but no row yet."""
-        super().__init__(RunOwner(client.submitter.aio), name, timeout=timeout)
+        super().__init__(RunOwner(self._submitter.aio), name, timeout=timeout)
 
     def __enter__(self) -> Self:
         self._token = collecting.set((weakref.ref(self._submitter), weakref.ref(self)))

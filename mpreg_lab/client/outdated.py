@@ -35,7 +35,7 @@ class Cluster(Protocol):
     def runs(self) -> Runs: ...
     def members(self) -> Sequence[Member]: ...
     def has_run(self, run: Run) -> bool: ...
-    def _look_up(self, workflow: Workflow, timeout: float | None = None) -> RunRecord: ...
+    def look_up(self, workflow: Workflow, timeout: float | None = None) -> RunRecord: ...
 
 
 def predict(cluster: Cluster, workflow: Workflow) -> Prediction:
@@ -46,7 +46,7 @@ def predict(cluster: Cluster, workflow: Workflow) -> Prediction:
         RoutingError: If no node can run one of the steps that use the cache.
     """
     validate(sketch(workflow))
-    lookups = cluster._look_up(lookups_of(workflow))
+    lookups = cluster.look_up(lookups_of(workflow))
     stale = outdated_inputs(cluster, workflow)
     slots = sum(each.slots for each in cluster.members())
     return Prediction(workflow, lookups, stale, _own_changes(cluster, workflow, lookups), cluster.runs.records, slots)
@@ -64,7 +64,7 @@ def _own_changes(cluster: Cluster, workflow: Workflow, lookups: RunRecord) -> di
     ]
     if not alone:
         return {}
-    table = cluster._look_up(Workflow(alone, (), name=lookups.name)).table
+    table = cluster.look_up(Workflow(alone, (), name=lookups.name)).table
     return {table.names[key]: note for key, note in table.cache.items() if note.reasons}
 
 
@@ -161,7 +161,7 @@ def _look_up_again(
         lookups = [with_references(step, earlier) for step in lookups] if refs else lookups
     else:
         lookups += [Step(name, SENT_FUNCTION, (_same, run[name])) for name in others]
-    return cluster._look_up(Workflow(lookups, (), name=run.record.name), timeout)
+    return cluster.look_up(Workflow(lookups, (), name=run.record.name), timeout)
 
 
 def _same(value: object) -> object:

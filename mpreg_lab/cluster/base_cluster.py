@@ -1,13 +1,12 @@
-"""What LocalCluster and DaskCluster share: the verbs of a client, functions, and their display as text and HTML."""
+"""What LocalCluster and DaskCluster share: launching and stopping, functions, and their display as text and HTML."""
 
 from __future__ import annotations
 
 import os
 import textwrap
 import weakref
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
-from concurrent.futures import Executor
+from abc import abstractmethod
+from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from html import escape
@@ -19,14 +18,9 @@ from mpreg_lab import runtime
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.blocking import async_variant, hide_internal_frames, in_a_thread
 from mpreg_lab.client.frontend import frontend
-from mpreg_lab.client.futures import CallFuture
 from mpreg_lab.client.history import Runs, add_other_run
-from mpreg_lab.client.open_run import OpenRun
-from mpreg_lab.client.options import CallOptions
-from mpreg_lab.client.prediction import Prediction
-from mpreg_lab.client.run import Run
-from mpreg_lab.client.shutdown import cancel_calls, shut_down
 from mpreg_lab.client.sync import Client
+from mpreg_lab.client.verbs import Verbs
 from mpreg_lab.client.watch import StatusWatch
 from mpreg_lab.engine.per_node import clear_here, family_to_clear, per_node
 from mpreg_lab.errors import ClusterSpecError, ClusterStoppedError, ConnectError
@@ -39,7 +33,7 @@ from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource
 from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.view.html import without_math
 from mpreg_lab.view.style import counted
-from mpreg_lab.workflow.model import Keep, Step, Workflow
+from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.text import plain
@@ -60,7 +54,7 @@ _SAVE_S = 30.0
 """How long `stop()` waits until the last results are saved."""
 
 
-class BaseCluster(Executor, ABC):
+class BaseCluster(Verbs):
     """A cluster that this process has launched, with a client of its entry node.
 
     A running cluster of the same type and name is stopped first. A subclass sets `_launcher` and calls `_open`.
@@ -117,12 +111,12 @@ class BaseCluster(Executor, ABC):
             cleanup.pop_all()
         self._keep_token()
         self._client = Client.on(self._loop, self._aio)
-        self._client.caches = bool(cache)
-        self._client.submitter.cluster = weakref.ref(self)
+        self.submitter = self._client.submitter
+        self.submitter.caches, self.submitter.cluster = bool(cache), weakref.ref(self)
         if self._stored_runs is not None:
             from mpreg_lab.client.loaded_runs import restore_for  # It imports the store.
 
-            self._stored_runs.attach(restore_for(self._client, self._stored_runs.store))
+            self._stored_runs.attach(restore_for(self.submitter, self._stored_runs.store))
             self._aio.runs = Runs(self._stored_runs)
         self._clusters[self.name] = self
 
@@ -149,118 +143,10 @@ class BaseCluster(Executor, ABC):
         """Async variant of `scale`. Works on any event loop."""
         await in_a_thread(partial(self.scale, nodes))
 
-    # --- the verbs of a client ---
-
-    @hide_internal_frames
-    def run(
-        self, workflow: Workflow, *, timeout: float | None = None, check: bool = True, keep: Keep | None = None
-    ) -> Run:
-        """Run a workflow and wait for its end. An interrupt (Ctrl-C, the Stop button) cancels it.
-
-        Args:
-            timeout: The time limit in seconds, after which the run is cancelled.
-            check: Whether to raise an exception if the run fails. Otherwise, see `run.exception`.
-            keep: Replaces `Workflow.keep`. "returned" discards intermediate results.
-
-        Raises:
-            WorkflowError: If the workflow is invalid. Nothing was sent.
-            RoutingError: If no node can run one of the steps. No step was started.
-            Exception: With `check`, the exception of a failed step, or a RunFailedError if several steps failed.
-        """
-        self._check_running()
-        return self._client.run(workflow, timeout=timeout, check=check, keep=keep)
-
-    @overload
-    def submit(self, workflow: Workflow, /, *, timeout: float | None = None, keep: Keep | None = None) -> Run: ...
-    @overload
-    def submit(self, function: str | Callable[..., Any], /, *args: Any, **kwargs: Any) -> CallFuture: ...
-    @hide_internal_frames
-    def submit(
-        self, work: Workflow | str | Callable[..., Any] | None = None, /, *args: Any, **kwargs: Any
-    ) -> Run | CallFuture:
-        """Start a workflow or call a function, without waiting for it.
-
-        `submit(workflow, timeout=...)` returns its run. Use `run.wait()` or `await run` to wait for it.
-
-        `submit(function, *args, **kwargs)` returns a future, which can be an argument of further calls. The function is
-        the name of a registered one, or any callable. See docs/futures.md.
-
-        Raises:
-            WorkflowError: If the workflow is invalid. Nothing was sent.
-        """
-        self._check_running()
-        return self._client.submit(work, *args, **kwargs)  # type: ignore[arg-type]  # None is deprecated
-
-    @hide_internal_frames
-    def map(
-        self,
-        fn: str | Callable[..., Any],
-        *iterables: Iterable[Any],
-        timeout: float | None = None,
-        chunksize: int = 1,
-        buffersize: int | None = None,
-        return_exceptions: bool = False,
-    ) -> Iterator[Any]:
-        """Call a function for each item in parallel, and yield the results in order. See Client.map."""
-        self._check_running()
-        return self._client.map(
-            fn,
-            *iterables,
-            timeout=timeout,
-            chunksize=chunksize,
-            buffersize=buffersize,
-            return_exceptions=return_exceptions,
-        )
-
-    def options(self, **options: Any) -> CallOptions:
-        """Return an executor whose calls have options: `options(limit=5, retries=3).map(f, xs)`. See Client.options."""
-        self._check_running()
-        return CallOptions(self._client, options, self._check_running)
-
-    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Accept no more calls, and stop the cluster after the submitted ones have ended.
-
-        The results of futures remain available.
-
-        Args:
-            wait: Whether to block until the cluster has stopped.
-            cancel_futures: Whether to cancel the calls that have not started.
-        """
-        if self.running:
-            shut_down(self._client.submitter, self.stop, blocks=wait, cancel_waiting=cancel_futures)
-
-    def __exit__(self, error: object, *_: object) -> None:
-        if error is not None:
-            cancel_calls(self._client.submitter)
-        self.shutdown()
-
     @property
     @abstractmethod
     def _max_workers(self) -> int:
         """The number of calls that can run at once. Libraries that accept an executor read this attribute."""
-
-    async def submit_async(self, workflow: Workflow, *, timeout: float | None = None, keep: Keep | None = None) -> Run:
-        """Async variant of `submit`. Works on any event loop."""
-        self._check_running()
-        return await self._client.submit_async(workflow, timeout=timeout, keep=keep)
-
-    def has_run(self, run: Run) -> bool:
-        """Whether workflows on this cluster can use results of a run by reference: see `run.ref`."""
-        return self._client.has_run(run)
-
-    def open_run(self, name: str = "") -> OpenRun:
-        """Return a run that grows: `with cluster.open_run("grid") as run:`.
-
-        Each call and workflow that is submitted in the block adds steps to it. A notebook shows the run live. See
-        docs/futures.md.
-        """
-        self._check_running()
-        return self._client.open_run(name)
-
-    @property
-    def runs(self) -> Runs:
-        """The last runs on this cluster, newest last. Single calls are not included."""
-        return self._aio.runs
 
     @property
     def other_runs(self) -> Runs:
@@ -269,46 +155,6 @@ class BaseCluster(Executor, ABC):
         A notebook shows a run live: `cluster.other_runs[-1]`.
         """
         return self._other_runs
-
-    @hide_internal_frames
-    def call(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
-        """Call one function on a suitable node and return its result.
-
-        Raises:
-            RoutingError: If no node has the function.
-            Exception: The exception of the function.
-        """
-        self._check_running()
-        return self._client.call(function, *args, **kwargs)
-
-    async def call_async(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
-        """Async variant of `call`. Works on any event loop."""
-        self._check_running()
-        return await self._client.call_async(function, *args, **kwargs)
-
-    @hide_internal_frames
-    def outdated(self, workflow: Workflow) -> Prediction:
-        """Return which steps of a workflow would run now, why, and for how long. No function is called.
-
-        Raises:
-            WorkflowError: If the workflow is invalid.
-            RoutingError: If no node can run one of the steps that use the cache.
-        """
-        self._check_running()
-        return self._client.outdated(workflow)
-
-    @hide_internal_frames
-    def clear_cache(self) -> None:
-        """Delete the results that nodes store for steps with `cache`."""
-        self._check_running()
-        self._client.clear_cache()
-
-    async def run_async(
-        self, workflow: Workflow, *, timeout: float | None = None, check: bool = True, keep: Keep | None = None
-    ) -> Run:
-        """Async variant of `run`. Works on any event loop."""
-        run = await self.submit_async(workflow, timeout=timeout, keep=keep)
-        return await (run if check else run.ended())
 
     # --- functions ---
 
@@ -475,19 +321,11 @@ class BaseCluster(Executor, ABC):
     register_async = async_variant(register)
     unregister_async = async_variant(unregister)
     watch_async = async_variant(watch)
-    outdated_async = async_variant(outdated)
-    clear_cache_async = async_variant(clear_cache)
     clear_per_node_async = async_variant(clear_per_node)
     stop_async = async_variant(stop)
 
     def __enter__(self) -> Self:
         return self
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *error: object) -> None:
-        await in_a_thread(partial(self.__exit__, *error))
 
     def __repr__(self) -> str:
         return cluster_text(type(self).__name__, self.name, *self._displayed())
@@ -510,6 +348,13 @@ class BaseCluster(Executor, ABC):
     def _keep_token(self) -> None:
         nodes = dict.fromkeys((*self._launcher.entries, *self._launcher.alive))
         self._token_file.write(handle.member.url for handle in nodes if handle.member.url.startswith("ws"))
+
+    def _end(self) -> None:
+        self.stop()
+
+    @property
+    def _is_running(self) -> bool:
+        return self.running
 
     def _check_running(self) -> None:
         if not self.running:

@@ -50,7 +50,7 @@ class UsedResults:
         notes: dict[tuple[Run, StepName], CacheNote] = {}
         for run, keys in self._keys.items():
             steps = {key: run.record.members(run.record.known(key)) for key in keys}
-            found = outdated_results(client, run, [step for members in steps.values() for step in members])
+            found = outdated_results(client.submitter, run, [step for members in steps.values() for step in members])
             notes |= {(run, step): note for step, note in found.items()}
             variable = next((n for n, value in variables.copy().items() if value is run and n[:1] != "_"), "run")
             for key, members in steps.items():

@@ -1,0 +1,277 @@
+"""The verbs that clients and clusters share: `run`, `submit`, `map`, `call` and their async variants."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Executor
+from functools import partial
+from typing import Any, Self, overload
+
+from mpreg_lab.deprecation import warn_deprecated
+from mpreg_lab.engine.program import program
+from mpreg_lab.workflow.model import GrowingWorkflow, Keep, Step, Workflow
+
+from .aio import result_of_call
+from .arguments import keeping
+from .blocking import async_variant, hide_internal_frames, in_a_thread, wait, wait_async
+from .futures import CallFuture
+from .growing_run import start_growing
+from .history import Runs
+from .mapping import Mapping
+from .open_run import OpenRun
+from .options import CallOptions
+from .outdated import mark_when_awaited, predict
+from .prediction import Prediction
+from .run import Run, in_coroutine, started_run
+from .shutdown import cancel_calls, shut_down
+from .starter import CancelledByInterrupt, Starter
+
+
+class Verbs(Executor, ABC):
+    """Runs workflows and calls on a cluster. It is also an executor, as in `concurrent.futures`."""
+
+    submitter: Starter
+    """For this package. Runs refer to it instead of this object, so that they do not keep a cluster alive."""
+
+    @abstractmethod
+    def _end(self) -> None:
+        """Stop the cluster, or close the client."""
+
+    @property
+    def _is_running(self) -> bool:
+        return True
+
+    def _check_running(self) -> None:
+        """Raise ClusterStoppedError if this is a cluster that was stopped."""
+
+    @hide_internal_frames
+    def run(
+        self, workflow: Workflow, *, timeout: float | None = None, check: bool = True, keep: Keep | None = None
+    ) -> Run:
+        """Run a workflow and wait for its end. An interrupt (Ctrl-C, the Stop button) cancels it.
+
+        Args:
+            timeout: The time limit in seconds, after which the run is cancelled.
+            check: Whether to raise an exception if the run fails. Otherwise, see `run.exception`.
+            keep: Replaces `Workflow.keep`. "returned" discards intermediate results.
+
+        Raises:
+            WorkflowError: If the workflow is invalid. Nothing was sent.
+            RoutingError: If no node can run one of the steps. No step was started.
+            Exception: With `check`, the exception of a failed step, or a RunFailedError if several steps failed.
+        """
+        self._check_running()
+        with program, CancelledByInterrupt(self.submitter.loop) as started:
+            run = self.submitter.start(keeping(workflow, keep), timeout, started, "run()", waits=True)
+            run.join()
+        mark_when_awaited(self.submitter, workflow, run).join()
+        return run.wait() if check else run
+
+    @overload
+    def submit(self, workflow: Workflow, /, *, timeout: float | None = None, keep: Keep | None = None) -> Run: ...
+    @overload
+    def submit(self, function: str | Callable[..., Any], /, *args: Any, **kwargs: Any) -> CallFuture: ...
+    @hide_internal_frames
+    def submit(
+        self, work: Workflow | str | Callable[..., Any] | None = None, /, *args: Any, **kwargs: Any
+    ) -> Run | CallFuture:
+        """Start a workflow or call a function, without waiting for it.
+
+        `submit(workflow, timeout=...)` returns its run. Use `run.wait()` or `await run` to wait for it.
+
+        `submit(function, *args, **kwargs)` returns a future, which can be an argument of further calls. The function is
+        the name of a registered one, or any callable. See docs/futures.md.
+
+        Raises:
+            WorkflowError: If the workflow is invalid. Nothing was sent.
+        """
+        self._check_running()
+        if work is None:
+            if "workflow" not in kwargs:
+                raise TypeError("submit() needs a workflow or a function as its first argument")
+            warn_deprecated("submit(workflow=...)", instead="submit(workflow), without the keyword,")
+            work = kwargs.pop("workflow")
+        if isinstance(work, Workflow):
+            return self._submit_workflow(work, *args, **kwargs)
+        self.submitter.check_accepts_calls()
+        return self.submitter.submit_call(work, args, kwargs)
+
+    def open_run(self, name: str = "") -> OpenRun:
+        """Return a run that grows: `with cluster.open_run("grid") as run:`.
+
+        Each call and workflow that is submitted in the block adds steps to it. A notebook shows the run live. See
+        OpenRun and docs/futures.md.
+        """
+        self._check_running()
+        run = OpenRun(self.submitter, name)
+        self.runs.add(run)
+        return run
+
+    def map(
+        self,
+        fn: str | Callable[..., Any],
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int = 1,
+        buffersize: int | None = None,
+        return_exceptions: bool = False,
+    ) -> Iterator[Any]:
+        """Call a function for each item in parallel, and yield the results in order.
+
+        The calls belong to one run, which `runs` contains. They start immediately. A large result is released when it
+        has been yielded, unless the cluster has a store. `close()` of the iterator cancels the remaining calls.
+
+        Args:
+            fn: The name of a registered function, or any callable.
+            iterables: The arguments: the first call gets the first item of each.
+            timeout: The maximum time until the last result, in seconds.
+            chunksize: The number of calls in each step. Thousands of short calls are faster in chunks.
+            buffersize: The maximum number of steps whose results have not been yielded. The iterables are then read as
+                the results are used, and can be endless. None: they are read at once.
+            return_exceptions: Whether to yield the exception of a failed call in place of its result, and go on.
+
+        Raises:
+            WorkflowError: Without `buffersize`, if ranges or iterators have more than 5,000,000 items.
+            TimeoutError: If the next result is not available within the timeout.
+            Exception: The exception of the next call, if it failed. The other calls are cancelled.
+        """
+        self._check_running()
+        self.submitter.check_accepts_calls()
+        return Mapping(
+            self.submitter,
+            fn,
+            iterables,
+            timeout=timeout,
+            chunksize=chunksize,
+            buffersize=buffersize,
+            return_exceptions=return_exceptions,
+        ).start()
+
+    def options(self, **options: Any) -> CallOptions:
+        """Return an executor whose calls have options: `options(limit=5, retries=3).map(fetch, urls)`.
+
+        The options are `resources` and the fields of Step after it. Their names in the notation work too, such as
+        `timeout` for `timeout_s`. See docs/batches.md.
+
+        Raises:
+            TypeError: If there is no such option.
+            InvalidStepError: If a value is invalid.
+        """
+        self._check_running()
+        return CallOptions(self, options, self._check_running)
+
+    def _submit_workflow(self, workflow: Workflow, /, *, timeout: float | None = None, keep: Keep | None = None) -> Run:
+        with CancelledByInterrupt(self.submitter.loop) as started:
+            run = self.submitter.start(keeping(workflow, keep), timeout, started, "submit()")
+        return mark_when_awaited(self.submitter, workflow, run)
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Accept no more calls, and stop the cluster or close the client after the submitted ones have ended.
+
+        The results of futures remain available.
+
+        Args:
+            wait: Whether to return only then.
+            cancel_futures: Whether to cancel the calls that have not started.
+        """
+        if self._is_running:
+            shut_down(self.submitter, self._end, blocks=wait, cancel_waiting=cancel_futures)
+
+    def has_run(self, run: Run) -> bool:
+        """Whether workflows on this cluster can use results of a run by reference: see `run.ref`."""
+        return self.submitter.aio.has_run(run)
+
+    @property
+    def runs(self) -> Runs:
+        """The last runs of this cluster or client, newest last. Single calls are not included."""
+        return self.submitter.aio.runs
+
+    @hide_internal_frames
+    def outdated(self, workflow: Workflow) -> Prediction:
+        """Return which steps of a workflow would run now, why, and for how long. No function is called.
+
+        Raises:
+            WorkflowError: If the workflow is invalid.
+            RoutingError: If no node can run one of the steps that use the cache.
+        """
+        self._check_running()
+        return predict(self.submitter, self.submitter.cached(workflow))
+
+    @hide_internal_frames
+    def call(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
+        """Call one function on a suitable node and return its result.
+
+        Raises:
+            RoutingError: If no node has the function.
+            Exception: The exception of the function.
+        """
+        self._check_running()
+        self.submitter.loop.check_not_here("call()", waits=True)
+        step = Step(function, function, args, kwargs, cache=self.submitter.caches)
+        with CancelledByInterrupt(self.submitter.loop) as started:
+            if (call := self.submitter.call_now(step, waits=True)) is not None:
+                started.append(call)
+                wait(call, call.ended, None)
+                if call.answer is not None:
+                    return call.result()
+                started.clear()
+            run = self.submitter.start(Workflow((step,)), None, started, "call()", waits=True, listed=False)
+            run.join()
+        try:
+            return run.wait().single_result()
+        finally:
+            run.print_output()
+
+    @hide_internal_frames
+    def clear_cache(self) -> None:
+        """Delete the results that nodes store for steps with `cache`."""
+        self._check_running()
+        self.submitter.call(self.submitter.aio.clear_cache(), "clear_cache()")
+
+    # --- async variants, for any event loop ---
+
+    async def run_async(
+        self, workflow: Workflow, *, timeout: float | None = None, check: bool = True, keep: Keep | None = None
+    ) -> Run:
+        """Async variant of `run`. Works on any event loop. Cancelling the awaiting task cancels the run."""
+        with program:
+            run = await self.submit_async(workflow, timeout=timeout, keep=keep)
+            return await (run if check else run.ended())
+
+    async def submit_async(self, workflow: Workflow, *, timeout: float | None = None, keep: Keep | None = None) -> Run:
+        """Async variant of `submit`. Works on any event loop."""
+        self._check_running()
+        workflow = self.submitter.cached(keeping(workflow, keep))
+        if isinstance(workflow, GrowingWorkflow):
+            return mark_when_awaited(
+                self.submitter, workflow, await started_run(start_growing(self.submitter, workflow, timeout))
+            )
+        return mark_when_awaited(self.submitter, workflow, await self.submitter.start_async(workflow, timeout))
+
+    async def call_async(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
+        """Async variant of `call`. Works on any event loop. Cancelling the awaiting task cancels the call."""
+        self._check_running()
+        step = Step(function, function, args, kwargs, cache=self.submitter.caches)
+        if (call := self.submitter.call_now(step, waits=False)) is not None:
+            await wait_async(call, call.on_end)
+            if call.answer is not None:
+                try:
+                    return call.result()
+                except StopIteration as stop:
+                    raise in_coroutine(stop) from stop
+        return await result_of_call(await self.submitter.start_async(Workflow((step,)), listed=False))
+
+    outdated_async = async_variant(outdated)
+    clear_cache_async = async_variant(clear_cache)
+
+    def __exit__(self, error: object, *_: object) -> None:
+        if error is not None:
+            cancel_calls(self.submitter)
+        self.shutdown()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await in_a_thread(partial(self.__exit__, *error))
