@@ -7,13 +7,13 @@ import logging
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from hashlib import sha256
 from typing import Any, NamedTuple, NoReturn
 
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import MpregError, StoreError, UnserialisableResultError
+from mpreg_lab.protocol.cache_entries import result_of
 from mpreg_lab.store import (
     ADDED,
     ARGUMENTS,
@@ -29,9 +29,11 @@ from mpreg_lab.store import (
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.copying import Memo, copied, copied_arguments
 from mpreg_lab.values.handles import may_name_files, packing_for
+from mpreg_lab.values.hashing import new_hash
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload, Separate, is_plain
 from mpreg_lab.view.style import counted
 from mpreg_lab.workflow.attributes import attribute_of
+from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.model import Ref, Step, Workflow, references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, map_steps
 from mpreg_lab.workflow.record import Failure, RunRecord, StepTable
@@ -94,7 +96,7 @@ class StoredRuns:
     def add(self, run: Run) -> None:
         """Save a run that has just begun, until it has ended. Must be called before its arguments can be modified."""
         run.flush = partial(self.flush, run=run.id)
-        unsaved = _UnsavedRun(run)
+        unsaved = _UnsavedRun(run, self.store)
         with self._lock:
             self._unsaved[run.id] = unsaved
             if self._thread is None:
@@ -253,8 +255,8 @@ def _unavailable(refs: list[Ref], error: MpregError) -> _Unavailable:
 class _UnsavedRun:
     """A run whose changes have not all been saved."""
 
-    def __init__(self, run: Run) -> None:
-        self._run, self.id = run, run.id
+    def __init__(self, run: Run, store: Store) -> None:
+        self._run, self.id, self._store = run, run.id, store
         self._lock: AbstractContextManager[object] = run._growing if isinstance(run, RowRun) else nullcontext()
         self._calls: dict[int, Any] = {}
         """Unsaved copies of the workflow, or of steps and large arguments that were added later, by their keys."""
@@ -308,7 +310,7 @@ class _UnsavedRun:
                 head, buffers = Payload(value).pack()
         except CannotTravelError:
             return value
-        digest = sha256(head)
+        digest = new_hash(head)
         for buffer in buffers:
             digest.update(buffer)
         if digest.digest() not in self._arguments:
@@ -354,7 +356,7 @@ class _UnsavedRun:
         for key, calls in self._saving.items():
             yield from _packed(key, Payload(calls))
         for key in steps:
-            if (payload := self._result(table.names[key])) is not None:
+            if (payload := self._result(table.names[key], table.cache.get(key))) is not None:
                 yield from _packed(key, payload)
         if ended:
             keys = {name: key for key, name in enumerate(table.names)}
@@ -363,12 +365,20 @@ class _UnsavedRun:
             if self._run._refused is not None:
                 yield from _packed(CAUSE, Payload(self._run._refused))
 
-    def _result(self, name: StepName) -> Payload | None:
+    def _result(self, name: StepName, note: CacheNote | None) -> Payload | None:
         """Return a result as the function returned it. None if it is not available."""
         run = self._run
         if name in self._not_kept:
             return None
         value = run.produced.get(run._plan.keys[name])
+        if (
+            note is not None
+            and note.key
+            and not note.problem
+            and not (isinstance(value, Payload) and value.packed_bytes)
+        ):
+            # Its file is then shared, and the value is neither pickled again nor fetched from its node.
+            value = result_of(note, self._store.cache.read(note.key, None)) or value
         if isinstance(value, Payload):
             return value
         if not self._reachable:

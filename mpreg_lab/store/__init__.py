@@ -2,7 +2,8 @@
 
 - `runs.sqlite3` contains the records and small values. Its `user_version` is the format of the store.
 - `values/RUN/KEY` is a larger value.
-- `cache/KEY` is a cached result.
+- `cache/KEY` is a cached result, and `cache/KEY.DIGEST` its value if that is large.
+- `by-digest/DIGEST` is the file that equal large values share: see `shared.py`.
 - `lock` and `WRITER.lock` are empty files for locks.
 """
 

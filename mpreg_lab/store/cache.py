@@ -2,12 +2,17 @@
 
 A file has a line with its format and its Python, the number of parts of the value (4 bytes), their lengths (8 bytes
 each), and the parts. Format 1 lacks the line. Files of newer formats count as missing.
+
+If the line also has a digest, the value is in the shared file `KEY.DIGEST`. The parts are then its lengths, its pickle
+or nothing (see `LargeValue`), and the notes about it.
 """
 
 from __future__ import annotations
 
 import os
 import re
+import struct
+from collections import Counter, defaultdict
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,15 +22,18 @@ from mpreg_lab.system.files import remove, remove_folder
 from mpreg_lab.system.permissions import make_folder
 from mpreg_lab.values.payload import Packed, Payload
 
-from .files import check_private, content_of, make_private, split, write
+from .files import LARGE_BYTES, check_private, content_of, make_private, split, write
 from .foreign_code import PYTHON, without_foreign_code
+from .shared import LargeValue, SharedFiles, identity, size_once
 
-_TITLE = f"mpreg_lab cache, format 3, Python {PYTHON}\n".encode()
-_KNOWN_TITLES = re.compile(rb"mpreg_lab cache, format [23], Python (?P<python>[\w. ]+)\n|(?=\0)")
+_TITLE = f"mpreg_lab cache, format 3, Python {PYTHON}"
+_KNOWN_TITLES = re.compile(
+    rb"mpreg_lab cache, format [23], Python (?P<python>[\w. ]+)(, value (?P<digest>[0-9a-f]{32}))?\n|(?=\0)"
+)
 
 
 class CacheFolder:
-    """The cached results of a store, in one file each. All nodes on this machine use it, from any thread.
+    """The cached results of a store, under their keys. All nodes on this machine use it, from any thread.
 
     Without the necessary space or permissions, nothing is cached.
 
@@ -36,12 +44,13 @@ class CacheFolder:
     def __init__(self, folder: Path, max_bytes: int) -> None:
         self.folder, self.max_bytes = folder, max_bytes
         self._store = folder.parent
+        self.shared = SharedFiles(self._store)
         self._unchecked_bytes = max_bytes
         """How much was written since the size was last checked."""
 
     @property
     def size_bytes(self) -> int:
-        return sum(state.st_size for _, state in self._files())
+        return size_once(state for _, state in self.files())
 
     def read(self, key: str, ttl_s: float | None) -> Packed | None:
         """Return a result without loading it. None if there is none, or it is older than `ttl_s`."""
@@ -52,7 +61,7 @@ class CacheFolder:
             if ttl_s is not None and runtime.time() - state.st_mtime > ttl_s:
                 return None
             os.utime(path, (runtime.time(), state.st_mtime))
-            return _unpacked(content_of(path))
+            return self._unpacked(key, content_of(path))
         except (OSError, StoreError):
             return None
 
@@ -67,20 +76,26 @@ class CacheFolder:
             return None
         return found
 
-    def put(self, key: str, packed: Packed) -> bool:
-        """Save a result. Return whether that was possible."""
-        head, buffers = packed
-        parts = (head, *buffers)
-        lengths = [len(parts).to_bytes(4), *(len(part).to_bytes(8) for part in parts)]
+    def put(self, key: str, packed: Packed, notes: int = 0) -> bool:
+        """Save a result. Return whether that was possible.
+
+        Args:
+            notes: The number of buffers at the end that are about the value, and not a part of it.
+        """
         with suppress(OSError, StoreError):
             make_private(self.folder.parent)
             make_folder(self.folder)
+            replaced, digest = self._digest(key), None
             try:
-                write(self.folder / key, (_TITLE, b"".join(lengths), *parts))
+                digest = self._write(key, packed, notes)
             except OSError:
                 remove(self.folder / key)  # It has the result that this one replaces.
                 raise
-            self._unchecked_bytes += sum(map(len, parts))
+            finally:
+                if replaced not in (None, digest):
+                    remove(self.folder / f"{key}.{replaced}")
+                    self.shared.remove_unused([str(replaced)])
+            self._unchecked_bytes += len(packed[0]) + sum(map(len, packed[1]))
             if self._unchecked_bytes > self.max_bytes // 20:
                 self._remove_oldest()
             return True
@@ -88,33 +103,68 @@ class CacheFolder:
 
     def clear(self) -> None:
         remove_folder(self.folder)
+        self.shared.remove_unused()
 
-    def _remove_oldest(self) -> None:
-        self._unchecked_bytes = 0
-        files = sorted(self._files(), key=lambda file: file[1].st_atime_ns)
-        total_bytes = sum(state.st_size for _, state in files)
-        for path, state in files:
-            if total_bytes <= self.max_bytes:
-                break
-            with suppress(PermissionError):  # Another program has it open.
-                remove(path)
-            total_bytes -= state.st_size
-
-    def _files(self) -> list[tuple[Path, os.stat_result]]:
+    def files(self) -> list[tuple[Path, os.stat_result]]:
+        """Return all files in the folder."""
         found: list[tuple[Path, os.stat_result]] = []
         for path in self.folder.glob("*"):
             with suppress(OSError):  # Another node has removed it.
                 found.append((path, path.stat()))
         return found
 
+    def _write(self, key: str, packed: Packed, notes: int) -> str | None:
+        """Write a result. Return the digest of its value if that has its own file."""
+        head, buffers = packed
+        of_value = buffers[: len(buffers) - notes]
+        title, parts, digest = _TITLE, (head, *buffers), None
+        if len(head) + sum(map(len, of_value)) >= LARGE_BYTES:
+            value = LargeValue([head], of_value)
+            title, digest = f"{title}, value {value.digest}", value.digest
+            self.shared.save(value, self.folder / f"{key}.{digest}")
+            parts = struct.pack(f">{len(value.lengths)}Q", *value.lengths), value.head or b"", *buffers[len(of_value) :]
+        lengths = struct.pack(f">I{len(parts)}Q", len(parts), *map(len, parts))
+        write(self.folder / key, (f"{title}\n".encode(), lengths, *parts))
+        return digest
 
-def _unpacked(content: memoryview) -> Packed | None:
-    """Return the value in a file. None if it is damaged, has a newer format, or contains code of another Python."""
-    if (title := _KNOWN_TITLES.match(content)) is None:
-        return None
-    python = None if title["python"] is None else bytes(title["python"]).decode()
-    content = content[title.end() :]
-    count = min(int.from_bytes(content[:4]), len(content) // 8)
-    lengths = [int.from_bytes(content[start : start + 8]) for start in range(4, 4 + 8 * count, 8)]
-    packed = split(content[4 + 8 * count :], lengths)
-    return packed if packed is not None and without_foreign_code(packed, python) is packed else None
+    def _digest(self, key: str) -> str | None:
+        """Return the digest of the value that has its own file under this key."""
+        title = _KNOWN_TITLES.match(content_of(self.folder / key))
+        return None if title is None or title["digest"] is None else bytes(title["digest"]).decode()
+
+    def _unpacked(self, key: str, content: memoryview) -> Packed | None:
+        """Return the value of a file. None if it is damaged, has a newer format, or has code of another Python."""
+        if (title := _KNOWN_TITLES.match(content)) is None:
+            return None
+        python = None if title["python"] is None else bytes(title["python"]).decode()
+        content = content[title.end() :]
+        count = min(int.from_bytes(content[:4]), len(content) // 8)
+        packed = split(content[4 + 8 * count :], _lengths(content[4 : 4 + 8 * count]))
+        if packed is not None and packed[1] and title["digest"] is not None:
+            lengths, (head, *notes) = packed
+            digest = bytes(title["digest"]).decode()
+            value = self.shared.read(self.folder / f"{key}.{digest}", digest, head or None, _lengths(lengths))
+            packed = None if value is None else (value[0], (*value[1], *notes))
+        return packed if packed is not None and without_foreign_code(packed, python) is packed else None
+
+    def _remove_oldest(self) -> None:
+        self._unchecked_bytes = 0
+        files = self.files()
+        total_bytes = size_once(state for _, state in files)
+        links = Counter(identity(state) for _, state in files)
+        results: dict[str, list[tuple[Path, os.stat_result]]] = defaultdict(list)
+        for path, state in sorted(files, key=lambda file: file[0].name):
+            results[path.stem].append((path, state))
+        for result in sorted(results.values(), key=lambda each: each[0][1].st_atime_ns):
+            if total_bytes <= self.max_bytes:
+                break
+            for path, state in result:
+                with suppress(PermissionError):  # Another program has it open.
+                    remove(path)
+                links[identity(state)] -= 1
+                total_bytes -= 0 if links[identity(state)] else state.st_size
+        self.shared.remove_unused()
+
+
+def _lengths(content: bytes | memoryview) -> list[int]:
+    return [int.from_bytes(content[start : start + 8]) for start in range(0, len(content), 8)]

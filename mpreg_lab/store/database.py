@@ -49,8 +49,15 @@ MIGRATIONS = {
     """,
     # The version of Python that has saved a run. NULL: unknown.
     2: "ALTER TABLE run ADD COLUMN python TEXT",
-    # Pickles name modules that earlier versions do not have.
-    3: "",
+    # Equal values are saved once, and pickles name modules that earlier versions do not have. A value with a digest is
+    # in a file if its content is NULL, and otherwise in the table `shared`. `head`: see `LargeValue`.
+    3: """
+    ALTER TABLE value ADD COLUMN head BLOB;
+    ALTER TABLE value ADD COLUMN digest TEXT;
+    ALTER TABLE value ADD COLUMN shared_bytes INTEGER;
+    CREATE INDEX by_digest ON value (digest, shared_bytes) WHERE digest IS NOT NULL;
+    CREATE TABLE shared (digest TEXT PRIMARY KEY, content BLOB NOT NULL);
+    """,
 }
 """The statements that lead to each format from the previous one. A new one needs a fixture in tests/stored."""
 FORMAT = max(MIGRATIONS)

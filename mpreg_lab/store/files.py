@@ -2,27 +2,25 @@
 
 from __future__ import annotations
 
-import ctypes
+import io
 import os
-import weakref
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import accumulate
 from pathlib import Path
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import StoreError
-from mpreg_lab.system import files, mappings, permissions
+from mpreg_lab.system import files, permissions
+from mpreg_lab.values.mappings import Region
 from mpreg_lab.values.payload import Packed
 
 LARGE_BYTES = 64 << 10
 """Values of at least this size have their own file, which is read when they are used."""
-_MOST_MAPPINGS = 30_000
-"""Further files are read at once. Linux allows a process 65,530 mappings, and needs them to allocate memory too."""
+_MAPPED_AGAIN_BYTES = 1 << 20
+"""The arrays of a smaller file are copied for each use, which is faster than opening it."""
 _LONGEST_INSIDE = 80
 """The number of characters that the files of a store add to its path."""
-
-_paths: dict[int, Path] = {}
-"""The files that are mapped, by the id of their memory."""
 
 
 def make_private(folder: Path) -> None:
@@ -71,50 +69,59 @@ def write(path: Path, parts: Sequence[bytes | memoryview]) -> None:
         raise
 
 
-def linked(path: Path, head: bytes | memoryview, size_bytes: int) -> bool:
-    """Save a value by a link to its file, if it was loaded from one. Return whether that was possible."""
-    memory = head.obj if isinstance(head, memoryview) else head
-    if id(memory) not in _paths or memoryview(memory).nbytes != size_bytes:
-        return False
-    try:
-        path.hardlink_to(_paths[id(memory)])
-    except OSError:
-        return False
-    return True
+class StoredFile(Region):
+    """A file of the store. It is only open while it is first read.
+
+    Args:
+        shared: The name under which it can be mapped again, for the arrays of each use. None: these are copied.
+    """
+
+    in_memory = False
+
+    def __init__(self, file: io.FileIO, status: os.stat_result, shared: Path | None) -> None:
+        super().__init__(file.fileno(), status.st_size)
+        self._file, self._shared, self.status = file, shared, status
+        self.digest = "" if shared is None else shared.name
+
+    def read_into(self, buffer: memoryview, offset: int) -> int:
+        self._file.seek(offset)
+        return self._file.readinto(buffer[: 1 << 30]) or 0
+
+    def map(self) -> int | None:
+        if not self._file.closed:
+            return super().map()
+        if self._shared is not None and self.size_bytes >= _MAPPED_AGAIN_BYTES:
+            with suppress(OSError), files.open_to_read(self._shared) as file:
+                if os.path.samestat(status := os.fstat(file.fileno()), self.status):
+                    return StoredFile(file, status, None).map()
+        return None
 
 
-def content_of(path: Path) -> memoryview:
-    """Return the content of a file, or nothing if it is missing. It remains readable if the file is removed."""
+def content_of(path: Path, shared: Path | None = None) -> memoryview:
+    """Return the content of a file, or nothing if it is missing. It remains readable if the file is removed.
+
+    Args:
+        shared: See `StoredFile`.
+    """
     try:
         with files.open_to_read(path) as file:
-            size_bytes = os.fstat(file.fileno()).st_size
-            if size_bytes >= LARGE_BYTES and len(_paths) < _MOST_MAPPINGS:
-                return _mapped(path, file.fileno(), size_bytes) or memoryview(file.readall())
+            status = os.fstat(file.fileno())
+            if status.st_size >= LARGE_BYTES:
+                return StoredFile(file, status, shared).read()
             # `readall` takes three more system calls, and other threads take over at each.
-            return memoryview(file.read(size_bytes) if size_bytes < LARGE_BYTES else file.readall())
+            return memoryview(file.read(status.st_size))
     except FileNotFoundError:
         return memoryview(b"")
 
 
-def split(content: memoryview, lengths: Sequence[int]) -> Packed | None:
-    """Return the value that consists of parts of these lengths. None if the content is not complete."""
-    if not lengths or len(content) != sum(lengths):
+def split(content: memoryview, lengths: Sequence[int], alignment: int = 1) -> Packed | None:
+    """Return the value that consists of parts of these lengths. None if the content is not complete.
+
+    Args:
+        alignment: Each part is padded to a multiple of this.
+    """
+    *starts, end = accumulate([length + -length % alignment for length in lengths], initial=0)
+    if not lengths or len(content) != end:
         return None  # The computer crashed while the file was being written.
-    head, *buffers = (content[end - size : end] for end, size in zip(accumulate(lengths), lengths, strict=True))
+    head, *buffers = (content[start : start + length] for start, length in zip(starts, lengths, strict=True))
     return head, tuple(buffers)
-
-
-def _mapped(path: Path, descriptor: int, size_bytes: int) -> memoryview | None:
-    """Map a file into memory. None if the system refuses."""
-    if (address := mappings.map_file(descriptor, size_bytes, copy_on_write=False)) is None:
-        return None
-    memory = (ctypes.c_ubyte * size_bytes).from_address(address)
-    _paths[id(memory)] = path
-    # Not at exit, when the last runs are still being saved.
-    weakref.finalize(memory, _unmap, id(memory), address, size_bytes).atexit = False
-    return memoryview(memory).cast("B").toreadonly()
-
-
-def _unmap(memory_id: int, address: int, size_bytes: int) -> None:
-    del _paths[memory_id]
-    mappings.unmap(address, size_bytes)

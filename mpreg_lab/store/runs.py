@@ -8,7 +8,7 @@ import re
 import shutil
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
@@ -17,7 +17,7 @@ import msgspec
 from mpreg_lab.errors import StoreError
 from mpreg_lab.system.files import remove
 from mpreg_lab.types import FunctionName, Resource, RunId, StepName
-from mpreg_lab.values.payload import Payload
+from mpreg_lab.values.payload import Packed, Payload
 from mpreg_lab.view.style import counted
 from mpreg_lab.view.tables import data_frame
 from mpreg_lab.workflow.model import Group
@@ -28,6 +28,7 @@ from .database import FILE_NAME, BrokenStoreError, connect, store_errors, transa
 from .files import content_of, files_in, split
 from .foreign_code import without_foreign_code
 from .locks import exclusive, is_alive, remove_dead_writers, writers
+from .shared import SharedFiles, size_once
 
 if TYPE_CHECKING:
     from pandas import DataFrame
@@ -46,6 +47,14 @@ ARGUMENTS = -(1 << 40)
 _WAIT_S = 10.0
 """How long to wait for a store that another program has locked."""
 _RUN_ID = re.compile("[0-9a-f]{32}")
+_SIZE_WITH_SHARED_ROWS_ONCE = """
+SELECT (SELECT total(size_bytes) FROM run) + (SELECT total(length(content)) FROM shared)
+    - (SELECT total(shared_bytes) FROM value JOIN shared USING (digest))
+"""
+_VALUE = """
+SELECT lengths, coalesce(shared.content, value.content), head, digest FROM value LEFT JOIN shared USING (digest)
+WHERE run = ? AND step = ?
+"""
 
 _logger = logging.getLogger(__name__)
 
@@ -58,7 +67,7 @@ class StoreEntry(msgspec.Struct, frozen=True):
         name: The name of the workflow. May be empty.
         began_s: When the run began, in seconds since 1970.
         steps: The number of steps.
-        size_bytes: The size of the arguments, results and records.
+        size_bytes: The size of the arguments, results and records, including those that it shares with others.
         status: The status of the run. A run whose program ended before the run did has failed.
     """
 
@@ -127,6 +136,7 @@ class Store:
         self.max_bytes = max_bytes
         self.cache = CacheFolder(self.folder / "cache", max_bytes)
         """The results of steps with `cache`."""
+        self._shared = SharedFiles(self.folder)
 
     @property
     def runs(self) -> tuple[StoreEntry, ...]:
@@ -147,8 +157,18 @@ class Store:
 
     @property
     def size_bytes(self) -> int:
-        """The size of all runs and cached results."""
-        return sum(run.size_bytes for run in self.runs) + self.cache.size_bytes
+        """The size of all runs and cached results. A value that several of them share counts once."""
+        size_bytes, files = 0, [status for _, status in self.cache.files()]
+        with self._existing() as db:
+            if db is not None:
+                db.execute("BEGIN")
+                size_bytes = db.execute(_SIZE_WITH_SHARED_ROWS_ONCE).fetchone()[0]
+                query = "SELECT id, step, lengths, head FROM value JOIN run ON run = number WHERE content IS NULL"
+                for run, key, lengths, head in db.execute(query).fetchall():
+                    size_bytes -= sum(msgspec.json.decode(lengths, type=list[int])[head is not None :])
+                    with suppress(FileNotFoundError):
+                        files.append(self._file(run, key).stat())
+        return int(size_bytes) + size_once(files)
 
     def frame(self) -> DataFrame:
         """Return a table of the runs: id, name, began, status, steps, size_bytes."""
@@ -197,13 +217,13 @@ class Store:
                 for suffix in ("-wal", "-shm", ""):
                     (self.folder / f"{FILE_NAME}{suffix}").unlink(missing_ok=True)
                 shutil.rmtree(self.folder / "values", ignore_errors=True)
+        self._shared.remove_unused()
 
     def __repr__(self) -> str:
         try:
-            runs = self.runs
+            runs, size_mb = self.runs, self.size_bytes / 1e6
         except StoreError as exc:
             return f"Store({str(self.folder)!r}: {exc})"
-        size_mb = sum(run.size_bytes for run in runs) / 1e6
         return f"Store({str(self.folder)!r}: {counted(len(runs), 'run')}, {size_mb:,.1f} MB)"
 
     # --- loading ---
@@ -266,13 +286,9 @@ class Store:
             about = "SELECT number, python FROM run WHERE id = ?"
             number, python = db.execute(about, (run,)).fetchone() or (None, None)
             for key in keys:
-                row = db.execute(
-                    "SELECT lengths, content FROM value WHERE run = ? AND step = ?", (number, key)
-                ).fetchone()
-                if row is None:
+                if (row := db.execute(_VALUE, (number, key)).fetchone()) is None:
                     continue
-                content = content_of(self._file(run, key)) if row[1] is None else memoryview(row[1])
-                if (packed := split(content, msgspec.json.decode(row[0], type=list[int]))) is None:
+                if (packed := self._packed(run, key, *row)) is None:
                     damaged += 1
                 elif (safe := without_foreign_code(packed, python)) is packed or not omit_foreign:
                     found[key] = Payload.packed(*safe)
@@ -282,6 +298,17 @@ class Store:
                     *(counted(damaged, "value"), str(self.folder / "values" / run)),
                 )
         return found
+
+    def _packed(
+        self, run: RunId, key: int, lengths: bytes, content: bytes | None, head: bytes | None, digest: str | None
+    ) -> Packed | None:
+        """Return the value of a row. None if its file is missing or incomplete."""
+        sizes = msgspec.json.decode(lengths, type=list[int])
+        if content is not None:
+            return split(memoryview(content), sizes)
+        if digest is None:  # It was saved in an older format.
+            return split(content_of(self._file(run, key)), sizes)
+        return self._shared.read(self._file(run, key), digest, head, sizes)
 
     # --- files ---
 
@@ -312,6 +339,7 @@ class Store:
         def remove_rows() -> None:
             with store_errors(self.folder), transaction(db):
                 db.executemany("DELETE FROM run WHERE id = ?", [(run,) for run in runs])
+                remove_unused_rows(db)
 
         try:
             remove_rows()
@@ -322,8 +350,11 @@ class Store:
 
     def remove_values(self, runs: Iterable[RunId]) -> None:
         """Remove the large values of runs."""
-        for run in runs:
-            shutil.rmtree(self.folder / "values" / run, ignore_errors=True)
+        folders = [folder for run in runs if (folder := self.folder / "values" / run).exists()]
+        for folder in folders:
+            shutil.rmtree(folder, ignore_errors=True)
+        if folders:
+            self._shared.remove_unused()
 
     def remove_remains(self, db: sqlite3.Connection, own_writer: str = "") -> None:
         """Remove the files of programs that were killed."""
@@ -340,6 +371,7 @@ class Store:
                 saved = {self._file(run, key) for (key,) in db.execute(query, (run,))}
                 for file in set(files_in(self.folder / "values" / run)) - saved:
                     remove(file)
+            self._shared.remove_unused()
             remove_dead_writers(self.folder, _WAIT_S)
 
     # --- runs that have not ended ---
@@ -358,3 +390,8 @@ class Store:
         rows = db.execute("SELECT id, writer FROM run WHERE status = 'running'").fetchall()
         wanted = {writer for writer in {writer for _, writer in rows} if is_alive(self.folder, writer) == alive}
         return {id for id, writer in rows if writer in wanted}
+
+
+def remove_unused_rows(db: sqlite3.Connection) -> None:
+    """Remove the shared values of the database that belong to no run."""
+    db.execute("DELETE FROM shared WHERE NOT EXISTS (SELECT 1 FROM value WHERE value.digest = shared.digest)")

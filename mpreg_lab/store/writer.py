@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import sqlite3
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -13,19 +14,23 @@ import msgspec
 from mpreg_lab import runtime
 from mpreg_lab.system.permissions import make_folder
 from mpreg_lab.types import RunId
+from mpreg_lab.values.hashing import digest_of
 from mpreg_lab.values.payload import Packed
 from mpreg_lab.view.values import encodable
 from mpreg_lab.workflow.record import RecordChanges
 from mpreg_lab.workflow.text import whole
 
 from .database import store_errors, transaction
-from .files import LARGE_BYTES, linked, write
+from .files import LARGE_BYTES
 from .foreign_code import PYTHON
 from .locks import WriterLock
-from .runs import KnownSteps, Store
+from .runs import KnownSteps, Store, remove_unused_rows
+from .shared import LargeValue
 
 _WAIT_S = 5.0
 """How long one attempt waits for a store that another program has locked."""
+_SHARED_BYTES = 1 << 10
+"""Each run has its own copy of a smaller value."""
 
 _logger = logging.getLogger(__name__)
 
@@ -45,6 +50,23 @@ class SavedChanges(NamedTuple):
     values: Iterable[tuple[int, Packed]]
     timeout_s: float | None
     ended: bool
+
+
+class _Value(NamedTuple):
+    """A row of the table `value`, and its size.
+
+    Attributes:
+        content: None: it is in a file.
+        shared_bytes: How much of it is on the disk once for all values with this digest.
+    """
+
+    size_bytes: int
+    key: int
+    lengths: bytes
+    content: bytes | None
+    head: bytes | None = None
+    digest: str | None = None
+    shared_bytes: int = 0
 
 
 class StoreWriter:
@@ -88,8 +110,8 @@ class StoreWriter:
         if lock is not None:
             lock.release()
 
-    def _written(self, run: SavedChanges) -> Iterator[tuple[int, bytes, bytes | None, int]]:
-        """Write large values to files. Yield the columns of each value, and its size."""
+    def _written(self, run: SavedChanges) -> Iterator[_Value]:
+        """Write large values to files. Yield the row of each value."""
         total_bytes = self._sizes.get(run.id, 0)
         for key, (head, buffers) in run.values:
             self.values_written += 1
@@ -100,15 +122,17 @@ class StoreWriter:
                 continue
             total_bytes += size_bytes
             lengths = msgspec.json.encode(list(map(len, parts)))
-            if size_bytes < LARGE_BYTES:
-                yield key, lengths, b"".join(parts), size_bytes
+            if size_bytes < _SHARED_BYTES:
+                yield _Value(size_bytes, key, lengths, b"".join(parts))
+            elif size_bytes < LARGE_BYTES:
+                content = b"".join(parts)
+                yield _Value(size_bytes, key, lengths, content, None, digest_of(content).hex(), size_bytes)
             else:
-                path = self._store._file(run.id, key)
+                path, value = self._store._file(run.id, key), LargeValue([head], buffers)
                 for folder in (path.parents[1], path.parent):
                     make_folder(folder)
-                if not linked(path, head, size_bytes):
-                    write(path, parts)
-                yield key, lengths, None, size_bytes
+                shared_bytes = value.size_bytes if self._store._shared.save(value, path) else 0
+                yield _Value(size_bytes, key, lengths, None, value.head, value.digest, shared_bytes)
 
     def _report_limit(self) -> None:
         if not self._limit_reported:
@@ -119,12 +143,10 @@ class StoreWriter:
                 *(str(self._store.folder),) * 2,
             )
 
-    def _save(
-        self, db: sqlite3.Connection, run: SavedChanges, values: Sequence[tuple[int, bytes, bytes | None, int]]
-    ) -> int:
+    def _save(self, db: sqlite3.Connection, run: SavedChanges, values: Sequence[_Value]) -> int:
         """Save the changes of a run. Return their size."""
         state = _encoded(msgspec.structs.replace(run.changes, since=0, version=1, rows={}))
-        size_bytes = sum(value[3] for value in values)
+        size_bytes = sum(value.size_bytes for value in values)
         if run.id not in self._sizes:
             db.execute(
                 "INSERT INTO run (id, writer, python, began_s, timeout_s, name, status, steps, size_bytes, plan, "
@@ -148,7 +170,10 @@ class StoreWriter:
             replaced = "SELECT total(length(state)) FROM step WHERE run = ? AND step = ?"
             size_bytes -= sum(int(db.execute(replaced, row[:2]).fetchone()[0]) for row in rows)
         db.executemany("INSERT OR REPLACE INTO step VALUES (?, ?, ?)", rows)
-        db.executemany("INSERT OR REPLACE INTO value VALUES (?, ?, ?, ?)", [(number, *value[:3]) for value in values])
+        shared = [(value.digest, value.content) for value in values if value.digest and value.content]
+        db.executemany("INSERT OR IGNORE INTO shared VALUES (?, ?)", shared)
+        own = [value._replace(content=b"") if value.digest and value.content else value for value in values]
+        db.executemany("INSERT OR REPLACE INTO value VALUES (?, ?, ?, ?, ?, ?, ?)", [(number, *row[1:]) for row in own])
         db.execute(
             "UPDATE run SET state = ?, status = ?, size_bytes = size_bytes + ? WHERE number = ?",
             (state, run.changes.status.value, size_bytes, number),
@@ -159,13 +184,23 @@ class StoreWriter:
         """Remove older runs from the database until it is within its limit. Return them."""
         removed: list[RunId] = []
         (total_bytes,) = db.execute("SELECT total(size_bytes) FROM run").fetchone()
-        if total_bytes > self._store.max_bytes:
-            kept = {*newest, *self._store._in_progress(db)}
-            for id, size_bytes in db.execute("SELECT id, size_bytes FROM run ORDER BY number").fetchall():
-                if total_bytes > self._store.max_bytes and id not in kept:
-                    db.execute("DELETE FROM run WHERE id = ?", (id,))
-                    removed.append(id)
-                    total_bytes -= size_bytes
+        if total_bytes <= self._store.max_bytes:
+            return removed
+        query = "SELECT digest, shared_bytes, count() FROM value WHERE digest IS NOT NULL GROUP BY digest, shared_bytes"
+        owners = Counter({(digest, size): count for digest, size, count in db.execute(query)})
+        total_bytes -= sum(size * (count - 1) for (_, size), count in owners.items())
+        kept = {*newest, *self._store._in_progress(db)}
+        for number, id, size_bytes in db.execute("SELECT number, id, size_bytes FROM run ORDER BY number").fetchall():
+            if total_bytes > self._store.max_bytes and id not in kept:
+                query = "SELECT digest, shared_bytes FROM value WHERE run = ? AND digest IS NOT NULL"
+                for shared in db.execute(query, (number,)).fetchall():
+                    owners[shared] -= 1
+                    total_bytes += shared[1] if owners[shared] else 0
+                db.execute("DELETE FROM run WHERE id = ?", (id,))
+                removed.append(id)
+                total_bytes -= size_bytes
+        if removed:
+            remove_unused_rows(db)
         return removed
 
     def _opened(self) -> sqlite3.Connection:

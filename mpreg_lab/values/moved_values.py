@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import count
 from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any
-from weakref import WeakValueDictionary
+from weakref import WeakMethod, WeakValueDictionary
 
 from .handles import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
 from .libraries import is_of_library, module_of
-from .mappings import Region
+from .mappings import Region, place_of
 from .pickling import ValuePickler
 from .unpickling import Packed
 
@@ -25,6 +25,27 @@ Write = Callable[[Sequence[bytes | memoryview]], Region]
 _ALIGNMENT = 64
 _RELIABLE = frozenset(("numpy", "pandas", "pyarrow", "polars", "datetime", "decimal", "builtins"))
 """Packages whose objects can be unpickled if they can be pickled."""
+
+
+Find = Callable[[Sequence[bytes | memoryview], Sequence[bytes | memoryview]], Packed | None]
+"""Is given the parts of a pickle and its buffers, and returns them as views of an existing file, or None."""
+_finders: dict[object, WeakMethod[Find]] = {}
+
+
+def use_existing_files(find: Find) -> None:
+    """Let values move to the files of a store instead of being written again, while the object of a method exists."""
+    key = object()
+    _finders[key] = WeakMethod(find, lambda _: _finders.pop(key))
+
+
+def _existing(
+    head: Sequence[bytes | memoryview], buffers: Sequence[bytes | memoryview]
+) -> tuple[Packed, Region] | None:
+    for finder in _finders.copy().values():
+        found = None if (find := finder()) is None else find(head, buffers)
+        if found is not None and (place := place_of(max((found[0], *found[1]), key=len))) is not None:
+            return found, place[0]
+    return None
 
 
 class NoRoomError(Exception):
@@ -75,6 +96,10 @@ class MovedValue:
         self.packed_bytes = 0
         self.on_load: Callable[[Any], object] | None = None
         self._lengths = list(map(len, buffers))
+        self._existing: Packed | None = None
+        if _finders and (found := _existing(head, buffers)) is not None:
+            self._existing, self.region = found
+            return
         parts = [*head, bytes(-self.head_bytes % _ALIGNMENT)]
         for buffer in buffers:
             parts += (buffer, bytes(-len(buffer) % _ALIGNMENT))
@@ -90,6 +115,8 @@ class MovedValue:
 
     def read(self) -> Packed:
         """Return the pickle and its buffers, as views of the file if possible."""
+        if self._existing is not None:
+            return self._existing
         content = self.region.read()
         return content[: self.head_bytes], tuple(self._buffers(content))
 

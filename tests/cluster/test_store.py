@@ -130,7 +130,8 @@ def killed(store: Store, here: Functions, *arguments: str) -> None:
     """Call `main` in another program, and kill it when two results are saved and a model is being trained."""
     program = f"from tests.cluster.test_store import *; main({str(store.folder.parent)!r}, {', '.join(arguments)})"
     with subprocess.Popen([sys.executable, "-c", program]) as process:
-        wait_until(lambda: here.ledger.exists() and "train" in here.calls and store.size_bytes > 2 * 8 * ROWS)
+        wait_until(lambda: here.ledger.exists() and "train" in here.calls)
+        wait_until(lambda: sum(run.size_bytes for run in store.runs) > 2 * 8 * ROWS)
         assert [run.status for run in store.runs] == ["running"]
         nodes = psutil.Process(process.pid).children(recursive=True)
         process.kill()
@@ -472,7 +473,7 @@ def test_runs_can_be_listed_sized_and_removed(tmp_path: Path, here: Functions):
     first, second, third = store.runs
     assert list(store.frame()["name"]) == ["first", "second", "third"]
     assert 8 * ROWS < first.size_bytes < 9 * ROWS
-    assert store.size_bytes == sum(run.size_bytes for run in store.runs)
+    assert store.size_bytes == sum(run.size_bytes for run in store.runs) - 2 * 8 * ROWS  # They share their result.
 
     store.remove(second)
     assert store.runs == (first, third)

@@ -73,6 +73,8 @@ def stress(store, seed, roles, deaths, count):
         (run, str(key)) for run, key in files
     }
     assert list(store.folder.glob("*.lock")) == []
+    store.clear()
+    assert [file for file in store.folder.glob("*/**/*") if file.is_file()] == []
 
 
 def test_programs_write_read_and_die_at_the_same_time(tmp_path):

@@ -20,6 +20,7 @@ from mpreg_lab.node.peers.cluster_peers import ClusterPeers
 from mpreg_lab.protocol.messages import Claim, Claimed, ClearCache, Done, Keep, Recall, Recalled
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName
+from mpreg_lab.values.moved_values import use_existing_files
 from mpreg_lab.values.payload import Packed, Payload
 
 from .step_history import StepHistory
@@ -34,6 +35,8 @@ CACHE_BYTES = 256 << 20
 LARGEST_PART = 4
 """A result of more than a quarter of the cache is not kept in memory, because it would displace most others."""
 _LARGEST_BYTES = CACHE_BYTES // LARGEST_PART
+_FOLDER_ONLY_BYTES = 1 << 20
+"""A larger result is not also kept in memory if it is in the folder. Mapping its file is faster than copying it."""
 ANSWER_S = 2.0
 """If the node that stores a result does not reply within this time, the function is called."""
 
@@ -126,6 +129,7 @@ class Cache:
         self.answer_s = ANSWER_S
         if folder is not None:
             keep_digests_in(folder.folder)
+            use_existing_files(folder.shared.find)
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Peer, Any], None]]:
@@ -179,7 +183,7 @@ class Cache:
         return None
 
     def keep(self, key: str, packed: Packed) -> str | None:
-        """Cache an encoded result. Return why that is not possible, or None."""
+        """Cache an encoded result, whose last buffer is a note about it. Return why that is not possible, or None."""
         head, buffers = packed
         size_bytes, folder = len(head) + sum(map(len, buffers)), self._folder
         limit_bytes = self.limit_bytes
@@ -190,12 +194,12 @@ class Cache:
             return (
                 f"its result has {size_bytes / (1 << 20):,.1f} MiB, and the limit is {limit_bytes >> 20:,} MiB{advice}"
             )
+        if folder is not None and folder.put(key, packed, notes=1) and size_bytes > _FOLDER_ONLY_BYTES:
+            return None
         if folder is not None and size_bytes > _LARGEST_BYTES:
-            return None if folder.put(key, packed) else "its result cannot be written to the store"
+            return "its result cannot be written to the store"
         # Copy the buffers: they can belong to arrays that are modified later.
         packed = (bytes(head), tuple(map(bytes, buffers)))
-        if folder is not None:
-            folder.put(key, packed)
         if self.sends_at_once:
             self._put(key, packed)
             return None
@@ -246,7 +250,8 @@ class Cache:
     def _on_keep(self, _: Peer, message: Keep) -> None:
         self._results.put(message.key, message.value.pack(), runtime.monotonic())
         if self.serves_folder and self._folder is not None:
-            self._folder.put(message.key, message.value.pack())  # Now, so that it is written when its step has ended.
+            # Now, so that it is written when its step has ended.
+            self._folder.put(message.key, message.value.pack(), notes=1)
 
     def _on_clear_cache(self, peer: Peer, message: ClearCache) -> None:
         self._background.reply(peer, message.u, self._cleared(message))

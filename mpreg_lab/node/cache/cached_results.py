@@ -11,7 +11,9 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
+from mpreg_lab.protocol.cache_entries import NUMBERED
 from mpreg_lab.values.code_pickling import code_pickler
+from mpreg_lab.values.fingerprint import LARGE, from_trailer, trailer_of
 from mpreg_lab.values.handles import packing_for
 from mpreg_lab.values.payload import Packed, Payload
 from mpreg_lab.values.pickling import pack_by_value
@@ -30,7 +32,10 @@ def pack_result(result: Payload, references: Sequence[Any]) -> Packed:
     numbers = {id(reference): number for number, reference in enumerate(references)}
     if not found.references:
         # A new payload, because the original would keep the bytes in memory until its run is forgotten.
-        return Payload(result.value()).with_fingerprint(found).pack()
+        head, buffers = Payload(result.value()).with_fingerprint(found).pack()
+        if len(head) > LARGE and from_trailer(head) is None:  # A long string. It has this form when it is spilled.
+            head = b"".join((head, trailer_of(found)))
+        return head, buffers
 
     class NumberingPickler(code_pickler()):  # type: ignore[misc]
         def reducer_override(self, obj: Any) -> Any:
@@ -38,7 +43,7 @@ def pack_result(result: Payload, references: Sequence[Any]) -> Packed:
             return super().reducer_override(obj) if number is None else (_reference, (number,))
 
     head, buffers = pack_by_value((result.value(), found), NumberingPickler)
-    return b"".join((head, _NUMBERED)), buffers
+    return b"".join((head, NUMBERED)), buffers
 
 
 @contextmanager
@@ -53,14 +58,10 @@ def loading_for(references: Sequence[Any]) -> Iterator[None]:
 
 def unpack_result(cached: Payload) -> Payload:
     """Return a cached result, within `loading_for`. Raises UnserialisableResultError if it cannot be loaded here."""
-    if cached.pack()[0][-len(_NUMBERED) :] != _NUMBERED:
+    if cached.pack()[0][-len(NUMBERED) :] != NUMBERED:
         return cached
     value, found = cached.value()
     return Payload(value).with_fingerprint(found)
-
-
-_NUMBERED = b"numbered"
-"""Follows the end of the pickle, where it is ignored."""
 
 
 def _reference(number: int) -> Any:
