@@ -34,7 +34,7 @@ from mpreg_lab.examples import EXAMPLES, Functions, load, offer
 from mpreg_lab.protocol.messages import Described
 from mpreg_lab.protocol.mpreg import plain
 from mpreg_lab.system import console, loops
-from mpreg_lab.system.machine import return_large_blocks_at_once
+from mpreg_lab.system.machine import tune_memory_for_steps
 from mpreg_lab.system.processes import is_root
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.transport.tokens import trimmed, without_tokens
@@ -155,7 +155,7 @@ def _node(options: argparse.Namespace) -> int:
         memory_limit_bytes=memory_limit_bytes(options.memory_limit),
     )
     measure_process()
-    return_large_blocks_at_once()
+    tune_memory_for_steps()
     loops.run(_until_interrupted(wanted))
     return 0
 

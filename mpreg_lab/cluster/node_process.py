@@ -22,7 +22,7 @@ from mpreg_lab.node.execution.module_copies import Differences, modules
 from mpreg_lab.node.execution.process_state import ProcessState
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.system import children, forks, loops
-from mpreg_lab.system.machine import return_large_blocks_at_once
+from mpreg_lab.system.machine import tune_memory_for_steps
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.faulty import Network, NetworkFaults
 from mpreg_lab.transport.tls import Tls
@@ -41,7 +41,7 @@ def main() -> None:
     orders, answers = children.take_pipes()
     children.end_with_parent()
     stand_in_for_main()
-    return_large_blocks_at_once()
+    tune_memory_for_steps()
     loops.run(_live(orders, answers))
 
 

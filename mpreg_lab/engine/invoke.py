@@ -31,6 +31,8 @@ Arguments = tuple[Any, dict[str, Any]]
 """The positional and keyword arguments, from `arguments_of` or `Payload.arguments`."""
 Observe = Callable[[Any], Callable[[], object] | None]
 """Receives the function just before its call. May return a function that is called when it has returned."""
+Capture = Callable[[Any], object]
+"""Receives a mutable result. What it returns takes the place of the result, which is copied only if that is None."""
 
 
 def arguments_of(args: tuple[Any, ...], kwargs: Any, result_of: Callable[[StepName], Any] | None) -> Arguments:
@@ -59,6 +61,7 @@ def invoke(  # each step pays for keywords
     share: bool = False,
     observe: Observe | None = None,
     interrupt_key: object = None,
+    capture: Capture | None = None,
 ) -> Any:
     """Call a function on this thread. Return its result in a form that the function can no longer modify.
 
@@ -83,7 +86,9 @@ def invoke(  # each step pays for keywords
     del arguments, args, kwargs  # Otherwise, `copied_result` would copy a result that is an argument.
     if observed is not None:
         variables.run(observed)
-    return value if share or type(value) in IMMUTABLE else copied_result(value)
+    if share or type(value) in IMMUTABLE:
+        return value
+    return (capture and capture(value)) or copied_result(value)
 
 
 async def invoke_async(
@@ -96,6 +101,7 @@ async def invoke_async(
     share: bool = False,
     observe: Observe | None = None,
     wait: Callable[[Awaitable[Any]], Awaitable[Any]] | None = None,
+    capture: Capture | None = None,
 ) -> Any:
     """Like `invoke`, but await the result of the function if it is awaitable.
 
@@ -116,7 +122,9 @@ async def invoke_async(
     del arguments, args, kwargs  # as in `invoke`
     if observed is not None:
         observed() if variables is None else variables.run(observed)
-    return value if share else copied_result(value)
+    if share or type(value) in IMMUTABLE:
+        return value
+    return (capture and capture(value)) or copied_result(value)
 
 
 _INTERNAL_FILES = (

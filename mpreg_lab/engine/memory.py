@@ -97,7 +97,7 @@ class Memory:
         self.has_large = False
         self.is_tight = False
         self.on_notice: Callable[[str], object] = lambda _: None
-        self._owns_process = owns_process
+        self.owns_process = owns_process
         self._spills = spills and not IN_BROWSER
         self._disk = Disk(folder)
         self._lock = runtime.Lock()
@@ -112,6 +112,7 @@ class Memory:
         self._is_writing = False
         self._is_behind = False
         self._is_near_limit = False
+        self._is_over = False
         self._paused_until_s = float("-inf")
         self._progress = runtime.Event()
         self._notices: set[str] = set()
@@ -171,7 +172,9 @@ class Memory:
 
     def check(self) -> None:
         """Compare the memory of the process with the limit again. Running steps may have allocated more."""
-        if self.is_tight or (self._owns_process and self._entries):
+        if self._is_near_limit and self.owns_process:
+            return_freed_memory()  # The process keeps it for further arrays.
+        if self.is_tight or (self.owns_process and self._entries):
             with self._lock:
                 self._update()
 
@@ -253,7 +256,7 @@ class Memory:
                 self._idle_bytes -= entry.size_bytes
 
     def _used_bytes(self) -> int:
-        own_bytes = private_bytes() if self._owns_process else None
+        own_bytes = private_bytes() if self.owns_process else None
         return self._held_bytes if own_bytes is None else own_bytes + shared_memory.held_bytes()
 
     def _update(self) -> _Entry | None:
@@ -264,7 +267,7 @@ class Memory:
         if self.limit_bytes is not None:
             used_bytes = self._used_bytes()
             over_bytes = used_bytes - _SPILL_SHARE * self.limit_bytes
-            self._is_near_limit = used_bytes > _WAIT_SHARE * self.limit_bytes
+            self._is_over, self._is_near_limit = over_bytes > 0, used_bytes > _WAIT_SHARE * self.limit_bytes
         oldest = None
         if max(due_bytes, over_bytes) > 0 and self._spills and runtime.monotonic() >= self._paused_until_s:
             oldest = next(iter((self._idle or self._needed).values()), None)
@@ -291,7 +294,9 @@ class Memory:
                 return
             freed_bytes += self._write(entry)
             # The memory of the process decides about the next result, so it must be up to date near the limit.
-            if freed_bytes >= _TRIM_BYTES or (freed_bytes and not entry.is_idle):
+            # Otherwise, a process that only runs steps uses it for the next results.
+            is_due = freed_bytes >= _TRIM_BYTES and (self._is_over or not self.owns_process)
+            if is_due or (freed_bytes and not entry.is_idle):
                 freed_bytes = 0
                 return_freed_memory()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import math
 import mmap
 import os
@@ -14,9 +15,11 @@ from .library import psutil
 from .mappings import c_library
 
 _NETWORK_SYSTEMS = ("nfs", "cifs", "smb", "lustre", "gpfs", "beegfs", "ceph", "panfs", "wekafs", "afs", "9p", "fuse")
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
-_OWN_MAPPING_BYTES = 4 << 20
-"""Smaller blocks of memory are used again, which is faster. From this size, NumPy asks for huge pages."""
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
+_OWN_MAPPING_BYTES = 32 << 20
+"""Smaller blocks of memory are used again, so the system need not clear their pages. Older glibc allows no more."""
+_YOUNG_OBJECTS = 20_000
+"""With Python's 700, a step that builds a list of dicts spends up to half of its time in the garbage collector."""
 
 
 def usable_processors(root: Path = Path("/")) -> int:
@@ -108,15 +111,17 @@ def return_freed_memory() -> None:
         trim(0)
 
 
-def return_large_blocks_at_once() -> None:
-    """Let glibc return large arrays when they are freed. By default, it keeps up to 64 MB of them for each thread.
+def tune_memory_for_steps() -> None:
+    """Collect garbage less often, and let all threads use freed arrays again until `return_freed_memory` is called.
 
     This affects the whole process, so it is only for processes that do nothing but run steps.
     """
+    gc.set_threshold(_YOUNG_OBJECTS)
     is_set = any(name.startswith("MALLOC_") or name == "GLIBC_TUNABLES" for name in os.environ)
     if sys.platform == "linux" and not is_set and (set_option := getattr(c_library(), "mallopt", None)) is not None:
         set_option(_M_MMAP_THRESHOLD, _OWN_MAPPING_BYTES)
         set_option(_M_TRIM_THRESHOLD, 4 * _OWN_MAPPING_BYTES)
+        set_option(_M_ARENA_MAX, 1)
 
 
 def is_in_memory(folder: Path) -> bool:

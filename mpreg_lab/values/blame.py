@@ -44,9 +44,9 @@ def check_serialisable(value: Any, name: str = "value") -> None:
     """
     if isinstance(value, BaseException):
         return
-    for item in _not_plain(value):
-        if why_not(item) is not None:
-            raise blame(value, name)
+    # Together, because their class may have to be pickled too.
+    if (items := list(_not_plain(value))) and why_not(items) is not None:
+        raise blame(value, name)
 
 
 def is_plain(value: Any) -> bool:
@@ -78,15 +78,16 @@ def _not_plain(value: Any) -> Iterator[Any]:
             if kind is dict:
                 todo += (iter(item), iter(item.values()))
                 break
-            if not _is_table(item):
+            if not is_table(item):
                 yield item
         else:
             todo.pop()
 
 
-def _is_table(value: Any) -> bool:
+def is_table(value: Any) -> bool:
+    """Whether a value is an array of numbers or an object of pandas, which consist of a few buffers."""
     kind = type(value)
-    package = kind.__module__.partition(".")[0]
+    package = module_of(kind).partition(".")[0]
     if package == "numpy":
         return not getattr(getattr(value, "dtype", None), "hasobject", True)
     return package == "pandas" and kind.__name__ in ("DataFrame", "Series", "Index", "Timestamp")

@@ -11,6 +11,7 @@ import gc
 import operator
 import re
 import sys
+from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone
@@ -18,6 +19,7 @@ from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
 from functools import partial
+from itertools import chain, compress, count, islice, repeat
 from pathlib import PurePath
 from pickle import PickleBuffer
 from types import (
@@ -164,7 +166,10 @@ def _copy_list(value: list[Any], memo: Memo) -> list[Any]:
         return value.copy()
     made: list[Any] = []
     memo[id(value)] = made  # Register the copy first, because the list may contain itself.
-    made += [item if type(item) in IMMUTABLE else _copy(item, memo) for item in value]
+    if len(value) > _FEW:
+        made += _copy_all(value, memo)
+    else:
+        made += [item if type(item) in IMMUTABLE else _copy(item, memo) for item in value]
     return made
 
 
@@ -173,6 +178,9 @@ def _copy_dict(value: dict[Any, Any], memo: Memo) -> dict[Any, Any]:
         return value.copy()
     made: dict[Any, Any] = {}
     memo[id(value)] = made
+    if len(value) > _FEW:
+        made.update(zip(_copy_all(list(value), memo), _copy_all(list(value.values()), memo), strict=True))
+        return made
     for key, item in value.items():
         made[key if type(key) in IMMUTABLE else _copy(key, memo)] = (
             item if type(item) in IMMUTABLE else _copy(item, memo)
@@ -183,11 +191,14 @@ def _copy_dict(value: dict[Any, Any], memo: Memo) -> dict[Any, Any]:
 def _copy_tuple(value: tuple[Any, ...], memo: Memo) -> tuple[Any, ...]:
     if IMMUTABLE.issuperset(map(type, value)):
         return value
-    made = tuple([item if type(item) in IMMUTABLE else _copy(item, memo) for item in value])
+    if len(value) > _FEW:
+        made = tuple(_copy_all(list(value), memo))
+    else:
+        made = tuple([item if type(item) in IMMUTABLE else _copy(item, memo) for item in value])
     # A tuple that contains itself through a list has already been copied here.
     if (known := memo.get(id(value))) is not None:
         return known  # type: ignore[no-any-return]
-    return value if all(new is old for new, old in zip(made, value, strict=True)) else made
+    return value if all(map(operator.is_, made, value)) else made
 
 
 def _copy_set(value: set[Any], memo: Memo) -> set[Any]:
@@ -269,6 +280,75 @@ def _find_copier(kind: type) -> _Copier:
     if any(base.__module__ == "_ctypes" for base in kind.__mro__):
         return _copy_ctypes
     return _copy_object
+
+
+# --- many containers at once --------------------------------------------------------------------------------------
+# All containers of a level are copied by a few calls of built-in functions, so no Python code runs for each of them.
+
+_CONTAINERS = frozenset((list, dict, tuple, set))
+_LEVELS = 6
+_BELOW_LEVELS = 2
+"""A key of the memo. It exists while the rest of a deeper value is copied item by item, as it may contain itself."""
+
+
+def _copy_all(items: list[Any], memo: Memo, depth: int = 0) -> list[Any]:
+    """Return the copies of many values. This is the same list if none of them needs one."""
+    all_kinds = list(map(type, items))
+    kinds = dict.fromkeys(all_kinds)
+    mutable = [kind for kind in kinds if kind not in IMMUTABLE]
+    if not mutable:
+        return items
+    if _BELOW_LEVELS in memo or len(mutable) > len(_CONTAINERS) or not _CONTAINERS.intersection(mutable):
+        return [item if type(item) in IMMUTABLE else _copy(item, memo) for item in items]
+    if depth == _LEVELS:
+        memo[_BELOW_LEVELS] = None
+        try:
+            return _copy_all(items, memo)
+        finally:
+            memo.pop(_BELOW_LEVELS, None)
+    if len(kinds) == 1:
+        return _copy_alike(items, memo, depth)
+    made = items
+    for kind in mutable:
+        places = list(compress(count(), map(operator.is_, all_kinds, repeat(kind))))
+        alike = list(map(items.__getitem__, places))
+        if (copies := _copy_alike(alike, memo, depth)) is not alike:
+            made = items.copy() if made is items else made
+            deque(map(made.__setitem__, places, copies), 0)
+    return made
+
+
+def _copy_alike(items: list[Any], memo: Memo, depth: int) -> list[Any]:
+    """Like `_copy_all`, for values of one type. Containers are made after their parts, so none is seen incomplete."""
+    kind = type(items[0])
+    if kind not in _CONTAINERS or len(items) <= _FEW:
+        return [_copy(item, memo) for item in items]
+    addresses = list(map(id, items))
+    by_address = dict(zip(addresses, items, strict=True))
+    for known in by_address.keys() & memo.keys():
+        del by_address[known]
+    new = list(by_address.values())
+    if kind is dict and not are_immutable(chain.from_iterable(new)):
+        return [_copy(item, memo) for item in items]
+    copies: Iterable[Any]
+    if (
+        are_immutable(_parts_of(new, kind))
+        or (parts := _copy_all(old := [*_parts_of(new, kind)], memo, depth + 1)) is old
+    ):
+        if kind is tuple and len(new) == len(items):
+            return items
+        copies = new if kind is tuple else map(kind.copy, new)
+    elif kind is dict:
+        copies = map(dict, map(zip, new, repeat(iter(parts))))
+    else:
+        copies = map(kind, map(islice, repeat(iter(parts)), map(len, new)))
+    # A container that is also a part of its parts has a copy by now.
+    made = list(map(memo.setdefault, by_address, copies))
+    return made if len(new) == len(items) else list(map(memo.__getitem__, addresses))
+
+
+def _parts_of(containers: list[Any], kind: type) -> Iterable[Any]:
+    return chain.from_iterable(map(dict.values, containers) if kind is dict else containers)
 
 
 # --- objects, as pickle restores them -----------------------------------------------------------------------------
@@ -495,6 +575,8 @@ def _owns_parts(value: Any, depth: int = 0) -> bool:
         return False
     if depth > _DEEPEST:
         return False
+    if kind in _CONTAINERS and len(value) > _FEW and _owns_plain_parts(value):
+        return True
     parts = gc.get_referents(value)
     # By index, because the reference counts are read in place.
     for i in range(len(parts)):
@@ -506,6 +588,21 @@ def _owns_parts(value: Any, depth: int = 0) -> bool:
         elif not _owns_parts(parts[i], depth + 1):
             return False
     return True
+
+
+def _owns_plain_parts(value: Any) -> bool:
+    """Like `_owns_parts`, level by level. False unless the value consists of built-in containers and constants."""
+    level = [value]
+    for _ in range(_LEVELS):
+        parts = gc.get_referents(*level)
+        kinds = set(map(type, parts))
+        if kinds <= IMMUTABLE or not kinds - IMMUTABLE <= _CONTAINERS:
+            return kinds <= IMMUTABLE
+        level = list(compress(parts, map(_CONTAINERS.__contains__, map(type, parts))))
+        del parts
+        if max(map(sys.getrefcount, level)) > _MAPPED_ONCE + 1:
+            return False
+    return False
 
 
 def _shows_parts(kind: Any) -> bool:
@@ -550,3 +647,4 @@ def _of_one_place() -> int:
 # Measure this value, because the number of references that a call adds depends on the version of Python.
 _ONE_VARIABLE = _of_one_variable()
 _ONE_PLACE = _of_one_place()
+_MAPPED_ONCE = max(map(sys.getrefcount, [list[Any]()]))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from typing import Any
 
@@ -21,7 +21,7 @@ from .fingerprint import Fingerprint, fingerprint, from_trailer, trailer_of
 from .libraries import module_of
 from .mappings import place_of
 from .moved_values import LocalPickle, MovedValue, NoRoomError, Write
-from .pickling import pack_by_value, pack_value
+from .pickling import are_mainly_buffers, pack_by_value, pack_value
 from .reducers import _new_error, _variable
 from .shared_memory import SHARED_BYTES
 from .sizes import SCALARS, estimated_bytes
@@ -29,9 +29,11 @@ from .unpickling import Packed, loads
 
 __all__ = [
     "CannotTravelError",
+    "Handed",
     "Packed",
     "Payload",
     "Separate",
+    "Sources",
     "add_note",
     "check_serialisable",
     "is_plain",
@@ -136,8 +138,10 @@ class Payload:
             found = []
             for value in args:
                 if type(value) is Ref and results is not None:
+                    if value.path:
+                        break
                     result = results[value.step]
-                    if value.path or (result._value is _NOT_LOADED and result.size_bytes > _NUMBER_BYTES):
+                    if result._value is _NOT_LOADED and result.size_bytes > _NUMBER_BYTES:
                         break
                     value = result.value()
                 if type(value) not in IMMUTABLE:
@@ -179,7 +183,7 @@ class Payload:
     def release_buffers(self) -> None:
         """Forget a packed form that is quick to make again. Its buffers are copies of arrays that have gaps."""
         packed = self._packed
-        if packed is not None and self._value is not _NOT_LOADED and _are_mainly_buffers([packed[0]], packed[1]):
+        if packed is not None and self._value is not _NOT_LOADED and are_mainly_buffers([packed[0]], packed[1]):
             self._packed = None
 
     def _pack_moved(self) -> Packed:
@@ -218,11 +222,11 @@ class Payload:
         try:
             if packed is not None and not hasattr(self, "_fingerprint") and (known := from_trailer(packed[0])):
                 self._fingerprint = known
-            if only_arrays and packed is not None and not _are_mainly_buffers([packed[0]], packed[1]):
+            if only_arrays and packed is not None and not are_mainly_buffers([packed[0]], packed[1]):
                 return False
             if moved is None and value is not _NOT_LOADED:
                 pickled = LocalPickle(value)
-                if only_arrays and not _are_mainly_buffers(pickled.head, pickled.buffers):
+                if only_arrays and not are_mainly_buffers(pickled.head, pickled.buffers):
                     return False
                 moved = self._written(pickled, write)
             elif moved is None or moved.region.in_memory:
@@ -324,6 +328,20 @@ class Payload:
         return f"Payload({'packed' if self._value is _NOT_LOADED else type(self._value).__name__})"
 
 
+class Handed(Payload):
+    """A value that only one call has, which therefore receives no copy."""
+
+    __slots__ = ()
+
+
+class Sources(dict[StepName, Payload]):
+    """Results for `Payload.arguments` that are provided in another way if a call takes only a part of them."""
+
+    def for_item(self, step: StepName) -> Payload:
+        """Return a result of which the call takes an item or a field."""
+        return self[step]
+
+
 def _with_results(
     args: tuple[Any, ...], kwargs: dict[str, Any], results: Mapping[StepName, Payload], memo: StepMemo | None
 ) -> tuple[Any, dict[str, Any]]:
@@ -332,8 +350,11 @@ def _with_results(
 
     def resolve(ref: Ref) -> Any:
         if ref not in taken:
-            payload = results[ref.step]
-            if memo is None or payload._value is not _NOT_LOADED or (ref.path and not _is_quick(payload)):
+            payload = results.for_item(ref.step) if ref.path and isinstance(results, Sources) else results[ref.step]
+            if memo is not None and type(payload) is Handed:
+                part = taken[ref] = follow(payload.value(), ref)
+                memo[id(part)] = part
+            elif memo is None or payload._value is not _NOT_LOADED or (ref.path and not _is_quick(payload)):
                 part = follow(payload.value(), ref)
                 taken[ref] = part if memo is None else copied(part, memo)
             else:
@@ -355,10 +376,6 @@ def _is_quick(payload: Payload) -> bool:
 
 def _has_mapped_arrays(packed: Packed) -> bool:
     return bool(packed[1]) and place_of(max(packed[1], key=len)) is not None
-
-
-def _are_mainly_buffers(head: Sequence[bytes | memoryview], buffers: Sequence[bytes | memoryview]) -> bool:
-    return sum(map(len, buffers)) > 8 * sum(map(len, head))
 
 
 def loaded_error(payload: Payload) -> Exception:

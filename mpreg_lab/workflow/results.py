@@ -96,6 +96,7 @@ class Results:
         wanted: The steps whose results are sent to the client.
         lost: The steps whose results are no longer available, and have not been computed again.
         released: The steps whose results the client no longer needs.
+        handed_over: The released results that their only dependent has taken. It may have modified them.
         shared: The shared arguments by name.
         shared_by: The shared arguments of the steps that may still be sent.
         loans: The number of results that other runs have borrowed.
@@ -109,6 +110,7 @@ class Results:
         self.wanted: set[int] = set()
         self.lost: set[int] = set()
         self.released: set[int] = set()
+        self.handed_over: set[int] = set()
         self.shared: dict[StepName, Shared] = {}
         self.shared_by: dict[int, list[Shared]] = {}
         self.loans = 0
@@ -149,7 +151,7 @@ class Results:
             self._return_items(key)
         needs = self._rows.needs[key]
         if self._spares_failed and key not in self.values and not self._status[key].succeeded:
-            self.released -= self.values.keys() & needs
+            self.released -= (self.values.keys() & needs) - self.handed_over
         for need in needs:
             if (counted := self._counted.get(need)) is not None:
                 counted.users -= 1
@@ -198,8 +200,17 @@ class Results:
         self._spares_failed = True
         self.release(keys)
 
+    def is_temporary(self, key: int) -> bool:
+        """Whether the result of a step will be discarded after one attempt of its only dependent."""
+        if key not in self.released or key in self._counted:
+            return False
+        dependents = self._rows.dependents[key]
+        return len(dependents) == 1 and not self._rows.steps[dependents[0]].retries
+
     def is_usable(self, key: int, *, can_run: bool) -> bool:
         """Whether another run can use a result. If it `can_run` the step itself, it takes none that may be lost."""
+        if key in self.handed_over:
+            return False
         return key in self.values and (not can_run if key in self._doubtful else key not in self.lost)
 
     def lend(self, key: int) -> None:
@@ -412,6 +423,7 @@ class Results:
 
     def _discard(self, key: int) -> None:
         del self._counted[key]
+        self.handed_over.discard(key)
         self.values.pop(key, None)
         self.copies.pop(key, None)
         self._give_orders().discarded.append(self._rows.steps[key].name)

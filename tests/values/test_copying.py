@@ -8,6 +8,7 @@ import datetime
 import decimal
 import gc
 import io
+import itertools
 import mmap
 import multiprocessing
 import queue
@@ -438,3 +439,35 @@ def test_an_object_with_a_part_that_cannot_be_copied_is_shared_as_a_whole():
     assert [new is old for new, old in zip(copy, value, strict=True)] == [True, True, True, False]
     assert copied(deep, memo) is deep
     assert [id(shared) for shared, _ in memo.uncopied] == [id(value[0]), id(deep)]
+
+
+def test_many_containers_keep_what_they_share_and_share_nothing_with_their_originals():
+    common, constant = [0], (1, "a")
+    rows = [{"tags": [i], "common": common, "pair": (i, [i]), "constant": constant, "set": {i}} for i in range(50)]
+    rows[3]["object"] = Plain(rows[7])
+    rows[4]["all"], rows[5]["itself"] = rows, rows[5]
+    for row, following in itertools.pairwise(rows):
+        row["next"] = following
+    value = {"rows": rows, "again": tuple(rows), "by key": {(i, i): row for i, row in enumerate(rows)}}
+
+    made = copied(value)
+
+    new = made["rows"]
+    assert all(a is b is c for a, b, c in zip(new, made["again"], made["by key"].values(), strict=True))
+    assert all(row["next"] is following for row, following in itertools.pairwise(new))
+    assert (new[3]["object"].part is new[7], new[4]["all"] is new, new[5]["itself"] is new[5]) == (True, True, True)
+    for old, row in zip(rows, new, strict=True):
+        assert (list(row), row["common"] is new[0]["common"], row["constant"] is constant) == (list(old), True, True)
+        for name in ("tags", "common", "pair", "set"):
+            assert (row[name], row[name] is old[name]) == (old[name], False), name
+        assert row["pair"][1] is not old["pair"][1]
+
+
+def test_a_long_result_is_copied_only_if_one_of_its_parts_is_in_a_variable():
+    def returned(part):
+        value = [{"tags": [i]} for i in range(50)]
+        value[30]["tags"] = part or [0]
+        address, made = id(value), copied_result(value)
+        return id(made) == address, made[30]["tags"] is part
+
+    assert (returned(None), returned([1])) == ((True, False), (False, False))

@@ -167,7 +167,8 @@ class RunCalls:
             calls, made = [], {item.key}
             for piece in (item, *item.then):
                 self._sent_steps[piece.key] = sent
-                calls.append(self._call(piece, self._add_values(message, piece.key, node, made)))
+                is_temporary = bool(item.then) and node != POOL and self._results.is_temporary(piece.key)
+                calls.append(self._call(piece, self._add_values(message, piece.key, node, made), is_temporary))
                 made.add(piece.key)
             chains.append(self._chain_for_pool(item.step, calls) if node == POOL else Chain(tuple(calls)))
         self._values.send(node, message, tuple(chains))
@@ -203,7 +204,7 @@ class RunCalls:
             name: tuple(dict.fromkeys(at)) for name, at in used.items() if name in lists and {*map(type, at)} == {int}
         }
 
-    def _call(self, piece: Execute, fetches: tuple[StepName, ...] = ()) -> Call:
+    def _call(self, piece: Execute, fetches: tuple[StepName, ...] = (), is_temporary: bool = False) -> Call:
         key, step = piece.key, piece.step
         return Call(
             key,
@@ -218,6 +219,7 @@ class RunCalls:
             len(self._arguments) if self._is_open else 0,
             (self._fallbacks and fallbacks_for(self._scheduler.record.table, self._rows.needs[key])) or None,
             self._shortened_before(key) if self._fallbacks else (),
+            is_temporary,
         )
 
     def _shortened_before(self, key: int) -> Shortened:
@@ -320,6 +322,8 @@ class RunCalls:
                 usage.in_bytes = self._received_bytes(key, node)
             if was_sent:
                 self._results.computed(key, node)
+            if outcome.is_handed_over:
+                self._results.handed_over.add(key)
             if may_be_large:
                 self._values.measure(key, value)
             if not self._rows.steps[key].retries:

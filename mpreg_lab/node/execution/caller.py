@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import inspect
 import os
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context, ContextVar
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -28,7 +30,7 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.step_context import enter_step
 from mpreg_lab.types import NodeName, RunId, StepName
-from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.values.payload import CannotTravelError, Handed, Payload, check_serialisable
 from mpreg_lab.values.sizes import SCALARS
 from mpreg_lab.workflow.chunks import WithCaught
 from mpreg_lab.workflow.fallbacks import aligns, check_lengths, with_fallbacks
@@ -38,6 +40,7 @@ from mpreg_lab.workflow.retries import asked_delay_s, kinds_of
 
 from .cached_call import CachedCall
 from .changed_variables import ChangedVariables
+from .hand_over import Captured, capture
 from .jobs import Job
 from .module_copies import modules
 from .process_state import ProcessState
@@ -104,6 +107,7 @@ class Caller:
         self._cache = cache
         self._memory = memory
         self._share_values = share_values
+        self._captures = memory.owns_process and not share_values
 
     def call(
         self, job: Job, call: Call, function: Function | None, began_s: float, printed: Printed
@@ -134,6 +138,7 @@ class Caller:
                 self._share_values,
                 None if self.process_state is None else self._changed_variables.before,
                 attempt_of(job.run, call) if self.interrupts else None,
+                partial(capture, job, call) if self._captures and job.pack and cached is None else None,
             )
             return self._returned(job, call, value, began_s, printed, cached)
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
@@ -168,6 +173,7 @@ class Caller:
                 variables=variables,
                 share=self._share_values,
                 observe=None if self.process_state is None else self._changed_variables.before,
+                capture=partial(capture, job, call) if self._captures and job.pack and cached is None else None,
             )
             return self._returned(job, call, value, began_s, printed, cached)
         except asyncio.CancelledError as error:
@@ -213,6 +219,7 @@ class Caller:
         self, job: Job, call: Call, found: Payload, began_s: float, cached: CachedCall, printed: Printed
     ) -> CallReturned:
         self._discard_inputs(job, call)
+        job.handed = None
         job.values[call.step] = found
         self._memory.add(found, job.run)
         large = job.pack and found.size_bytes > INLINE_BYTES
@@ -233,10 +240,11 @@ class Caller:
 
     def _arguments(self, job: Job, call: Call, printed: Printed) -> Arguments:
         results: Mapping[StepName, Payload] | None = job.values if call.refers else None
-        if self._memory.has_large and results is not None:
-            results = Inputs(
-                results, self._memory, job.calls[job.position - 1].step if job.position else None, stay=not job.pack
-            )
+        if (self._memory.has_large or job.handed is not None) and results is not None:
+            previous = job.calls[job.position - 1].step if job.position else None
+            results = inputs = Inputs(results, self._memory, previous, stay=not job.pack)
+            if previous is not None and job.handed is not None:
+                inputs[previous], job.handed = job.handed, None
         arguments = call.arguments.arguments(results, self._share_values)
         if call.discards:
             self._discard_inputs(job, call)
@@ -257,6 +265,10 @@ class Caller:
             end_child(None)
         ran_s = runtime.monotonic() - began_s
         usage = None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s)
+        if usage is not None and self._memory.owns_process:
+            gc.collect(0)  # It runs rarely by itself in such a process, and a few objects can hold much memory.
+        if type(value) is Captured:
+            return self._captured(job, call, value, began_s, ran_s, usage or Usage(), printed)
         if type(value) is WithCaught:
             usage = usage or Usage()
             usage.failed_calls, value = value.failed_calls, list(value)
@@ -272,11 +284,7 @@ class Caller:
                 if call.refers and self._memory.has_large:
                     payload = result = payload.detached()
         except CannotTravelError as exc:
-            raise UnserialisableResultError(
-                f"step {call.step!r}: {call.function} returned a value that cannot be sent to another node: "
-                f"{exc.path} is {exc.culprit}. Return plain data",
-                step=call.step,
-            ) from None
+            raise _unserialisable(call, exc) from None
         job.values[call.step] = payload
         lookup = None
         if cached is not None:
@@ -294,6 +302,25 @@ class Caller:
             self._memory.add(result, job.run)
         waited_s = began_s - job.arrived_s
         return CallReturned(call.key, call.attempt, waited_s, ran_s, 0.0, payload, printed.take(), False, usage, lookup)
+
+    def _captured(
+        self, job: Job, call: Call, result: Captured, began_s: float, ran_s: float, usage: Usage, printed: Printed
+    ) -> CallReturned:
+        kept, usage.out_bytes = result.kept, result.size_bytes
+        if kept is not None:
+            job.values[call.step] = kept
+            self._memory.add(kept, job.run)
+        else:
+            try:
+                check_serialisable(result.value, "its result")
+            except CannotTravelError as exc:
+                raise _unserialisable(call, exc) from None
+        if job.position + 1 < len(job.calls):
+            job.handed = Handed(result.value)
+        sent, waited_s = kept if result.size_bytes <= INLINE_BYTES else None, began_s - job.arrived_s
+        return CallReturned(
+            call.key, call.attempt, waited_s, ran_s, 0.0, sent, printed.take(), usage=usage, is_handed_over=kept is None
+        )
 
     def _raised(
         self, job: Job, call: Call, error: BaseException, began_s: float, printed: Printed, cached: CachedCall | None
@@ -334,6 +361,14 @@ def _with_fallbacks(function: Function, call: Call, printed: Printed) -> tuple[F
 def attempt_of(run: RunId, call: Call) -> tuple[RunId, int, int]:
     """Identify an attempt of a call. A late interrupt of one attempt must not reach the next."""
     return run, call.key, call.attempt
+
+
+def _unserialisable(call: Call, error: CannotTravelError) -> UnserialisableResultError:
+    return UnserialisableResultError(
+        f"step {call.step!r}: {call.function} returned a value that cannot be sent to another node: "
+        f"{error.path} is {error.culprit}. Return plain data",
+        step=call.step,
+    )
 
 
 def _missing_function(call: Call) -> UnknownFunctionError:

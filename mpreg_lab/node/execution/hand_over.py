@@ -1,0 +1,64 @@
+"""How a large result passes from a step in a node process to the next, without being copied object by object.
+
+The next step of a chain is the only one that uses the result, so it receives the object itself. If the result must stay
+readable, it is pickled before. Steps outside the chain unpickle it. Arrays and tables that stay readable are copied
+instead, which is as fast.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from mpreg_lab import runtime
+from mpreg_lab.protocol.messages import Call
+from mpreg_lab.values.blame import CannotTravelError, is_table
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.values.pickling import snapshot
+from mpreg_lab.values.sizes import estimated_bytes
+from mpreg_lab.workflow.chunks import WithCaught
+
+from .jobs import Job
+
+_LARGE_BYTES, _LARGE_TABLE_BYTES = 200_000, 4_000_000
+"""Smaller results are quick to copy. They are then available if the next step fails, whatever the workflow keeps."""
+
+
+@dataclass(slots=True)
+class Captured:
+    """A result that needs no copy.
+
+    Attributes:
+        kept: Its pickle. None: it is only for the next step.
+        took_s: How long it took to pickle.
+    """
+
+    value: Any
+    kept: Payload | None
+    size_bytes: int
+    took_s: float = 0.0
+
+
+def capture(job: Job, call: Call, value: Any) -> Captured | None:
+    """Take the result of the current call as it is now. None: it must be treated like a small result."""
+    size_bytes = estimated_bytes(value)
+    if size_bytes < _LARGE_BYTES or isinstance(value, BaseException | WithCaught):
+        return None
+    is_flat = is_table(value)
+    if call.is_temporary and _next_needs_only_object(job) and (size_bytes >= _LARGE_TABLE_BYTES or not is_flat):
+        return Captured(value, None, size_bytes)
+    began_s = runtime.monotonic()
+    try:
+        packed = None if is_flat else snapshot(value)
+    except CannotTravelError:  # The caller finds it again, and names the step.
+        return None
+    if packed is None:
+        return None
+    kept = Payload.packed(*packed)
+    return Captured(value, kept, kept.size_bytes, runtime.monotonic() - began_s)
+
+
+def _next_needs_only_object(job: Job) -> bool:
+    """Whether the chain continues with a call that has all other inputs, and no cache key that depends on this one."""
+    following = job.calls[job.position + 1 : job.position + 2]
+    return bool(following) and following[0].caching is None and job.unfetched is None

@@ -1,0 +1,127 @@
+"""In a node process, the only step that uses a large result receives the object itself."""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from mpreg_lab import LocalCluster, Ref, Step, Workflow
+from mpreg_lab.errors import StepNotFinishedError, UnserialisableResultError
+
+COUNT = 20_000
+
+
+@dataclass
+class Row:
+    number: int
+
+
+def made(kind: str) -> Any:
+    if kind == "array":
+        return np.arange(1_000_000)
+    if kind == "objects":
+        return [Row(i) for i in range(COUNT)]
+    return [{"number": i, "tags": [i], "point": np.zeros(2) if i == 1 else None} for i in range(COUNT)]
+
+
+def make(kind: str) -> Any:
+    value = made(kind)
+    sys.address = id(value)
+    return value
+
+
+def spoil(value: Any, *, fail: bool = False) -> tuple[bool, bool]:
+    """Return whether the value is the one that was made last and whether it is intact, and then modify it."""
+    found = id(value) == sys.address, is_intact(value)
+    if isinstance(value[1], dict):
+        value[1]["point"][0] = 1
+    value[0] = -1
+    if fail and not hasattr(sys, "has_failed"):
+        sys.has_failed = True
+        raise ValueError("once")
+    vars(sys).pop("has_failed", None)
+    return found
+
+
+def is_intact(value: Any) -> bool:
+    return bool(value[0] != -1) and not (isinstance(value[1], dict) and value[1]["point"].any())
+
+
+def with_folder() -> list[Any]:
+    return [tempfile.TemporaryDirectory(), *made("records")]
+
+
+def name_of_folder(value: list[Any]) -> str:
+    return value[0].name
+
+
+def with_generator() -> list[Any]:
+    return [(x for x in ()), *made("records")]
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    with LocalCluster(1, processes=True, slots=1) as cluster:
+        for function in (make, spoil, with_folder, name_of_folder, with_generator):
+            cluster.register(function)
+        yield cluster
+
+
+def chain(kind: str, keep: str, *, fail: bool = False, **options: Any) -> Workflow:
+    return Workflow([Step("a", "make", (kind,)), Step("b", "spoil", (Ref("a"),), {"fail": fail}, **options)], keep=keep)
+
+
+def test_the_next_step_gets_the_object_itself(cluster):
+    for kind in ("records", "objects", "array"):
+        assert cluster.run(chain(kind, "returned"))["b"] == (True, True), kind
+
+
+def test_a_result_that_is_kept_stays_as_it_was_returned(cluster):
+    for kind in ("records", "objects", "array"):
+        run = cluster.run(chain(kind, "all"))
+
+        assert run["b"] == (kind != "array", True), kind
+        assert (is_intact(run["a"]), len(run["a"])) == (True, len(made(kind))), kind
+        assert run.rerun(from_step="b")["b"][1], kind
+
+
+def test_each_of_several_steps_gets_its_own_value(cluster):
+    steps = [Step("a", "make", ("records",)), *[Step(name, "spoil", (Ref("a"),)) for name in "bc"]]
+
+    run = cluster.run(Workflow(steps, returns=["b", "c"], keep="returned"))
+
+    assert (run["b"][1], run["c"][1]) == (True, True)
+
+
+def test_a_retry_does_not_see_what_the_first_attempt_has_changed(cluster):
+    run = cluster.run(chain("records", "returned", fail=True, retries=1))
+
+    assert (run["b"][1], run.record.steps["b"].attempts) == (True, 2)
+
+
+def test_a_rerun_computes_an_input_again_that_a_failed_step_may_have_changed(cluster):
+    run = cluster.run(chain("records", "returned", fail=True), check=False)
+
+    with pytest.raises(StepNotFinishedError, match='keep="returned"'):
+        run["a"]
+    assert run.rerun(from_failed=True)["b"] == (True, True)
+
+
+def test_a_result_keeps_its_temporary_folder(cluster):
+    run = cluster.run(Workflow([Step("a", "with_folder"), Step("b", "name_of_folder", (Ref("a"),))]))
+
+    assert Path(run["b"]).is_dir()
+
+
+def test_a_result_that_cannot_be_pickled_fails_its_step_whatever_is_kept(cluster):
+    for keep in ("all", "returned"):
+        workflow = Workflow([Step("a", "with_generator"), Step("b", "name_of_folder", (Ref("a"),))], keep=keep)
+        with pytest.raises(UnserialisableResultError, match=r"its result\[0\] is a generator"):
+            cluster.run(workflow)
