@@ -88,7 +88,9 @@ class WorkflowCell:
         """
         notebook = self._notebook._replace(plain=plain or self._notebook.plain)
         with self._without_traceback():
-            draft = parse(self._text)
+            draft = parse(self._text, notebook.names)
+            for doubt in draft.doubts:
+                notebook.say(doubt)
             if dry_run:
                 checked = self._dry_run(draft, name, keep, cluster, cache=cache)
                 if out:

@@ -9,12 +9,13 @@ import ast
 import difflib
 import operator
 import re
+import warnings
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import count, islice
-from types import CodeType
+from types import CodeType, MappingProxyType
 from typing import Any, NamedTuple
 
 import msgspec
@@ -95,13 +96,14 @@ class Draft:
     Attributes:
         names: The steps and fan-outs in the order of the text, with their lines, from 1.
         free_names: All other names except functions. They must exist in the notebook or be built-in.
+        doubts: Messages about lines that can be read in two ways.
     """
 
     def __init__(
         self, source: Source, lines: Mapping[StepName, Line], returned: Line | None, free_names: set[str]
     ) -> None:
         self.names = {name: line.statement.lineno for name, line in lines.items()}
-        self.free_names = frozenset(free_names)
+        self.free_names, self.doubts = frozenset(free_names), tuple(source.doubts)
         self._source, self._lines, self._returned = source, lines, returned
         self._order = _evaluation_order(source, lines)
 
@@ -139,13 +141,16 @@ class Draft:
         return f"Draft({', '.join(self.names)})"
 
 
-def parse(text: str) -> Draft:
+def parse(text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> Draft:
     """Parse the text of a cell without evaluating it.
+
+    Args:
+        namespace: The variables of the notebook. Its functions take precedence over options that 0.1.0 did not have.
 
     Raises:
         NotationError: If a line is invalid. Reports the first invalid line.
     """
-    source = Source(text)
+    source = Source(text, namespace)
     try:
         return _draft(source)
     except SyntaxError as exc:
@@ -175,7 +180,10 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
         names = {**variables, WITH_ITEMS: lambda variable, *_keys: variable, **local}
         return eval(code, names)  # noqa: S307 expressions that the caller wrote
 
-    return parse(text).build(evaluate)
+    draft = parse(text, variables)
+    for doubt in draft.doubts:
+        warnings.warn(doubt, stacklevel=2)
+    return draft.build(evaluate)
 
 
 def _draft(source: Source) -> Draft:

@@ -245,6 +245,10 @@ STEP_OPTIONS: dict[str, StepOption] = {
 """The options by name, in the order in which `to_notation` writes them."""
 
 
+FIRST_OPTIONS = frozenset(("retry", "timeout", "wait_for", "cache", "on"))
+"""The options of 0.1.0. Cells may use the names of all others for functions of their own, also after `|`."""
+
+
 def signature(name: str) -> str:
     """Return an option with its arguments, such as `retry(n, backoff=s)`."""
     return f"{name}({STEP_OPTIONS[name].arguments})"

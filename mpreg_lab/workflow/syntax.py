@@ -15,7 +15,7 @@ import zlib
 from collections import ChainMap
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from types import CodeType
+from types import CodeType, MappingProxyType
 from typing import Any, Literal, NoReturn, Self, cast
 
 from mpreg_lab.errors import NotationError
@@ -23,7 +23,7 @@ from mpreg_lab.types import FunctionName, StepName
 
 from .limits import MAX_STEPS
 from .plan import SENT_FUNCTION, is_expression
-from .step_options import STEP_OPTIONS, signature, signatures
+from .step_options import FIRST_OPTIONS, STEP_OPTIONS, StepOption, signature, signatures
 from .text import plain
 from .typed import dedented, look_alike
 
@@ -45,9 +45,13 @@ class Source:
     Attributes:
         text: The text, without the indentation that its lines have in common.
         lines: The lines without line endings, split in the same way as by Python.
+        functions: The names of options that the notebook uses for functions of its own.
+        doubts: Messages about lines that can be read in two ways.
     """
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> None:
+        self.functions = {name for name in STEP_OPTIONS.keys() - FIRST_OPTIONS if callable(namespace.get(name))}
+        self.doubts: list[str] = []
         self.text = dedented(text)
         self.lines = re.split(r"\r\n?|\n", self.text)
 
@@ -343,12 +347,16 @@ class Line:
             self._refuse(value, "an expression is a step only if it uses a result. Write the call as a separate step")
         if not only_options:
             self._refuse(value, "only @ and | can follow the call. Put expressions with other operators in parentheses")
+        match followers[-1:]:
+            case [(ast.BitOr(), ast.Call(func=ast.Name(id=name)) as right)] if name in self._source.functions:
+                advice = f"To combine their results, make {self._source.segment(call)} a step of its own"
+                self._doubt(right, f"after a call is the option, and not your function {name!r}. {advice}")
         return call, followers[::-1]
 
     def _split_expression(self, value: ast.expr) -> tuple[ast.expr, list[tuple[ast.operator, ast.expr]]]:
         """Same as `_split` for an expression with results, in which @ and | can also be operators of the results."""
         followers: list[tuple[ast.operator, ast.expr]] = []
-        while isinstance(value, ast.BinOp) and _is_option(value):
+        while isinstance(value, ast.BinOp) and self._ends_with_option(value):
             followers.append((value.op, value.right))
             value = value.left
         if isinstance(value, ast.BinOp) and isinstance(value.op, ast.MatMult) and _are_strings(value.right):
@@ -363,6 +371,32 @@ class Line:
         if isinstance(value, ast.GeneratorExp):
             self._refuse(value, f"a fan-out must be a list. Write {self.name} = [function(x) for x in xs]")
         return value, followers[::-1]
+
+    def _ends_with_option(self, value: ast.BinOp) -> bool:
+        """Whether an expression ends with an option, and not with a call of the user's function of that name."""
+        if (call := _option_call(value)) is None:
+            return False
+        name, left = ast.unparse(call.func), value.left
+        is_local = name in self._kinds and name not in FIRST_OPTIONS
+        if not is_local and name not in self._source.functions:
+            return True
+        if isinstance(left, ast.Name) or not _fits(STEP_OPTIONS[name], call):
+            return False
+        if is_local or self._follows_option(left):
+            return True
+        self._doubt(call, f"calls your function {name!r}, and is not the option. To use the option, rename it")
+        return False
+
+    def _follows_option(self, left: ast.expr) -> bool:
+        """Whether an expression certainly ends with resources or an option, so that only options can follow."""
+        if not isinstance(left, ast.BinOp):
+            return False
+        if (call := _option_call(left)) is not None:
+            return ast.unparse(call.func) not in self._source.functions or self._follows_option(left.left)
+        return isinstance(left.op, ast.MatMult) and _are_strings(left.right)
+
+    def _doubt(self, call: ast.Call, message: str) -> None:
+        self._source.doubts.append(f"line {call.lineno}: | {self._source.segment(call)} {message}")
 
     def _function_name(self, func: ast.expr) -> FunctionName:
         root = root_of(func)
@@ -397,13 +431,7 @@ class Line:
             self._refuse(option, f"the option {name!r} is given twice")
         values = option.args
         keywords = {keyword.arg: keyword.value for keyword in option.keywords}
-        is_number = len(values) == 1 and isinstance(values[0], ast.Constant) and type(values[0].value) in (int, float)
-        if (
-            (len(values) > 1 or is_number if known.is_switch else len(values) != 1)
-            or any(isinstance(value, ast.Starred) for value in values)
-            or len(keywords) < len(option.keywords)
-            or not keywords.keys() <= known.keywords.keys()
-        ):
+        if not _fits(known, option):
             self._refuse(option, f"expected {f'{name}() or ' if known.is_switch else ''}{signature(name)}")
         self.options[field] = self._known_before(values[0]) if values else ast.copy_location(ast.Constant(True), option)
         for keyword, value in keywords.items():
@@ -690,12 +718,24 @@ def _unquoted(followers: list[tuple[ast.operator, ast.expr]]) -> str | None:
     return f'"{"-".join(names)}"' if differs and len(names) == len(found) > 1 else None
 
 
-def _is_option(value: ast.BinOp) -> bool:
-    """Whether the right operand is an option, such as `| retry(2)`."""
+def _option_call(value: ast.BinOp) -> ast.Call | None:
+    """Return the right operand if it looks like an option, such as `| retry(2)`."""
     match value:
-        case ast.BinOp(op=ast.BitOr(), right=ast.Call(func=ast.Name(id=name))):
-            return name in STEP_OPTIONS
-    return False
+        case ast.BinOp(op=ast.BitOr(), right=ast.Call(func=ast.Name(id=name)) as call) if name in STEP_OPTIONS:
+            return call
+    return None
+
+
+def _fits(option: StepOption, call: ast.Call) -> bool:
+    """Whether a call has the arguments of an option."""
+    values, keywords = call.args, {keyword.arg for keyword in call.keywords}
+    is_number = len(values) == 1 and isinstance(values[0], ast.Constant) and type(values[0].value) in (int, float)
+    return (
+        (len(values) <= 1 and not is_number if option.is_switch else len(values) == 1)
+        and not any(isinstance(value, ast.Starred) for value in values)
+        and len(keywords) == len(call.keywords)
+        and keywords <= option.keywords.keys()
+    )
 
 
 def _are_strings(node: ast.expr) -> bool:
