@@ -7,6 +7,7 @@ from enum import StrEnum
 import msgspec
 
 from mpreg_lab.types import FunctionName, NodeName, Resource
+from mpreg_lab.workflow.text import plain
 
 
 class Belief(StrEnum):
@@ -192,7 +193,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     def __repr__(self) -> str:
         if not self.running:
             return f"ClusterStatus({self.name!r}, stopped)"
-        states = ", ".join(f"{name} {state}" for name, state in self.states.items())
+        states = ", ".join(f"{' '.join(plain(name).split())} {state}" for name, state in self.states.items())
         return f"ClusterStatus({self.name!r}: {states})"
 
 

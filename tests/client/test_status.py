@@ -66,3 +66,10 @@ def test_the_state_of_an_unknown_node_is_an_error():
 def test_the_text_of_a_status_contains_no_addresses():
     assert repr(status(node("a"), node("b", Life.DEAD))) == "ClusterStatus('lab': a up, b dead)"
     assert repr(ClusterStatus("lab", "LocalCluster", False)) == "ClusterStatus('lab', stopped)"
+
+
+def test_the_text_of_a_status_shows_terminal_codes_as_text():
+    text = repr(status(node("\x1b[2Ja\nb")))
+
+    assert text.isprintable()
+    assert "[2Ja b up" in text
