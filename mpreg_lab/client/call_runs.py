@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import copy
 import weakref
-from collections.abc import Callable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 from msgspec.structs import replace
 
@@ -21,19 +22,23 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.types import FunctionName, RunId, StepName
 from mpreg_lab.values.payload import Payload, add_note
-from mpreg_lab.workflow.model import Step
-from mpreg_lab.workflow.plan import SENT_FUNCTION, Plan, function_name
+from mpreg_lab.workflow.model import Ref, Step, Workflow, references, with_references
+from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, function_name, validate
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepState, StepStatus, in_doubt
 
-from .kept_arguments import COPY_BYTES, release_arguments
+from .kept_arguments import BUDGET_BYTES, COPY_BYTES, KeptCall, has_tiny_arguments
 from .row_queue import Row, RowQueue
 from .rows import RowOwner, RowRun
-from .run import Run
+from .run import Run, refusal
 
 MOST_CALLS = 10_000
 """After this many rows, a client begins a new run of calls, so that the tables stay small."""
 _TINY_BYTES = 256
 """Smaller results are not worth a message of their own. They are released with their run."""
+_REMEDY = (
+    f"Only the newest calls keep their arguments and inputs, up to {BUDGET_BYTES >> 20} MiB in all, and `map` with a "
+    "buffer keeps no large ones. Keep them in variables, or submit the call in `with cluster.open_run():`"
+)
 _TIMES = ("ready_s", "sent_s", "started_s", "ended_s", "known_s")
 
 
@@ -42,7 +47,7 @@ class _QueueOfCalls(RowQueue):
         """Leave the numbering to the thread that sends the rows, which handles many at once."""
 
     def _keep_steps(self, rows: Sequence[Row]) -> None:
-        """Leave the arguments to the rows. See `release_arguments`."""
+        """Leave the arguments to the rows. See KeptCall."""
         for row in rows if self.sends_bytes else ():  # An entry node in this process has the same object.
             if row.arguments is not None and row.arguments.packed_bytes >= COPY_BYTES:
                 row.arguments = None
@@ -61,6 +66,8 @@ class CallsRun(RowRun):
         super().__init__(owner, "calls")
         self._release_with = release_with
         self._outside = weakref.WeakValueDictionary()
+        self._calls = weakref.WeakKeyDictionary[Row, KeptCall]()
+        """For a row that represents a call of another run, it is that call."""
         self._labels: dict[int, StepName] = {}
         self._count_at_tick = -1
 
@@ -71,6 +78,20 @@ class CallsRun(RowRun):
 
     def cancel(self) -> None:
         """Do nothing. The calls are unrelated, and the step that has submitted the first one may be cancelled."""
+
+    def call_of(self, row: Row) -> KeptCall:
+        """Return what is needed to compute the result of a row again."""
+        return self._calls.get(row) or self._calls.setdefault(row, KeptCall(row))
+
+    def step_of(self, row: Row) -> Step:
+        return _step_of(self.call_of(row))
+
+    def input_for(self, source: Row) -> Row | None:
+        row, other = super().input_for(source), source.run
+        is_call = isinstance(other, CallsRun) and source.step.function != EARLIER_RESULT
+        if row is not None and row is not source and is_call and self._owner.has_run(other):
+            self._calls[row] = cast("CallsRun", other).call_of(source)
+        return row
 
     def tick(self) -> None:
         count, self._count_at_tick = self._count_at_tick, len(self.queue.keys)
@@ -90,7 +111,12 @@ class CallsRun(RowRun):
         row.payload = row.payload or payload
         if row.ended:
             return
-        release_arguments(row, were_pickled=self.queue.sends_bytes)
+        if row.inputs or not has_tiny_arguments(row.step):
+            if (call := self.call_of(row)).row() is row:
+                inputs = {each.name: self.call_of(each) for each in row.inputs}
+                call.release(row, inputs, were_pickled=self.queue.sends_bytes)
+        else:
+            row.arguments = None
         if payload is None or not _is_tiny(payload):
             self._release_with(row)
 
@@ -148,17 +174,71 @@ def _is_tiny(payload: Payload) -> bool:
 
 def without_arguments(step: Step) -> Step:
     """Return a step that raises an exception, in place of one whose arguments were released."""
-    refuse = partial(_arguments_are_gone, step.name)
+    why = f"its arguments were released when it had succeeded. {_REMEDY}"
+    refuse = refusal(_arguments_are_gone, step.name, why=why)
     vars(refuse)["__name__"] = function_name(step)
     return Step(step.name, SENT_FUNCTION, (refuse,))
 
 
 def _arguments_are_gone(step: str) -> NoReturn:
     raise WorkflowError(
-        f"step {step!r} cannot run again: its arguments were released when it had succeeded. Submit it again. "
-        "The calls in `with cluster.open_run():` keep their arguments",
-        step=step,
+        f"step {step!r} cannot run again: its arguments were released when it had succeeded. {_REMEDY}", step=step
     )
+
+
+def _input_is_gone(step: str) -> NoReturn:
+    raise WorkflowError(f"the result of {step!r} was released, and so was its call. {_REMEDY}", step=step)
+
+
+def _step_of(call: KeptCall) -> Step:
+    return call.step() or without_arguments(call.bare_step)
+
+
+def _with_inputs(
+    first: Step, inputs: Mapping[StepName, KeptCall | None], again: Collection[StepName], held: list[Row]
+) -> Plan:
+    """Return the plan of a call, with the calls of its inputs. They only run if their results were released.
+
+    Args:
+        inputs: By the names in the references of the call. None: it was released.
+        again: The inputs that run in any case.
+        held: Receives the rows that must exist until the entry node has received the plan.
+    """
+    steps, earlier, taken = [first], {}, Counter([first.name, *inputs])
+    names = {call: name for name, call in inputs.items() if call is not None}
+    todo = list(inputs.items())
+
+    def named(call: KeptCall) -> StepName:
+        if call not in names:
+            name = label = call.bare_step.name
+            while name in taken:
+                taken[label] += 1
+                name = StepName(f"{label} {taken[label]}")
+            taken[name], names[call] = 1, name
+            todo.append((name, call))
+        return names[call]
+
+    for name, call in todo:
+        if call is None:
+            steps.append(Step(name, SENT_FUNCTION, (partial(_input_is_gone, name),)))
+            continue
+        if name not in again:
+            earlier[name] = call.run, call.name
+        if (row := call.row()) is not None:
+            held.append(row)
+        if call.bare_step.function == EARLIER_RESULT or (name not in again and row is not None):
+            steps.append(Step(name, EARLIER_RESULT, (name,)))
+            continue
+        step, its = _step_of(call), call.inputs
+        if not all(ref.step in its for ref in references(step)):
+            step = without_arguments(step)
+        known = {ref.step: named(its[ref.step]) for ref in references(step)}
+        steps.append(replace(with_references(step, partial(_renamed, known), plain={}), name=name))
+    return replace(validate(Workflow(steps, first.name)), earlier=earlier)
+
+
+def _renamed(names: Mapping[StepName, StepName], ref: Ref) -> Ref:
+    return replace(ref, step=names[ref.step])
 
 
 class RunOfRows(Run):
@@ -303,6 +383,24 @@ class RunOfRows(Run):
         if self._row is not None and self._keys[self._plan.keys[name]] == self._row.key:
             return self._whole.result_of(self._row)
         return self._whole.value_of(self._name_on_nodes(name))
+
+    def _rerun(self, keep: tuple[StepName, ...], from_step: str | None, timeout: float | None) -> Future[Run]:
+        whole, row = self._whole, self._row
+        if row is None or not isinstance(whole, CallsRun) or len(self._keys) == 1:
+            return super()._rerun(keep, from_step, timeout)
+        first, *others = self.workflow.steps
+        calls = {each.name: whole.call_of(each) for each in row.inputs} or whole.call_of(row).inputs
+        inputs = {step.name: calls.get(self._name_on_nodes(step.name)) for step in others}
+        held: list[Row] = []
+        plan = _with_inputs(first, inputs, inputs.keys() - {*keep}, held)
+        earlier = {**{step: (self, step) for step in keep}, **plan.earlier}
+        plan = replace(plan, earlier=earlier, fresh=self._fresh(from_step))
+        started = self._owner.rerun(plan, self.timeout if timeout is None else timeout)
+        started.add_done_callback(lambda _: held.clear())
+        return started
+
+    def __repr__(self) -> str:
+        return self._text("Run")
 
     def single_result(self) -> Any:
         return self._result(self.workflow.steps[0].name)

@@ -24,8 +24,7 @@ from mpreg_lab.workflow.model import Ref, Step, Workflow, with_references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, validate
 
 from .blocking import hide_internal_frames, wait
-from .call_runs import RunOfRows, without_arguments
-from .kept_arguments import step_with_arguments
+from .call_runs import RunOfRows
 from .row_queue import Row, when_ended
 from .rows import RowRun
 from .run import Run
@@ -142,7 +141,7 @@ class CallFuture(Future[Any]):
         needs = table.needs[row.key]
         if not all(table.status[need].succeeded for need in needs):
             return None
-        step = step_with_arguments(row) or without_arguments(row.step)
+        step = whole.step_of(row)
         # An input keeps its name in the whole run, unless this is the name of the call.
         names = {name: name if name != step.name else f"{name} 2" for name in (table.names[need] for need in needs)}
         if len({*names.values()}) < len(names):

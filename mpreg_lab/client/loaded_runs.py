@@ -29,7 +29,7 @@ from mpreg_lab.workflow.record import RunRecord
 
 from .aio import RunOwner
 from .growing_run import start_growing
-from .run import Run
+from .run import Run, refusal
 from .session import connection_lost
 from .starter import Starter
 from .stored_runs import INTERRUPTED, SavedArgument, _refuse, _Unavailable, _unavailable
@@ -49,7 +49,8 @@ def _runnable(step: Step) -> Step:
     if not missing:
         return step
     error = StoreError(f"step {step.name!r} cannot run again, because of an argument: {missing[0].reason}")
-    return replace(step, function=SENT_FUNCTION, args=(partial(_refuse, error), *references(step)), kwargs={})
+    refuse = refusal(_refuse, error, why=f"an argument was not loaded: {missing[0].reason}")
+    return replace(step, function=SENT_FUNCTION, args=(refuse, *references(step)), kwargs={})
 
 
 def _run(loaded: LoadedRun, client: Starter, store: Store) -> Run:
@@ -87,7 +88,8 @@ def _value(store: Store, run: RunId, key: int) -> Any:
 
 def _without_calls(record: RunRecord, error: MpregError) -> Plan:
     """Return a plan whose steps raise an error, for a run whose workflow cannot be loaded."""
-    table, refuse = record.table, partial(_refuse, StoreError(f"the workflow cannot run again: {error}"))
+    table = record.table
+    refuse = refusal(_refuse, StoreError(f"the workflow cannot run again: {error}"), why=str(error))
     steps = [
         Step(name, SENT_FUNCTION, (refuse, *(Ref(table.names[need]) for need in needs)))
         for name, needs in zip(table.names, table.needs, strict=True)

@@ -342,6 +342,10 @@ class RowRun(Run):
         self.taken[row.name] = b""  # It counts as modified: the digests of many results would take too long.
         return self._result(row.name)
 
+    def step_of(self, row: Row) -> Step:
+        """Return the call of a row, with its arguments."""
+        return row.step
+
     def holds_result(self, row: Row) -> bool:
         """Whether the result of a row is in this process."""
         return row.name in self._payloads

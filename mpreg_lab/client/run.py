@@ -74,6 +74,9 @@ if TYPE_CHECKING:
     from .debug import StepCall
 
 
+_WHY = "mpreg_why_no_arguments"
+
+
 class Owner(Protocol):
     """The client that started a run, as the run uses it. All methods can be called from any thread."""
 
@@ -652,6 +655,9 @@ class Run(SavedRun):
             WorkflowError: If an argument cannot be written as a Python literal, such as a DataFrame. Names the step and
                 the argument.
         """
+        for step in self.workflow.steps:
+            if why := _why_no_arguments(step):
+                raise WorkflowError(f"step {step.name!r} cannot be exported: {why}", step=step.name)
         text = python_script(self.template or self.workflow)
         if path is not None:
             files.write_text(path, text)
@@ -829,6 +835,8 @@ class Run(SavedRun):
         record, step = self.record.steps[name], self.workflow.step(name)
         if step.function == EARLIER_RESULT:
             raise DebugError(f"{name!r} is a result of an earlier run. Debug the step of that run", step=name, run=self)
+        if why := _why_no_arguments(step):
+            raise DebugError(f"the call of step {name!r} is not available: {why}", step=name, run=self)
         function = function or (step.args[0] if step.function == SENT_FUNCTION else self._owner.function(step.function))
         if function is None:
             raise DebugError(
@@ -961,6 +969,18 @@ class _NextChange:
 
     def cancel(self) -> None:
         self._run.cancel()
+
+
+def refusal(raises: Callable[..., object], *args: object, why: str) -> partial[object]:
+    """Return the function of a step whose arguments are not available. Such a step cannot be debugged or exported."""
+    function = partial(raises, *args)
+    vars(function)[_WHY] = why
+    return function
+
+
+def _why_no_arguments(step: Step) -> str:
+    function = step.args[0] if step.function == SENT_FUNCTION and step.args else None
+    return vars(function).get(_WHY, "") if type(function) is partial else ""
 
 
 def place_on_nodes(run: Run, step: StepName) -> tuple[Run, StepName, int]:

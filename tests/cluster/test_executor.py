@@ -16,10 +16,11 @@ import pytest
 from msgspec.structs import replace
 
 from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow, WorkflowError, parse_workflow
-from mpreg_lab.client import call_runs, mapping, shutdown
+from mpreg_lab.client import call_runs, kept_arguments, mapping, shutdown
 from mpreg_lab.client.blocking import plain_wait
 from mpreg_lab.client.weak import release_unused
 from mpreg_lab.errors import (
+    MpregError,
     NodeLostError,
     RemoteError,
     RunTimeoutError,
@@ -273,8 +274,71 @@ def test_a_future_keeps_neither_its_arguments_nor_its_inputs(cluster, without_co
 
     assert [future.result() for future in futures] == [1, -20_000, 1]
     until(lambda: all(each() is None for each in gone))
-    with pytest.raises(WorkflowError, match="its arguments were released"):
-        futures[2].run.rerun()
+    assert [np.sum(*future.run.rerun().results.values()) for future in futures] == [1, -20_000, 1]
+
+
+def test_only_the_newest_calls_keep_large_arguments(cluster, without_collector, monkeypatch, tmp_path):
+    monkeypatch.setattr(kept_arguments, "BUDGET_BYTES", 2_000_000)
+    futures = []
+    for size in (100_000, 100_001, 100_002, 300_000):
+        futures.append(cluster.submit(len, np.ones(size)))
+        futures[-1].result()
+        cluster.submit(len, np.ones(10_000)).result()  # A call whose future is not held takes no room.
+    oldest, older, newer, too_large = (future.run for future in futures)
+
+    assert (older.rerun()["len"], newer.rerun()["len"]) == (100_001, 100_002)
+    newer.save_failure("len", tmp_path / "call")
+    assert [len(value) for value in newer.load_failure(tmp_path / "call").arguments.values()] == [100_002]
+    for run in (oldest, too_large):
+        for use in (run.rerun, run.to_python, partial(run.save_failure, "len", tmp_path / "gone", function=len)):
+            with pytest.raises(MpregError, match=r"its arguments were released.* MiB"):
+                use()
+    assert not (tmp_path / "gone").exists()
+
+
+def test_a_call_runs_again_with_its_arguments_as_they_were_submitted(cluster, without_collector):
+    def doubled_sum(array):
+        array *= 2
+        return array.sum()
+
+    future = cluster.submit(doubled_sum, np.ones(50_000))
+
+    assert (future.result(), future.run.rerun()["doubled_sum"]) == (100_000, 100_000)
+
+
+def test_a_rerun_computes_only_the_inputs_again_that_were_released(cluster, without_collector, monkeypatch, tmp_path):
+    def more(rows, name):
+        with (tmp_path / "calls").open("a") as calls:
+            calls.write(name)
+        return [*rows, *range(1000)]
+
+    for most in (10_000, 1):  # All calls in one run, and each in a run of its own.
+        monkeypatch.setattr(call_runs, "MOST_CALLS", most)
+        held = cluster.submit(more, [], "a")
+        second = cluster.submit(more, cluster.submit(more, held, "b"), "c")
+        future = cluster.submit(len, second)
+        assert future.result() == 3000
+        gone = weakref.ref(second.row)
+        del second
+        until(lambda gone=gone: gone() is None)
+        cluster.submit(abs, 1).result()  # The release is sent before this call.
+        (tmp_path / "calls").write_text("")
+
+        assert future.run.rerun().results == {"len": 3000}
+        assert (tmp_path / "calls").read_text() == "bc"
+        assert repr(held.run) == "Run(1 step: 1 done)"
+
+
+def test_a_long_chain_of_calls_keeps_only_its_newest_ones(cluster, without_collector, monkeypatch):
+    monkeypatch.setattr(kept_arguments, "BUDGET_BYTES", 20_000)
+    future = cluster.submit(bytes, 1000)
+    for _ in range(100):
+        future = cluster.submit(bytes, future)
+    future.result()
+    cluster.submit(abs, 1).result()
+
+    with pytest.raises(WorkflowError, match="were released"):
+        future.run.rerun()
 
 
 def test_calls_can_run_again_as_long_as_the_caller_has_their_large_list(cluster, without_collector):
