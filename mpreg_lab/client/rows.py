@@ -69,7 +69,6 @@ class RowRun(Run):
         record = RunRecord(StepTable([], [], [], []), name=name, began_at=runtime.time())
         record.can_grow = True
         self.queue = self._queue_type(run_id, record, self)
-        self._growing, self._not_kept, self._steps = self.queue.lock, self.queue.not_kept, self.queue.steps
         super().__init__(run_id, replace(NO_STEPS, keys=self.queue.keys), owner, timeout=timeout, record=record)
 
     # --- state ---

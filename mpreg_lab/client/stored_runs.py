@@ -257,7 +257,7 @@ class _UnsavedRun:
 
     def __init__(self, run: Run, store: Store) -> None:
         self._run, self.id, self._store = run, run.id, store
-        self._lock: AbstractContextManager[object] = run._growing if isinstance(run, RowRun) else nullcontext()
+        self._lock: AbstractContextManager[object] = run.queue.lock if isinstance(run, RowRun) else nullcontext()
         self._calls: dict[int, Any] = {}
         """Unsaved copies of the workflow, or of steps and large arguments that were added later, by their keys."""
         self._arguments: dict[bytes, int] = {}
@@ -272,12 +272,12 @@ class _UnsavedRun:
         self._not_kept: Container[StepName] = ()
         """The steps whose results are discarded, because their workflow keeps only those that it returns."""
         if isinstance(run, RowRun):
-            self._not_kept = run._not_kept
+            self._not_kept = run.queue.not_kept
             self._calls[WORKFLOW] = _snapshot(run.template or Workflow(()))
             with self._lock:
                 run.on_steps = self._add
-                if run._steps:
-                    self._add(dict(enumerate(run._steps)))
+                if run.queue.steps:
+                    self._add(dict(enumerate(run.queue.steps)))
         else:
             self._calls[WORKFLOW] = _snapshot(run.workflow)
             if run.workflow.keep == "returned":
