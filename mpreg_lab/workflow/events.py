@@ -31,6 +31,12 @@ class RunEvent(msgspec.Struct, frozen=True):
 
     now_s: float
 
+    def apply_to(self: Any, record: RunRecord) -> None:
+        """Change a record accordingly. This is the method for the events of a step."""
+        key = record.steps[self.step]._key
+        _WRITE[type(self)](record.table, key, self)
+        record.changed(key, self.now_s)
+
 
 class Opened(RunEvent, frozen=True):
     """The run began with these steps."""
@@ -39,6 +45,9 @@ class Opened(RunEvent, frozen=True):
     groups: tuple[Group, ...] = ()
     name: str = ""
     nodes: tuple[NodeName, ...] = ()
+
+    def apply_to(self, record: RunRecord) -> None:
+        record.__init__(StepTable.of(self.steps), groups=self.groups, name=self.name, nodes=self.nodes)  # type: ignore[misc]
 
 
 class Reused(RunEvent, frozen=True):
@@ -134,6 +143,9 @@ class Ended(RunEvent, frozen=True):
 
     status: RunStatus
 
+    def apply_to(self, record: RunRecord) -> None:
+        record.end(self.status, self.now_s)
+
 
 Event = (
     Opened
@@ -200,16 +212,7 @@ def _events_of_step(step: StepRecord, end_s: float) -> Iterator[Event]:
 
 def happen(record: RunRecord, event: Event) -> None:
     """Apply an event to a record."""
-    if isinstance(event, Opened):
-        record.__init__(StepTable.of(event.steps), groups=event.groups, name=event.name, nodes=event.nodes)  # type: ignore[misc]
-    elif isinstance(event, Ended):
-        record.end(event.status, event.now_s)
-    elif isinstance(event, FaultNote):
-        record.add_fault(event)
-    else:
-        key = record.steps[event.step]._key
-        _WRITE[type(event)](record.table, key, event)
-        record.changed(key, event.now_s)
+    event.apply_to(record)
 
 
 def _reused(table: StepTable, key: int, event: Reused) -> None:
