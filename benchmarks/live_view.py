@@ -50,7 +50,7 @@ WATCH = """() => {
   const count = new MutationObserver((changes) => (seen.changes += changes.length));
   count.observe(document.querySelector('.mpreg-graph'), all);
 }"""
-TRAITS = ("scene", "state", "detail", "actions", "reruns")
+TRAITS = ("scene", "base", "state", "detail", "actions", "reruns")
 
 
 def plans() -> Opened:
@@ -79,7 +79,7 @@ def page_of(browser: Browser, view: RunView) -> Page:
     page.set_content(f"<!doctype html><style>{view._css}</style><div id='here'></div>")
     page.add_script_tag(content=MODEL + script, type="module")
     page.wait_for_function("window.widget !== undefined")
-    page.evaluate("(values) => model.set(values)", {name: getattr(view, name) for name in TRAITS})
+    page.evaluate("(values) => model.set(values)", view.get_state(TRAITS))
     page.evaluate("widget.initialize({ model }); void widget.render({ model, el: document.getElementById('here') })")
     page.wait_for_selector(".mpreg-node")
     return page
@@ -93,7 +93,7 @@ def feed(page: Page, view: RunView, record: RunRecord) -> None:
             happen(record, event)
         view.update(record.copy())
         new = {name: getattr(view, name) for name in TRAITS}
-        page.evaluate("(values) => model.set(values)", {k: v for k, v in new.items() if v is not sent[k]})
+        page.evaluate("(values) => model.set(values)", view.get_state([k for k, v in new.items() if v is not sent[k]]))
         sent = new
         time.sleep(max(0.0, start_s + number * EVERY_S - time.monotonic()))
 

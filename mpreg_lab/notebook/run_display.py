@@ -10,12 +10,13 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from html import escape
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, cast
 
 from IPython.core.getipython import get_ipython
 from IPython.display import display
 
+from mpreg_lab import runtime
 from mpreg_lab.client.open_run import OpenRun
 from mpreg_lab.client.run import Run
 from mpreg_lab.client.saved_run import DRAWING, OtherRun
@@ -225,20 +226,26 @@ def release_views(cell: str | None) -> list[object]:
 
 AnyRun = Run | OtherRun
 EVERY_S = 0.1
-_COPY_PART = 10.0
+_SLOWEST_S = 0.3
+"""A view that is expensive to update rests for up to this time, so that it still moves."""
+_REST = 40
+_AGAIN_S = 0.5
 
 
 class RunFeed:
     """Updates a view until the run has ended.
 
     Args:
-        show: Called with the record, and with the results at the end.
+        show: Called with the record, and with the results at the end. If it returns True, it has put off some work,
+            and is called again although the run has not changed.
     """
 
     def __init__(self, run: AnyRun, show: Callable[[RunRecord, dict[str, object] | None], object]) -> None:
         self._run = run
         self._show = show
-        self._next_s = 0.0
+        self._taken_s = 0.0
+        self._copy_s = self._show_s = 0.0
+        """The processor time of the last update, on the loop and on the feed's thread."""
         self._timer: asyncio.TimerHandle | None = None
         self._snapshots: SimpleQueue[RunRecord | None] = SimpleQueue()  # None: the run has ended.
         self._over = threading.Event()
@@ -263,23 +270,29 @@ class RunFeed:
             self._snapshots.put(None)
         elif self._timer is None:
             loop = asyncio.get_running_loop()
-            self._timer = loop.call_at(max(self._next_s, loop.time()), self._take)
+            cost_s = self._copy_s + self._show_s
+            rest_s = max(EVERY_S, min(_SLOWEST_S, _REST * cost_s), _REST / 4 * self._copy_s)
+            self._timer = loop.call_at(max(self._taken_s + rest_s, loop.time()), self._take)
 
     def _take(self) -> None:
         self._timer = None
-        loop = asyncio.get_running_loop()
-        began_s = loop.time()
+        self._taken_s, began_s = asyncio.get_running_loop().time(), runtime.thread_time()
         self._snapshots.put(self._run.record.copy())
-        # Copying a very large record takes long. Use at most a tenth of the time of the loop.
-        self._next_s = began_s + max(EVERY_S, _COPY_PART * (loop.time() - began_s))
+        self._copy_s = runtime.thread_time() - began_s
 
     # --- on the feed's thread ---
 
     def _show_all(self) -> None:
-        while (snapshot := self._snapshots.get()) is not None:
+        snapshot = self._snapshots.get()
+        while snapshot is not None:
+            is_behind = False
             # If a view is slow, skip to the latest record.
             if self._snapshots.empty():
-                self._show(snapshot, None)
+                began_s = runtime.thread_time()
+                is_behind = self._show(snapshot, None) is True
+                self._show_s = runtime.thread_time() - began_s
+            with contextlib.suppress(Empty):
+                snapshot = self._snapshots.get(timeout=_AGAIN_S if is_behind else None)
         self._show(self._run.record, self._run.shown_results())
         del self._run  # The run refers to this object, and would only be freed by the garbage collector.
         self._over.set()

@@ -81,12 +81,14 @@ def boxes(record: RunRecord, folded: Sequence[Fold]) -> list[Fold]:
 
 def _boxes(record: RunRecord, folded: Iterable[Fold]) -> list[Fold]:
     fold_of = {step: fold for fold in folded for step in fold.steps}
-    alone = (Fold(name, (step,)) for step, name in enumerate(record.table.names))
-    return list({box.steps[0]: box for box in (fold_of.get(step, one) for step, one in enumerate(alone))}.values())
+    firsts = {fold_of[step].steps[0] if step in fold_of else step: step for step in range(len(record.table))}
+    return [fold_of.get(step) or Fold(record.table.names[step], (step,)) for step in firsts.values()]
 
 
 def edges_between(record: RunRecord, boxes: Sequence[Fold]) -> list[Edge]:
     """Return the edges between different boxes, as pairs of positions in `boxes`."""
+    if not any(record.table.needs):
+        return []
     box_of = {step: i for i, box in enumerate(boxes) for step in box.steps}
     edges = {(box_of[need], box_of[step]) for step, needs in enumerate(record.table.needs) for need in needs}
     return sorted((source, target) for source, target in edges if source != target)
@@ -228,6 +230,7 @@ class Drawing(Scene, frozen=True):
     """A scene to which boxes can be added."""
 
     layout: Layout
+    folds: list[Fold]
 
 
 def page_scene(record: RunRecord, folded: Mapping[str, bool] | None = None, before: Drawing | None = None) -> Drawing:
@@ -269,6 +272,7 @@ def page_scene(record: RunRecord, folded: Mapping[str, bool] | None = None, befo
         tuple(PictureEdge(curve(route.points, direction), route.source, route.target) for route in drawing.routes),
         tuple(sorted(range(len(nodes)), key=places.__getitem__)),
         drawing,
+        found,
     )
 
 
@@ -375,23 +379,23 @@ class _Content(msgspec.Struct, frozen=True):
 
 
 def _content(record: RunRecord, box: Fold) -> _Content:
-    plans = [record.table.plan(step) for step in box.steps]
-    functions = list(dict.fromkeys(plan.function for plan in plans))
-    resources = list(dict.fromkeys(resource for plan in plans for resource in plan.resources))
+    table, count = record.table, len(box.steps)
+    functions = list(dict.fromkeys(map(table.functions.__getitem__, box.steps)))
+    resources = list(dict.fromkeys(resource for step in box.steps for resource in sorted(table.resources[step])))
     name, below = box.name, ", ".join(functions[:3])
     if box.similar:
         name, below = functions[0] if len(functions) == 1 else "steps", name
-    if len(plans) > 1:
-        below = f"{len(plans):,} \N{MULTIPLICATION SIGN} {below}"
-    elif differs := record.label(plans[0].name):
+    if count > 1:
+        below = f"{count:,} \N{MULTIPLICATION SIGN} {below}"
+    elif differs := record.label(table.names[box.steps[0]]):
         both = f"{name}: {below}"
         is_short = text_width(both, SUBLABEL_PX) <= _room(_WIDTHS[1])
         name, below = differs, both if is_short and not name.startswith(below.lstrip("_")) else name
     elif name.startswith(below):  # A call without a name of its own: `load`, `load 2`.
         below = ""
     lines = below, "@ " + ", ".join(resources[:3]) if resources else ""
-    least_px = _MEMBER_PX if len(plans) == 1 and box.name.endswith("]") else 0.0
-    grid = _grid(record, box) if len(plans) > 1 else (0, 0)
+    least_px = _MEMBER_PX if count == 1 and box.name.endswith("]") else 0.0
+    grid = _grid(record, box) if count > 1 else (0, 0)
     return _Content(line(name, 500), tuple(line(text, 500) for text in lines if text), *grid, least_px)
 
 
@@ -579,7 +583,9 @@ def _svg_mark(state: State, corner: Point) -> str:
 
 def _svg_tiles(tiles: Tiles, of_steps: Sequence[State]) -> Iterable[str]:
     """Draw the tiles of each state as one dashed line, whose dashes are the tiles."""
-    states = [_group_state(Counter(of_steps[i : i + tiles.steps])) for i in range(0, len(of_steps), tiles.steps)]
+    parts = [frozenset(of_steps[i : i + tiles.steps]) for i in range(0, len(of_steps), tiles.steps)]
+    of_part = {part: _group_state(Counter(part)) for part in set(parts)}
+    states = [of_part[part] for part in parts]
     pitch = tiles.size_px + tiles.gap_px
     runs: dict[State, list[tuple[float, float, int]]] = {}
     for row, first in enumerate(range(0, len(states), tiles.columns)):
@@ -656,7 +662,7 @@ class PictureFold(msgspec.Struct, frozen=True):
     frame: tuple[float, float, float, float] | None
 
 
-class PictureStep(msgspec.Struct, frozen=True):
+class PictureStep(msgspec.Struct, frozen=True, gc=False):
     """The plan of a step.
 
     Attributes:
@@ -670,7 +676,7 @@ class PictureStep(msgspec.Struct, frozen=True):
     name: str
     label: str
     function: str
-    resources: list[str]
+    resources: tuple[str, ...]
     needs: tuple[int, ...]
     colour: str
     ink: str
@@ -715,7 +721,7 @@ def picture(record: RunRecord, workflow: Workflow | None = None, scene: Drawing 
             line_px=LINE_PX,
             folds=[
                 _fold(fold, {node_of[step] for step in fold.steps}, scene)
-                for fold in folds(record)
+                for fold in scene.folds
                 if len(fold.steps) <= _MOST_BOXES - PAGE_BOXES
             ],
             steps=_steps(record, workflow),
@@ -749,23 +755,26 @@ def _frame(nodes: set[int], scene: Scene) -> tuple[float, float, float, float] |
 
 def _steps(record: RunRecord, workflow: Workflow | None) -> list[PictureStep]:
     table = record.table
-    limit = max(20, min(160, _ARGUMENT_CHARS // max(1, len(table))))
-    position = {name: i for i, name in enumerate(table.names)}
-    written = {step.name: arguments(step, position, limit) for step in workflow.steps} if workflow else {}
+    written = {}
+    if workflow:
+        limit = max(20, min(160, _ARGUMENT_CHARS // max(1, len(table))))
+        position = {name: i for i, name in enumerate(table.names)}
+        written = {step.name: arguments(step, position, limit) for step in workflow.steps}
     colours = function_colours(table.functions)
+    inks = {function: ink_on(colour) for function, colour in colours.items()}
     return [
         PictureStep(
             name,
-            line(record.title(name), 200),
-            line(record.label(name), 200),
+            line(f"{name} ({label})" if label else name, 200),
+            line(label, 200),
             function,
-            [line(resource) for resource in sorted(resources)],
+            tuple(map(line, sorted(resources))) if resources else (),
             tuple(needs),
             colours[function],
-            ink_on(colours[function]),
+            inks[function],
             written.get(name, ()),
         )
-        for name, function, resources, needs in zip(
-            table.names, table.functions, table.resources, table.needs, strict=True
+        for name, label, function, resources, needs in zip(
+            table.names, map(record.label, table.names), table.functions, table.resources, table.needs, strict=True
         )
     ]

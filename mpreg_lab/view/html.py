@@ -305,6 +305,8 @@ def _faults(record: RunRecord) -> str:
 
 def _events(record: RunRecord) -> str:
     """Return the events as preformatted text. All of it differs between runs."""
+    if len(record.table) > _CHARTED:
+        return _folded("Events", "There are too many to show here: run.events() has all.")
     rows = event_rows(record)
     shown = [
         (duration(row.at_s), row.what, line(row.step or "", 40), line(row.node or "", 40), line(row.text, 120))

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+from bisect import bisect_right
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from heapq import nlargest
 from itertools import groupby, islice
 from statistics import fmean
@@ -13,19 +14,30 @@ from typing import Any
 import msgspec
 
 from mpreg_lab.types import FunctionName, NodeName, StepName
-from mpreg_lab.workflow.record import Attempt, Fallback, Progress, RunRecord, RunStatus, StepRecord, StepStatus
+from mpreg_lab.workflow.model import Workflow
+from mpreg_lab.workflow.record import (
+    Attempt,
+    Fallback,
+    Progress,
+    RunRecord,
+    RunStatus,
+    StepRecord,
+    StepStatus,
+    StepTable,
+)
 from mpreg_lab.workflow.text import plain
 
-from .charts import Latency, Timeline, fault_before, latency, timeline
+from .charts import Latency, Timeline, critical_path, fault_before, latency, timeline
 from .failures import FailureGroup, failure_groups
 from .graph import box_tally, group_status
 from .layout import neighbours, topological
 from .legend import outdated_results
 from .reasons import cache_texts, changed_lines, reason_of, reasons_line
 from .row_texts import alignment_warnings, spacing_s
+from .step_states import StepColumns, step_columns
 from .style import clip, counted, duration, line, listed
 from .tables import EventRow, attempts, event_rows, labelled_results, results_of_steps, usage_texts
-from .values import PICTURES, Preview, is_picture, result_preview
+from .values import PICTURES, Argument, Preview, arguments, is_picture, result_preview
 
 _TEXT_LIMIT = 400_000
 """The approximate maximum number of characters of all steps, and of all results, in one message to a widget."""
@@ -33,21 +45,24 @@ _RESULTS = 50
 _EVENTS = 500
 
 
-def headline(record: RunRecord) -> str:
+def headline(record: RunRecord, counts: Counter[StepStatus] | None = None) -> str:
     """Summarize a run: `4 steps: 3 done, 1 failed`, or `17 of 40 done, 3 running` while it is in progress.
 
     The name of the run comes first, if it has one.
+
+    Args:
+        counts: The number of steps by status, if the caller has counted them.
     """
     name = f"{line(record.name)}, " if record.name else ""
     if record.status is not RunStatus.RUNNING:
         return f"{name}{record.summary}"
-    counts = {status: record.count(status) for status in StepStatus}
+    counts = counts or Counter(record.table.status)
     shown = (StepStatus.RUNNING, StepStatus.RETRYING, StepStatus.FAILED, StepStatus.SKIPPED, StepStatus.CANCELLED)
     rest = "".join(f", {counts[status]:,} {status}" for status in shown if counts[status])
     for reason, count in Counter(record.table.waits_for.copy().values()).most_common(2):
         rest += f", {count:,} waiting for {line(reason, 60)}"
     done = sum(n for status, n in counts.items() if status.succeeded)
-    return f"{name}{done:,} of {len(record.steps):,} done{rest}" + ", waiting for workers" * record.waits_for_workers
+    return f"{name}{done:,} of {len(record.table):,} done{rest}" + ", waiting for workers" * record.waits_for_workers
 
 
 def took(record: RunRecord) -> str:
@@ -60,6 +75,8 @@ def took(record: RunRecord) -> str:
 
 def partial_line(record: RunRecord) -> str:
     """Return what the results of a run lack because it has gone on after failures. Empty if they are complete."""
+    if record.status is not RunStatus.DONE:
+        return ""
     table = record.table
     counts = Counter((table.status[row], _instead(each)) for row, each in table.fallback.copy().items())
     texts = [
@@ -67,7 +84,7 @@ def partial_line(record: RunRecord) -> str:
         for (status, how), n in counts.most_common()
     ]
     texts += [f"{counted(n, 'failed call')} replaced by the exception"] if (n := record.failed_calls) else []
-    if not texts or record.status is not RunStatus.DONE:
+    if not texts:
         return ""
     doubts = "".join(f". Check {line(text, 400)}" for text in alignment_warnings(table)[:1])
     return f"Partial results: {listed(texts, 4)}{doubts}"
@@ -78,30 +95,13 @@ def planned(record: RunRecord) -> str:
     return f"{line(record.name)}, " * bool(record.name) + f"{counted(len(record.steps), 'step')}, not run"
 
 
-class StepStates(msgspec.Struct, frozen=True):
-    """The state of all steps, in the order of the record. One list per field is smaller than one struct per step."""
-
-    status: list[StepStatus]
-    node: list[str | None]
-    attempts: list[int]
-    ready_s: list[float | None]
-    sent_s: list[float | None]
-    started_s: list[float | None]
-    ended_s: list[float | None]
-    queued_s: list[float | None]
-    ran_s: list[float | None]
-    travel_s: list[float | None]
-
-
-_TIMES = ("ready_s", "sent_s", "started_s", "ended_s", "queued_s", "ran_s", "travel_s")
-
-
 class RunState(msgspec.Struct, frozen=True):
     """The data that changes often during a run.
 
     Attributes:
         left_s: The estimated remaining time in seconds, from `now_s`. None if unknown.
         at_least: Whether the remaining time may be longer. See Estimate.
+        steps: The rows that have changed since the base. See StepChanges.
         folded: The state of each box of several steps, by the index of the box as a string.
         tallies: The text above each of these boxes, such as `1 done, 39 cached`.
     """
@@ -116,7 +116,7 @@ class RunState(msgspec.Struct, frozen=True):
     """See `partial_line`."""
     left_s: float | None
     at_least: bool
-    steps: StepStates
+    steps: StepColumns
     progress: dict[str, Progress]
     """The progress that running steps have reported, by the index of the step as a string."""
     folded: dict[str, StepStatus]
@@ -171,6 +171,8 @@ class StepDetail(msgspec.Struct, frozen=True, omit_defaults=True):
     """The limit, rate or delay that the step waits for."""
     instead: str = ""
     """What later steps receive in place of its result."""
+    arguments: tuple[Argument, ...] = ()
+    """Only for opened steps of large runs. Otherwise, the picture has them."""
 
 
 class Result(msgspec.Struct, frozen=True):
@@ -194,6 +196,8 @@ class RunDetail(msgspec.Struct, frozen=True):
         reasons: Why steps ran, for the header. Empty if the run uses no cache.
         results: The first 50 results.
         failures: The first 50 groups of equal errors.
+        critical: The steps of the critical path.
+        timeline, latency, events: None if no page shows them. See Wanted.
         events: The last 500 events. `earlier_events` is the number of omitted ones.
     """
 
@@ -201,14 +205,36 @@ class RunDetail(msgspec.Struct, frozen=True):
     reasons: str
     results: list[Result]
     failures: list[FailureGroup]
-    timeline: Timeline
-    latency: Latency
-    events: tuple[EventRow, ...]
+    critical: tuple[StepName, ...] | None
+    timeline: Timeline | None
+    latency: Latency | None
+    events: tuple[EventRow, ...] | None
     earlier_events: int
 
 
+class Wanted(msgspec.Struct, frozen=True):
+    """The details that pages show. Computing all of them would slow a large run down.
+
+    Attributes:
+        parts: The names of tabs, and `Critical path`.
+        steps: The rows of the opened steps.
+        everything: Whether to include all parts and steps anyway.
+    """
+
+    parts: frozenset[str] = frozenset()
+    steps: frozenset[int] = frozenset()
+    everything: bool = False
+
+
+_EVERYTHING = Wanted(everything=True)
+
+
 def state(
-    record: RunRecord, folded: Mapping[int, Sequence[int]] | None = None, widths: Sequence[float] = ()
+    record: RunRecord,
+    folded: Mapping[int, Sequence[int]] | None = None,
+    widths: Sequence[float] = (),
+    steps: StepColumns | None = None,
+    estimated: Callable[[RunRecord], Estimate | None] | None = None,
 ) -> dict[str, Any]:
     """Return the current state of a run as plain JSON: a RunState.
 
@@ -216,16 +242,20 @@ def state(
         record: The run.
         folded: The indices of the steps in each box of several steps, by the index of the box. None if there are none.
         widths: The width of each box in px. Without them, there are no tallies.
+        steps: The rows to include. None: all.
+        estimated: Replaces `estimate`.
     """
-    steps = list(record.steps.values())
-    counts = Counter(s.status for s in steps)
-    nodes = {node: None if node is None else line(node) for node in {s.node for s in steps}}
-    boxes = {box: Counter(steps[i].status for i in inside) for box, inside in (folded or {}).items()}
-    rest = estimate(record)
+    statuses = record.table.status
+    counts = Counter(statuses)
+    boxes = {
+        box: counts if len(inside) == len(statuses) else Counter(map(statuses.__getitem__, inside))
+        for box, inside in (folded or {}).items()
+    }
+    rest = (estimated or estimate)(record)
     return _plain_json(
         RunState(
             status=record.status,
-            headline=headline(record),
+            headline=headline(record, counts),
             counts={status.value: counts[status] for status in StepStatus if counts[status]},
             now_s=record.now_s,
             duration_s=record.duration_s,
@@ -233,12 +263,7 @@ def state(
             partial=partial_line(record),
             left_s=None if rest is None else round(rest.left_s, 3),
             at_least=rest is not None and rest.at_least,
-            steps=StepStates(
-                status=[s.status for s in steps],
-                node=[nodes[s.node] for s in steps],
-                attempts=[s.attempts for s in steps],
-                **{name: [_us(getattr(s, name)) for s in steps] for name in _TIMES},
-            ),
+            steps=steps or step_columns(record.table),
             progress={str(key): Progress(p.share, line(p.text, 80)) for key, p in record.table.progress.items()},
             folded={str(box): group_status(inside) for box, inside in boxes.items()},
             outdated=outdated_results(record),
@@ -247,30 +272,61 @@ def state(
     )
 
 
-def detail(record: RunRecord, results: Mapping[str, object]) -> dict[str, Any]:
-    """Return the details of a run as plain JSON: a RunDetail."""
-    limit = max(500, min(20_000, _TEXT_LIMIT // max(1, len(record.steps))))
+def detail(
+    record: RunRecord,
+    results: Mapping[str, object],
+    wanted: Wanted = _EVERYTHING,
+    workflow: Callable[[], Workflow | None] = lambda: None,
+) -> dict[str, Any]:
+    """Return the details of a run as plain JSON: a RunDetail.
+
+    Args:
+        workflow: Returns the workflow, which provides the arguments of the wanted steps.
+    """
+
+    def wants(part: str) -> bool:
+        return wanted.everything or part in wanted.parts
+
+    table = record.table
     of_step = results_of_steps(record, results)
     shown = labelled_results(record, results)
-    events = event_rows(record)
-    steps = ((i, _step_detail(record, s, of_step, limit)) for i, s in enumerate(record.steps.values()))
+    failures = failure_groups(record)[:_RESULTS]
+    events = event_rows(record) if wants("Events") else ()
+    rows: Collection[int] = range(len(table))
+    if not wanted.everything:
+        rows = {group.steps[0] for group in failures}.union(filter(rows.__contains__, wanted.steps))
+        if wants("Steps"):
+            rows = rows.union(table.failure, table.because, table.cache, table.waits_for, table.fallback)
+    limit = max(500, min(20_000, _TEXT_LIMIT // max(1, len(rows))))
+    steps = {row: _step_detail(record, StepRecord(table, row), of_step, limit) for row in rows}
+    if wanted.steps and (written := workflow()) is not None:
+        position = {name: row for row, name in enumerate(table.names)}
+        for step in written.steps:
+            if (row := position.get(step.name, -1)) in wanted.steps:
+                steps[row] = msgspec.structs.replace(steps[row] or StepDetail(), arguments=arguments(step, position))
+    # The graph shows the path of a run that has ended without being asked, unless it is a single step.
+    has_path = wants("Critical path") or (record.status is not RunStatus.RUNNING and any(table.needs))
+    chart = timeline(record) if wants("Timeline") else None
     return _plain_json(
         RunDetail(
-            steps={str(i): found for i, found in steps if found is not None},
+            steps={str(row): found for row, found in steps.items() if found is not None},
             reasons=reasons_line(record),
             results=[
                 Result(line(name), name, result_preview(value, 4000), _pictures(record, name, of_step))
                 for name, value in islice(shown.items(), _RESULTS)
             ],
-            failures=failure_groups(record)[:_RESULTS],
-            timeline=timeline(record),
-            latency=latency(record),
-            events=tuple(
-                msgspec.structs.replace(row, node=row.node and NodeName(line(row.node))) for row in events[-_EVENTS:]
-            ),
+            failures=failures,
+            critical=chart.critical if chart else critical_path(record) if has_path else None,
+            timeline=chart,
+            latency=latency(record) if wants("Latency") else None,
+            events=tuple(map(_printable, events[-_EVENTS:])) or None,
             earlier_events=max(0, len(events) - _EVENTS),
         )
     )
+
+
+def _printable(event: EventRow) -> EventRow:
+    return msgspec.structs.replace(event, node=event.node and NodeName(line(event.node)))
 
 
 def _pictures(record: RunRecord, name: str, results: Mapping[str, object]) -> list[int]:
@@ -381,7 +437,7 @@ def estimate(record: RunRecord) -> Estimate | None:
             left_s[row] = max(0.0, usual_s - (0.0 if started_s is None else record.now_s - started_s))
     if not left_s:
         return None
-    at_once = max(1, most_at_once(record.steps.values(), record.now_s))
+    at_once = max(1, most_at_once(table, record.now_s))
     waiting = Counter(table.functions[row] for row in left_s)
     paced_s = max(count * _pace_s(ends_s[function], at_once) for function, count in waiting.items())
     held = Counter((table.functions[row], text) for row, text in table.waits_for.copy().items())
@@ -405,22 +461,19 @@ def _pace_s(ends_s: Sequence[float], at_once: int) -> float:
     return (recent[0] - recent[-1]) / (len(recent) - 1)
 
 
-def most_at_once(steps: Collection[StepRecord], now_s: float) -> int:
+def most_at_once(table: StepTable, now_s: float) -> int:
     """Return the maximum number of steps that ran at the same time."""
-    turns: list[tuple[float, int]] = []
-    for step in steps:
-        if step.started_s is not None:
-            turns += ((step.started_s, 1), (now_s if step.ended_s is None else step.ended_s, -1))
-    running = most = 0
-    for _, turn in sorted(turns):
-        running += turn
-        most = max(most, running)
-    return most
+    pairs = [pair for pair in zip(table.started_s, table.ended_s, strict=False) if pair[0] is not None]
+    starts_s = sorted([start_s or 0.0 for start_s, _ in pairs])
+    ends_s = sorted([now_s if end_s is None else end_s for _, end_s in pairs])
+    return max((started - bisect_right(ends_s, at_s) for started, at_s in enumerate(starts_s, 1)), default=0)
 
 
 def _longest_chain_s(needs: Sequence[Sequence[int]], rest: Sequence[int], left_s: Mapping[int, float]) -> float:
     number = {row: i for i, row in enumerate(rest)}
     links = [(number[need], i) for i, row in enumerate(rest) for need in needs[row] if need in number]
+    if not links:
+        return max(left_s.values())
     up, _ = neighbours(len(rest), links)
     end_s = [0.0] * len(rest)
     for i in topological(len(rest), links):

@@ -124,6 +124,8 @@ def function_colours(functions: Iterable[str]) -> dict[str, str]:
 
 def line(text: str, limit: int = 80) -> str:
     """Return the text on a single line of at most `limit` characters."""
+    if len(text) <= limit and text.isprintable() and "  " not in text:
+        return text.strip()
     return clip(" ".join(plain(text[: 4 * limit]).split()), limit)
 
 

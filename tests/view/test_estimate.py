@@ -108,11 +108,11 @@ def test_a_run_that_has_ended_has_no_time_left():
 
 
 def test_how_many_ran_at_once():
-    steps = record(
+    table = record(
         [plan(name, "f") for name in "abc"],
         finished("a", 0.0, 2.0),
         finished("b", 1.0, 3.0),
         started("c", 3.0),
-    ).steps.values()
+    ).table
 
-    assert most_at_once(steps, 4.0) == 2
+    assert most_at_once(table, 4.0) == 2

@@ -62,8 +62,8 @@ export class TimelineTab {
   constructor(run) {
     this.run = run;
     this.element = element("div", { class: "mpreg-page mpreg-timeline" });
-    /** @type {Timeline | null} */
-    this.shown = null;
+    /** @type {Timeline | null | undefined} */
+    this.shown = undefined;
     /** @type {Set<string | null>} The nodes whose lanes the user has unfolded. */
     this.unfolded = new Set();
   }
@@ -72,6 +72,10 @@ export class TimelineTab {
     const { timeline } = this.run.detail;
     if (this.shown === timeline) return;
     this.shown = timeline;
+    if (!timeline) {
+      this.element.replaceChildren(this.run.createPending());
+      return;
+    }
     if (!timeline.lanes.length) {
       this.element.replaceChildren(element("p", { class: "mpreg-muted" }, "No step has been sent yet."));
       return;
@@ -313,15 +317,17 @@ export class LatencyTab {
   constructor(run) {
     this.run = run;
     this.element = element("div", { class: "mpreg-page" });
-    /** @type {Latency | null} */
-    this.shown = null;
+    /** @type {Latency | null | undefined} */
+    this.shown = undefined;
   }
 
   update() {
     const { latency } = this.run.detail;
     if (this.shown === latency) return;
     this.shown = latency;
-    if (latency.functions.length) this.element.replaceChildren(this.createCalls(latency), ...createShares(latency));
+    if (!latency) this.element.replaceChildren(this.run.createPending());
+    else if (latency.functions.length)
+      this.element.replaceChildren(this.createCalls(latency), ...createShares(latency));
     else this.element.replaceChildren(element("p", { class: "mpreg-muted" }, "No step has run yet."));
   }
 

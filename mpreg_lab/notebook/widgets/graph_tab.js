@@ -94,6 +94,7 @@ export class GraphTab {
     this.foldButton = this.createFoldButton();
     this.criticalButton = toolButton("Critical path", "Show the chain of steps that took the longest", () => {
       this.wantsCriticalPath = !this.showsCriticalPath;
+      this.run.look();
       this.updateCriticalPath();
     });
     this.toolbar = element(
@@ -384,7 +385,7 @@ export class GraphTab {
 
   get criticalPath() {
     const { detail, index, state } = this.run;
-    const steps = detail.timeline.critical.flatMap((name) => index.stepOf.get(name) ?? []);
+    const steps = (detail.critical ?? []).flatMap((name) => index.stepOf.get(name) ?? []);
     return { steps, ran_s: steps.reduce((sum, step) => sum + (state.steps.ran_s[step] ?? 0), 0) };
   }
 
@@ -406,7 +407,7 @@ export class GraphTab {
     const text = steps.length
       ? `Critical path: ${count} ran ${formatDuration(ran_s)} of ${total}`
       : "No step has ended";
-    this.criticalNote.hidden = !this.showsCriticalPath;
+    this.criticalNote.hidden = !this.showsCriticalPath || !this.run.detail.critical;
     setText(this.criticalNote, text);
   }
 

@@ -9,18 +9,22 @@ import { GraphTab } from "./graph_tab.js";
 import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
 import { LastResult, ResultsTab } from "./results.js";
 import { StepPanel } from "./step_panel.js";
-import { indexScene, PROGRESS, runStatus } from "./steps.js";
+import { indexScene, mergeSteps, PROGRESS, runStatus } from "./steps.js";
 import { EventsTab, StepsTab } from "./table_tabs.js";
 import { formatClock, formatTimeLeft } from "./text.js";
 
 /** @import { Model } from "./notebook_page.js" */
+/** @import { StepStates } from "./steps.js" */
 /** @import { Picture, Rendered, RunDetail, RunState, TracePart } from "./run_messages.d.ts" */
+
+/** @typedef {{ json?: string }} Encoded */
 
 /**
  * @typedef {object} Traits The traits of RunView in run_view.py.
- * @property {Picture} scene
- * @property {RunState} state
- * @property {RunDetail} detail
+ * @property {Encoded} scene A Picture.
+ * @property {Encoded} base A StepColumns.
+ * @property {Encoded} state A RunState.
+ * @property {Encoded} detail A RunDetail.
  * @property {string[]} actions
  * @property {{ count?: number, text?: string }} reruns
  */
@@ -63,9 +67,32 @@ const DISCONNECTED = "The kernel that ran this is gone, so only what is on this 
  * When each state arrived, so that clocks go on from there in every view of it. `initialize` and `render` get different
  * models from the host, but the same state objects.
  *
- * @type {WeakMap<RunState, number>}
+ * @type {WeakMap<Encoded, number>}
  */
 const ARRIVED_MS = new WeakMap();
+/** @type {WeakMap<Encoded, any>} */
+const DECODED = new WeakMap();
+
+/**
+ * The value of a trait. It is the same object until the trait changes.
+ *
+ * @param {Encoded} trait
+ */
+function decoded(trait) {
+  if (!DECODED.has(trait)) DECODED.set(trait, JSON.parse(trait.json ?? "null"));
+  return DECODED.get(trait);
+}
+
+/**
+ * The state with the rows of all steps.
+ *
+ * @param {Model<Traits>} model
+ * @returns {RunState & { steps: StepStates }}
+ */
+function wholeState(model) {
+  const state = decoded(model.get("state"));
+  return { ...state, steps: mergeSteps(decoded(model.get("base")), state.steps) };
+}
 
 export class RunView {
   /**
@@ -74,9 +101,15 @@ export class RunView {
    */
   constructor(model, parent) {
     this.model = model;
-    this.scene = model.get("scene");
-    this.state = model.get("state");
-    this.detail = model.get("detail");
+    /** @type {Picture} */
+    this.scene = decoded(model.get("scene"));
+    this.state = wholeState(model);
+    this.arrived_ms = performance.now();
+    /** @type {RunDetail} */
+    this.detail = decoded(model.get("detail"));
+    this.name = Math.random().toString(36).slice(2);
+    /** What Python knows that this view shows. */
+    this.looksAt = JSON.stringify([[], []]);
     this.actions = model.get("actions");
     this.index = indexScene(this.scene);
     /** @type {number[] | null} The steps in the panel. */
@@ -173,7 +206,11 @@ export class RunView {
         if (hint) this.showKernelNote(hint);
       });
     };
-    this.stopListening = onChange(model, ["scene", "state", "detail", "actions", "reruns"], this.scheduleUpdate);
+    this.stopListening = onChange(
+      model,
+      ["scene", "base", "state", "detail", "actions", "reruns"],
+      this.scheduleUpdate,
+    );
     model.on("msg:custom", this.handleMessage);
     model.on("comm_live_update", this.checkKernel);
     this.stopFollowingTheme = followTheme(this.root);
@@ -202,11 +239,14 @@ export class RunView {
 
   update() {
     this.frame = 0;
-    this.state = this.model.get("state");
-    this.detail = this.model.get("detail");
+    const state = this.model.get("state");
+    const scene = decoded(this.model.get("scene"));
+    this.state = wholeState(this.model);
+    this.detail = decoded(this.model.get("detail"));
     this.actions = this.model.get("actions");
-    if (!ARRIVED_MS.has(this.state)) ARRIVED_MS.set(this.state, performance.now());
-    if (this.scene !== this.model.get("scene")) this.replaceGraph(this.model.get("scene"));
+    this.arrived_ms = ARRIVED_MS.get(state) ?? performance.now();
+    ARRIVED_MS.set(state, this.arrived_ms);
+    if (this.scene !== scene) this.replaceGraph(scene);
     this.updateRerun();
     this.updateHeader();
     this.tab.update();
@@ -227,7 +267,8 @@ export class RunView {
   }
 
   updateHeader() {
-    const { status, headline, took, partial, progress, steps } = this.state;
+    const { status, headline, took, partial, progress } = this.state;
+    const total = Object.values(this.state.counts).reduce((sum, count) => sum + count, 0);
     const counts = { ...this.state.counts };
     // The completed part of a running step counts as done.
     const share = Object.values(progress).reduce((sum, step) => sum + (step.share ?? 0), 0);
@@ -245,7 +286,7 @@ export class RunView {
     this.cancelButton.classList.toggle("mpreg-invisible", !isRunning || !this.actions.includes("cancel"));
     this.root.classList.toggle("mpreg-repaired", this.runCount > 0 && status === "done");
     PROGRESS.forEach((part, i) => {
-      this.progress[i].style.width = percent(counts[part] ?? 0, steps.status.length);
+      this.progress[i].style.width = percent(counts[part] ?? 0, total);
     });
     if (!isRunning) {
       setText(this.clock, took);
@@ -278,8 +319,7 @@ export class RunView {
 
   /** Seconds since the run began. */
   now_s() {
-    const arrived_ms = ARRIVED_MS.get(this.state) ?? performance.now();
-    return this.state.now_s + (performance.now() - arrived_ms) / 1000;
+    return this.state.now_s + (performance.now() - this.arrived_ms) / 1000;
   }
 
   /**
@@ -310,6 +350,7 @@ export class RunView {
     this.tab.update();
     this.tab.tick?.();
     this.lastResult.update();
+    this.look();
   }
 
   /** @param {KeyboardEvent} event */
@@ -417,6 +458,7 @@ export class RunView {
     this.panel.tick();
     this.graph.resize();
     this.graph.showOpened();
+    this.look();
     this.panel.closeButton.focus({ preventScroll: true });
     if (this.tab === this.graph) this.graph.reveal(box);
     // JupyterLab does not report the end of a kernel, but sending fails then. The answer is ignored.
@@ -452,6 +494,26 @@ export class RunView {
   }
 
   // --- messages to the kernel ---
+
+  /** Tells Python what is shown. For large runs, it computes no other details. */
+  look() {
+    const tab = TAB_NAMES.filter((name) => this.tabs.get(name) === this.tab && name !== "Graph");
+    const parts = this.graph.wantsCriticalPath ? [...tab, "Critical path"] : tab;
+    const steps = this.openedSteps?.length === 1 ? this.openedSteps : [];
+    const looksAt = JSON.stringify([parts, steps]);
+    if (this.looksAt === looksAt) return;
+    this.looksAt = looksAt;
+    try {
+      sendMessage(this.model, { kind: "look", view: this.name, parts, steps });
+    } catch {
+      if (!this.detail.timeline) this.showKernelNote(DISCONNECTED);
+    }
+  }
+
+  /** What a tab shows until Python has sent its data. */
+  createPending() {
+    return element("p", { class: "mpreg-muted" }, "Waiting for the kernel, which computes this on request…");
+  }
 
   cancel() {
     if (!this.send({ kind: "cancel" })) return;

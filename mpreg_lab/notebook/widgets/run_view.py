@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
 import threading
-import time
 from collections.abc import Callable, Iterator, Mapping
+from itertools import chain
 from typing import Any
 
 import msgspec
 import traitlets
 
+from mpreg_lab import runtime
 from mpreg_lab.types import StepName
 from mpreg_lab.view import state as summary
 from mpreg_lab.view.graph import LIVE_STATES, Drawing, is_too_wide, page_scene, picture
 from mpreg_lab.view.legend import LOOKS
-from mpreg_lab.view.state import trace_parts
+from mpreg_lab.view.state import Estimate, Wanted, trace_parts
+from mpreg_lab.view.step_states import StepChanges
 from mpreg_lab.view.style import counted, line, view_css
 from mpreg_lab.view.values import encodable
 from mpreg_lab.workflow.model import Group, Workflow
@@ -25,8 +28,34 @@ from mpreg_lab.workflow.text import has_surrogates, plain
 from . import View, script, source
 
 _SMALL_STEPS = 100
-"""For runs with fewer steps, the details are sent as often as the state."""
+"""For runs with fewer steps, all details are sent with each state. Otherwise, those that a page shows."""
+_ALL_DETAILS_S = 0.01
+"""If a run took this long per step, computing all details at its end adds little. They then need no kernel."""
 _DETAIL_EVERY_S = 0.5
+_REST = 50
+"""Work that reads all rows is repeated after this multiple of its processor time."""
+
+
+class _Pace:
+    """Limits the share of time for a kind of work."""
+
+    def __init__(self) -> None:
+        self.due_s = 0.0
+
+    @property
+    def is_due(self) -> bool:
+        return runtime.monotonic() >= self.due_s
+
+    @contextlib.contextmanager
+    def working(self, least_s: float = 0.0, rest: float = _REST) -> Iterator[None]:
+        began_s = runtime.thread_time()
+        yield
+        self.due_s = runtime.monotonic() + max(least_s, rest * (runtime.thread_time() - began_s))
+
+
+def _as_text(value: object, _widget: object) -> dict[str, str]:
+    """Encode a trait in advance, because ipywidgets and the kernel would visit each of its items in Python."""
+    return {"json": msgspec.json.encode(value).decode()} if value else {}
 
 
 class RunView(View):
@@ -49,11 +78,13 @@ class RunView(View):
     # Text, because anywidget keeps every widget whose style is a file.
     _css = source("run_view.css") + view_css(".mpreg-run", {state: LOOKS[state].colours for state in LIVE_STATES})
 
-    scene = traitlets.Dict().tag(sync=True)
+    scene = traitlets.Dict().tag(sync=True, to_json=_as_text)
     """A Picture: the layout of the graph. Set when the steps are known, and when fan-outs are collapsed or expanded."""
-    state = traitlets.Dict().tag(sync=True)
+    base = traitlets.Any(None).tag(sync=True, to_json=_as_text)
+    """The StepColumns to which the state adds its rows. See StepChanges."""
+    state = traitlets.Dict().tag(sync=True, to_json=_as_text)
     """A RunState."""
-    detail = traitlets.Dict().tag(sync=True)
+    detail = traitlets.Dict().tag(sync=True, to_json=_as_text)
     """A RunDetail."""
     actions = traitlets.List(traitlets.Unicode()).tag(sync=True)
     """The requests that Python can answer, such as `cancel` and `fetch`. The page shows buttons for them."""
@@ -84,7 +115,13 @@ class RunView(View):
         self._chosen: dict[str, bool] = {}
         """Whether the folds that the user has collapsed or expanded are closed."""
         self._folded: dict[int, list[int]] = {}
-        self._detail_at_s = float("-inf")
+        self._results: Mapping[str, object] = {}
+        self._changes = StepChanges()
+        self._wanted: dict[str, Wanted] = {}
+        """What each view of this widget shows."""
+        self._estimate: tuple[float, Estimate | None] = 0.0, None
+        """The latest estimate, with the time of the run at which it was made."""
+        self._placing, self._detailing, self._estimating = _Pace(), _Pace(), _Pace()
         # The thread of the feed updates records, while the kernel's thread collapses and expands folds.
         self._lock = threading.Lock()
         possible = {"cancel": cancel, "fetch": fetch, "rerun": rerun, "debug": debug, "rerun_failed": rerun_failed}
@@ -92,36 +129,38 @@ class RunView(View):
         if record is not None:
             self.update(record, results)
 
-    def update(self, record: RunRecord, results: Mapping[str, object] | None = None) -> None:
-        """Show the current record.
+    def update(self, record: RunRecord, results: Mapping[str, object] | None = None) -> bool:
+        """Show the current record. Return whether some work was put off, so that another call should follow.
 
         Can be called from any thread, at most 10 times per second. The record must not change during the call.
         """
         # Send all together, because a state refers to the boxes of its scene.
         with self._lock, self.hold_sync():
-            self._record = record
-            if len(record.steps) != len(self._names) or record.groups != self._groups:
-                self._names, self._groups = list(record.steps), record.groups
-                self._broken = any(map(has_surrogates, _names(record)))
+            self._record, self._results = record, results or {}
+            if len(record.table) < len(self._names):
+                self._changes, self.base, self._placing = StepChanges(), None, _Pace()
+            at_once = len(record.table) <= _SMALL_STEPS or record.status is not RunStatus.RUNNING
+            if not self._is_placed and (at_once or self._placing.is_due):
+                # The headline goes on meanwhile, but new steps should not stay out of sight for long.
                 self._has_grown = self._drawn is not None
-                self._place()
+                with self._placing.working(rest=_REST / 2 * self._has_grown):
+                    self._place()
             if self._has_grown and record.status is not RunStatus.RUNNING:
                 # Boxes stay where they are while a graph grows, which needs more space than a layout of the whole.
                 self._has_grown = False
                 if self._drawn is not None and is_too_wide(self._drawn):
                     self._drawn = None
                     self._place()
-            self.state = self._state()
-            now_s = time.monotonic()
-            often = len(record.steps) <= _SMALL_STEPS or record.status is not RunStatus.RUNNING
-            if often or now_s - self._detail_at_s >= _DETAIL_EVERY_S:
-                self.detail = self._sendable(summary.detail(record, results or {}))
-                self._detail_at_s = now_s
+            self._show_state()
+            if not self._is_placed or not (at_once or self._detailing.is_due):
+                return True
+            self._show_details()
+            return False
 
     def begin_again(self, text: str) -> None:
         """Show another run of the same workflow from now on, and discard the fetched results of the previous one."""
         with self._lock:
-            self._detail_at_s = float("-inf")
+            self._placing, self._detailing, self._estimating = _Pace(), _Pace(), _Pace()
             self.reruns = {"count": self.reruns.get("count", 0) + 1, "text": text}
 
     def fold(self, names: set[str], *, closed: bool) -> None:
@@ -136,7 +175,20 @@ class RunView(View):
             # As in `update`.
             with self.hold_sync():
                 self._place()
-                self.state = self._state()
+                self._show_state()
+
+    def look(self, view: str, wanted: Wanted) -> None:
+        """Send the details that a view of this widget shows, now and whenever they change."""
+        with self._lock, self.hold_sync():
+            if wanted == self._wanted.get(view, Wanted()):
+                return
+            self._wanted[view] = wanted
+            if len(self._record.table) <= _SMALL_STEPS or (self._has_all_details and not wanted.steps):
+                return
+            if not self._is_placed:
+                self._place()
+            self._show_state()
+            self._show_details()
 
     # --- what the page asks ---
 
@@ -146,6 +198,8 @@ class RunView(View):
                 self._cancel()
             case {"kind": "fold", "names": list(names), "closed": bool(closed)}:
                 self.fold({name for name in names if isinstance(name, str)}, closed=closed)
+            case {"kind": "look", "view": str(view), "parts": list(parts), "steps": list(steps)}:
+                self.look(view, Wanted(frozenset(map(str, parts)), frozenset(s for s in steps if type(s) is int)))
             case {"kind": "ask", "id": int(number), "what": str(what), "step": int(index)} if index in range(
                 len(self._names)
             ):
@@ -187,15 +241,51 @@ class RunView(View):
 
     # --- helpers ---
 
+    @property
+    def _is_placed(self) -> bool:
+        """Whether the scene has all steps of the record."""
+        return len(self._record.table) == len(self._names) and self._record.groups == self._groups
+
+    @property
+    def _has_all_details(self) -> bool:
+        count = len(self._record.table)
+        return count <= _SMALL_STEPS or (self._record.duration_s or 0.0) >= count * _ALL_DETAILS_S
+
     def _place(self) -> None:
-        self._drawn = page_scene(self._record, self._chosen, self._drawn)
-        self.scene = self._sendable(picture(self._record, self._workflow(), self._drawn))
+        record = self._record
+        self._names, self._groups = list(record.table.names), record.groups
+        self._broken = has_surrogates("".join(_names(record)))
+        self._drawn = page_scene(record, self._chosen, self._drawn)
+        workflow = self._workflow() if len(self._names) <= _SMALL_STEPS else None
+        self.scene = self._sendable(picture(record, workflow, self._drawn))
         boxes = enumerate(self.scene["nodes"])
         self._folded = {i: box["steps"] for i, box in boxes if len(box["steps"]) > 1}
 
-    def _state(self) -> Any:
+    def _show_state(self) -> None:
         widths = [box["width"] for box in self.scene.get("nodes", ())]
-        return self._sendable(summary.state(self._record, self._folded, widths))
+        for_graph = not any(view.steps or "Steps" in view.parts for view in self._wanted.values())
+        for_graph &= not self._has_all_details
+        base, steps = self._changes.update(self._record.table, len(self._names), for_graph=for_graph)
+        if base is not None:
+            self.base = base
+        self.state = self._sendable(summary.state(self._record, self._folded, widths, steps, self._estimated))
+
+    def _estimated(self, record: RunRecord) -> Estimate | None:
+        if len(record.table) <= _SMALL_STEPS or record.status is not RunStatus.RUNNING or self._estimating.is_due:
+            with self._estimating.working(rest=2 * _REST):
+                self._estimate = record.now_s, summary.estimate(record)
+        at_s, found = self._estimate
+        return found and Estimate(max(0.0, found.left_s - (record.now_s - at_s)), found.at_least)
+
+    def _show_details(self) -> None:
+        record, count = self._record, len(self._record.table)
+        views = self._wanted.values()
+        parts = frozenset[str]().union(*(view.parts for view in views))
+        wanted = Wanted(parts, frozenset[int]().union(*(view.steps for view in views)), self._has_all_details)
+        workflow = self._workflow if count > _SMALL_STEPS else lambda: None
+        # A user who looks at a chart accepts more load.
+        with self._detailing.working(_DETAIL_EVERY_S, _REST / 2 if parts else _REST):
+            self.detail = self._sendable(summary.detail(record, self._results, wanted, workflow))
 
     def _sendable(self, told: Any) -> Any:
         """Replace surrogates, which messages cannot contain."""
@@ -209,5 +299,5 @@ def _names(record: RunRecord) -> Iterator[str]:
     """Yield all names in the record that users have chosen and that were not checked."""
     yield record.name
     yield from (group.name for group in record.groups)
-    for step in record.steps.values():
-        yield from (step.name, step.plan.function, *step.plan.resources)
+    table = record.table
+    yield from chain(table.names, set(table.functions), chain.from_iterable(table.resources))

@@ -152,13 +152,8 @@ export class StepPanel {
     if (attempts) {
       sections.push({ name: "attempts", facts: attempts, create: () => this.createAttempts(attempts) });
     }
-    if (scene.steps[step].arguments.length) {
-      sections.push({
-        name: "arguments",
-        facts: step,
-        create: () => this.createArguments(scene.steps[step].arguments),
-      });
-    }
+    const written = detail.arguments ?? scene.steps[step].arguments;
+    if (written.length) sections.push({ name: "arguments", facts: step, create: () => this.createArguments(written) });
     if (times.length) {
       sections.push({ name: "times", facts: row, create: () => createSection("Times", "", createTimes(times)) });
     }

@@ -1,7 +1,9 @@
 // @ts-check
 // Values derived from the scene and the statuses of the steps of a run.
 
-/** @import { Picture, RunState, StepStatus } from "./run_messages.d.ts" */
+/** @import { Picture, RunState, StepColumns, StepStatus } from "./run_messages.d.ts" */
+
+/** @typedef {StepColumns & Record<"queued_s" | "ran_s" | "travel_s", (number | null)[]>} StepStates */
 
 /** @type {ReadonlySet<StepStatus>} */
 export const ENDED = new Set(["done", "reused", "cached", "failed", "skipped", "cancelled"]);
@@ -40,6 +42,39 @@ export function indexScene({ steps, nodes }) {
     for (const need of step.needs) dependents[need].push(i);
   });
   return { stepOf: new Map(steps.map((step, i) => [step.key, i])), boxOf, dependents };
+}
+
+/**
+ * The states of all steps: the rows of the base, replaced by those that have changed since.
+ *
+ * Durations are computed as by StepRecord in mpreg_lab/workflow/record.py.
+ *
+ * @param {StepColumns | null} base
+ * @param {StepColumns} changes
+ * @returns {StepStates}
+ */
+export function mergeSteps(base, changes) {
+  const count = Math.max(base?.row.length ?? 0, (changes.row.at(-1) ?? -1) + 1);
+  const columns = Object.entries(changes).map(([name, values]) => {
+    const before = base?.[/** @type {keyof StepColumns} */ (name)] ?? [];
+    /** @type {unknown[]} */
+    const column = [...before, ...new Array(count - before.length).fill(null)];
+    for (let i = 0; i < values.length; i += 1) column[changes.row[i]] = values[i];
+    return [name, column];
+  });
+  /** @type {StepColumns} */
+  const steps = Object.fromEntries(columns);
+  const { ready_s, started_s, ended_s, known_s } = steps;
+  /** @type {(from_s: number | null, to_s: number | null, less_s?: number) => number | null} */
+  const between = (from_s, to_s, less_s = 0) =>
+    from_s === null || to_s === null ? null : Math.max(0, to_s - from_s - less_s);
+  const back_s = started_s.map((at_s, row) => (at_s === null ? null : between(ended_s[row], known_s[row])));
+  return {
+    ...steps,
+    queued_s: started_s.map((at_s, row) => between(ready_s[row], at_s, back_s[row] ?? 0)),
+    ran_s: started_s.map((at_s, row) => between(at_s, ended_s[row])),
+    travel_s: back_s.map((seconds) => (seconds === null ? null : 2 * seconds)),
+  };
 }
 
 /**

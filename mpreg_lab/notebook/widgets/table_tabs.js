@@ -157,14 +157,18 @@ export class EventsTab {
   constructor(run) {
     this.run = run;
     this.element = element("div", { class: "mpreg-page mpreg-flush" });
-    /** @type {EventRow[] | null} */
-    this.shown = null;
+    /** @type {EventRow[] | null | undefined} */
+    this.shown = undefined;
   }
 
   update() {
     const { events, earlier_events } = this.run.detail;
     if (this.shown === events) return;
     this.shown = events;
+    if (!events) {
+      this.element.replaceChildren(this.run.createPending());
+      return;
+    }
     const { scrollTop, clientHeight, scrollHeight } = this.element;
     const wasAtEnd = scrollTop + clientHeight >= scrollHeight - 4;
     const rows = events.map((event) => this.createRow(event));

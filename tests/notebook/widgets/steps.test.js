@@ -7,6 +7,7 @@ import {
   indexScene,
   longest,
   matcher,
+  mergeSteps,
   runStatus,
   tileStatus,
 } from "../../../mpreg_lab/notebook/widgets/steps.js";
@@ -80,4 +81,23 @@ test("a square that stands for several steps shows a failure among them", () => 
 test("steps are shaded relative to the longest, unless all are short", () => {
   assert.equal(longest([0.2, null, 1.5, 9], [0, 1, 2], 0.01), 1.5);
   assert.equal(longest([0.002, null], [0, 1], 0.01), 0.01);
+});
+
+test("changed rows replace those of the base, and new ones follow them", () => {
+  const times = { ready_s: [], known_s: [] };
+  const base = { row: [0, 1], status: ["done", "running"], started_s: [1, 2], ended_s: [3, null], ...times };
+  const changes = { row: [1, 2], status: ["failed", "queued"], started_s: [2, null], ended_s: [5, null], ...times };
+
+  const { status, ran_s, queued_s } = mergeSteps(base, changes);
+
+  assert.deepEqual(status, ["done", "failed", "queued"]);
+  assert.deepEqual(ran_s, [2, 3, null]);
+  assert.deepEqual(queued_s, [null, null, null]);
+  assert.deepEqual(base.status, ["done", "running"]);
+});
+
+test("the time in the queue excludes the way to the node, which is assumed to equal the way back", () => {
+  const steps = mergeSteps(null, { row: [0], ready_s: [1], started_s: [4], ended_s: [9], known_s: [10] });
+
+  assert.deepEqual([steps.queued_s, steps.ran_s, steps.travel_s], [[2], [5], [2]]);
 });

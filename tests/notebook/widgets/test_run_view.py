@@ -8,6 +8,7 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 
+import msgspec
 import pandas as pd
 import pytest
 from ipywidgets import Widget
@@ -15,11 +16,12 @@ from ipywidgets import Widget
 from mpreg_lab.notebook.widgets import run_view, script
 from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.types import StepName
+from mpreg_lab.view.step_states import step_columns
 from mpreg_lab.view.values import rendered
 from mpreg_lab.workflow.events import record_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import validate
-from mpreg_lab.workflow.record import RunRecord
+from mpreg_lab.workflow.record import RunRecord, StepStatus
 from tests.events import write
 from tests.view import runs
 
@@ -76,6 +78,57 @@ def test_details_of_large_runs_are_sent_less_often_but_at_the_end(monkeypatch: p
 
     view.update(runs.fan(200))
     assert view.detail is not before
+
+
+def test_a_large_run_sends_only_changed_rows_and_the_latest_traits_give_all():
+    record = runs.fan(1000, ended=False)
+    view = RunView(record.copy())
+    bases = []
+    view.observe(bases.append, "base")
+
+    for row in range(600, 700):
+        write(record, record.table.names[row], status=StepStatus.RUNNING, node="b", started_s=row / 7)
+        view.update(record.copy())
+
+        base, state = (json.loads(trait["json"]) for trait in view.get_state(("base", "state")).values())
+        shown = {row[0]: row for rows in (base, state["steps"]) for row in zip(*[*rows.values()][:4], strict=True)}
+        assert [*shown.values()] == [*zip(*msgspec.structs.astuple(step_columns(record.table))[:4], strict=True)]
+        assert len(state["steps"]["row"]) < 50
+    assert len(bases) == 2
+
+
+def test_a_large_run_has_the_details_that_its_pages_show():
+    workflow = Workflow([Step(f"s{i}", "echo", (i,)) for i in range(200)])
+    record = validate(workflow).record()
+    write(record, "s7", printed="seven")
+    view = RunView(record, workflow=lambda: workflow)
+    assert (view.detail["timeline"], view.detail["events"], view.detail["steps"]) == (None, None, {})
+
+    view._handle(view, {"kind": "look", "view": "a", "parts": ["Events"], "steps": []}, [])
+    view._handle(view, {"kind": "look", "view": "b", "parts": [], "steps": [7, 200, -1, "x"]}, [])
+
+    assert (view.detail["timeline"], view.detail["events"][0]["text"]) == (None, "200 steps")
+    assert (len(view.base.attempts), view.state["steps"]["row"]) == (200, [])
+    assert view.detail["steps"] == {
+        "7": {"printed": "seven", "arguments": ({"name": "1", "pieces": ({"text": "7"},)},)}
+    }
+
+
+def test_a_long_run_has_all_details_at_its_end_so_that_they_need_no_kernel():
+    view = RunView(runs.fan(200))
+
+    assert len(view.detail["timeline"]["lanes"]) == 3
+
+
+def test_the_headline_of_a_growing_run_goes_on_while_its_graph_waits(monkeypatch: pytest.MonkeyPatch):
+    view = RunView(runs.fan(200, ended=False))
+    monkeypatch.setattr(view._placing, "due_s", math.inf)
+
+    assert view.update(runs.fan(300, ended=False))
+    assert (len(view.scene["steps"]), "of 302 done" in view.state["headline"]) == (202, True)
+
+    assert not view.update(runs.fan(300))
+    assert len(view.scene["steps"]) == 302
 
 
 def test_messages_of_the_page_reach_the_callbacks():
