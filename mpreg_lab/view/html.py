@@ -124,8 +124,8 @@ def run_html(
         One `<div class="mpreg-run-static">`. Data that differs between runs is in an `<img class="mpreg-timing" …>` or
         a `<span class="mpreg-timing">…</span>`, so that comparisons of outputs can ignore it.
     """
-    steps = list(record.steps.values())
-    labelled = labelled_results(record, results)
+    steps = [StepRecord(record.table, row) for row in range(min(len(record.table), _STEPS))]
+    labelled = labelled_results(record, results, in_full=rich)
     failures = failure_groups(record)
     time = "" if record.duration_s is None else f" {timing(took(record))}"
     head = outlook.headline if outlook else headline(record) if begun else planned(record)
@@ -140,7 +140,7 @@ def run_html(
         *(_shown(name, value, rich=rich) for name, value in islice(labelled.items(), _RESULTS)),
         _more(len(results) - _RESULTS, "result"),
         _steps_table(record, steps, outlook),
-        _printed(record, steps),
+        _printed(record),
         _faults(record),
         _times(record),
         _events(record) if begun else "",
@@ -156,7 +156,8 @@ def timing(text: str) -> str:
 
 def _graph(record: RunRecord, outlook: Outlook | None) -> str:
     states = outlook.states if outlook else shown_states(record)
-    told = listed((f"{line(name)} {state}" for name, state in zip(record.table.names, states, strict=True)), 50, "step")
+    first = [f"{line(name)} {state}" for name, state in zip(record.table.names[:50], states, strict=False)]
+    told = listed([*first, *record.table.names[50:]], 50, "step")
     picture = data_uri(svg(page_scene(record), record, states=states))
     return f'<div style="margin-top:4px"><img alt="Dependency graph: {escape(told)}" src="{picture}"></div>'
 
@@ -264,8 +265,7 @@ def _more(count: int, noun: str) -> str:
     return f"<div><small>and {counted(count, f'more {noun}')}</small></div>" if count > 0 else ""
 
 
-def _steps_table(record: RunRecord, steps: list[StepRecord], outlook: Outlook | None) -> str:
-    shown = steps[:_STEPS]
+def _steps_table(record: RunRecord, shown: list[StepRecord], outlook: Outlook | None) -> str:
     if not shown:
         return ""
     states = [f"{MARK[step.status]} {step.status}" for step in shown]
@@ -284,11 +284,12 @@ def _steps_table(record: RunRecord, steps: list[StepRecord], outlook: Outlook | 
     columns = {name: cells for name, cells in every.items() if any(cells)}
     align = ["right" if name == "Attempts" else "left" for name in columns]
     table = html_table(columns, zip(*columns.values(), strict=True), align)
-    return _folded("Steps", table + _more(len(steps) - _STEPS, "step"))
+    return _folded("Steps", table + _more(len(record.table) - _STEPS, "step"))
 
 
-def _printed(record: RunRecord, steps: list[StepRecord]) -> str:
-    shown = [step for step in steps if step.printed][:_RESULTS]
+def _printed(record: RunRecord) -> str:
+    rows = sorted(row for row, text in record.table.printed.copy().items() if text)
+    shown = [StepRecord(record.table, row) for row in rows[:_RESULTS]]
     texts = (
         f"<div><b>{escape(line(record.title(s.name)))}</b></div>{_pre(clip(plain(s.printed), _TEXT))}" for s in shown
     )
@@ -319,10 +320,11 @@ def _events(record: RunRecord) -> str:
 
 
 def _times(record: RunRecord) -> str:
-    if record.status is RunStatus.RUNNING or not any(step.ran_s is not None for step in record.steps.values()):
+    steps = (StepRecord(record.table, row) for row in range(len(record.table)))
+    if record.status is RunStatus.RUNNING or not any(step.ran_s is not None for step in steps):
         return ""
-    if len(record.steps) > _CHARTED:
-        told = f"{len(record.steps):,} steps are too many for a timeline here. Use run.frame() for their times."
+    if len(record.table) > _CHARTED:
+        told = f"{len(record.table):,} steps are too many for a timeline here. Use run.frame() for their times."
         return f'<div style="margin-top:8px">{told}</div>'
     charts = (("Timeline", timeline_svg(record)), ("Latency", latency_svg(record)))
     return "".join(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, get_args
 
@@ -16,7 +17,7 @@ from mpreg_lab.workflow.text import has_surrogates, whole
 
 from .reasons import reason_of, saved_s
 from .style import counted, duration, line, size
-from .values import Sweep
+from .values import SWEEP_ROWS, Sweep
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -147,17 +148,21 @@ def _with_columns(table: pd.DataFrame, columns: Mapping[str, Sequence[object]]) 
     return table
 
 
-def labelled_results(record: RunRecord, results: Mapping[str, object]) -> dict[str, object]:
-    """Return the results for display. A fan-out with parameters becomes a list of rows: parameters and result."""
+def labelled_results(record: RunRecord, results: Mapping[str, object], *, in_full: bool = False) -> dict[str, object]:
+    """Return the results for display. A fan-out with parameters becomes a list of rows: parameters and result.
+
+    Args:
+        in_full: Whether to fill all rows. Otherwise, those that a preview only counts are empty.
+    """
     shown = dict(results)
     for group in map(record.present, record.groups):
         values = results.get(group.name)
         if group.parameters and isinstance(values, list) and len(values) == len(group.steps):
-            rows = Sweep(
-                dict(zip(group.parameters, row, strict=True)) for row in zip(*group.parameters.values(), strict=True)
-            )
-            for row, value in zip(rows, values, strict=True):
+            parameters = islice(zip(*group.parameters.values(), strict=True), None if in_full else SWEEP_ROWS)
+            rows = Sweep(dict(zip(group.parameters, row, strict=True)) for row in parameters)
+            for row, value in zip(rows, values, strict=False):
                 row.update(value if isinstance(value, dict) else {"result": value})
+            rows += [{}] * (len(values) - len(rows))
             shown[group.name] = rows
     return shown
 

@@ -32,7 +32,7 @@ RICH_METHODS = {
 _CELL = 80
 _COLUMNS = 12
 _ROWS = 10
-_SWEEP_ROWS = 200
+SWEEP_ROWS = 200
 PICTURES = 12
 """The most figures that are shown of one fan-out."""
 
@@ -180,7 +180,7 @@ def _mapping(value: Mapping[Any, Any], limit: int) -> Preview:
 
 
 def _records(value: Sequence[Mapping[Any, Any]], limit: int) -> Preview:
-    head = value[: _SWEEP_ROWS if isinstance(value, Sweep) else _ROWS]
+    head = value[: SWEEP_ROWS if isinstance(value, Sweep) else _ROWS]
     columns = _keys(head)
     note = f"{counted(len(value), 'row')}, {counted(len(_keys(head, None)), 'column')}"
     cut = len(value) > len(head) or any(len(row) > len(columns) for row in head)

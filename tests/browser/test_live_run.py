@@ -273,7 +273,11 @@ def test_a_thousand_steps(lab: Lab):
     lab.screenshot("live_thousand", view)
     view.locator(".mpreg-tile").nth(500).click()
     expect(view.locator(".mpreg-panel-title")).to_have_text("steps[500] (i=500)")
+    for on_request in ("Arguments", "Times"):
+        expect(view.locator(".mpreg-panel")).to_contain_text(on_request)
     lab.page.keyboard.press("Escape")
     view.get_by_role("tab", name="Events").click()
     expect(view.get_by_role("tabpanel")).to_contain_text("earlier events are not shown: run.events() has all")
+    view.get_by_role("tab", name="Timeline").click()
+    expect(view.locator(".mpreg-timeline .mpreg-chart")).to_be_visible()
     expect(lab.output(2)).to_contain_text("997")
