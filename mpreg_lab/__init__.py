@@ -16,7 +16,7 @@ if _IN_BROWSER:
     browser.install()  # before other modules import threads
 
 from mpreg_lab.client.frontend import Frontend, install_frontend
-from mpreg_lab.import_hook import after_import
+from mpreg_lab.patches import after_import
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell

@@ -42,7 +42,7 @@ def left() -> dict[str, Any]:
         "files": open_files(),
         "tasks": [thing for thing in gc.get_objects() if type(thing) is asyncio.Task and not thing.done()],
         "clusters": running_clusters(),
-        "users of the streams": set(output._users),
+        "users of the streams": set(output._patches._holders),
         "streams": (sys.stdout, sys.stderr),
     }
 

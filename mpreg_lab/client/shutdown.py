@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -60,6 +61,7 @@ def has_work(client: Submitter) -> bool:
 
 def wait_at_exit(client: Submitter) -> None:
     """Let the program wait for the calls of a client before it exits."""
+    _register()
     _clients.add(client)
 
 
@@ -97,4 +99,6 @@ def _before_exit() -> None:
                 _wait_for_calls(client)
 
 
-runtime.before_exit(_before_exit)
+@functools.cache
+def _register() -> None:
+    runtime.before_exit(_before_exit)

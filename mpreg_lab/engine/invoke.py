@@ -24,6 +24,7 @@ from mpreg_lab.workflow.model import follow, substitute
 from mpreg_lab.workflow.record import Failure
 
 from .caller_context import awaited_in
+from .generators import begin_seeding, end_seeding, seeding_of
 from .interrupt import interruptible
 from .output import failure
 
@@ -74,14 +75,19 @@ def invoke(  # each step pays for keywords
     """
     args, kwargs = arguments
     observed = None if observe is None else observe(args[0] if is_sent else function)
+    seeding = seeding_of(args[0] if is_sent else function, step)
     if kwargs and CHUNK in kwargs:
         function = for_each_call(function, _caught, is_sent)
     try:
+        if seeding is not None:
+            variables.run(begin_seeding, seeding)
         if interrupt_key is None:
             value = variables.run(function, *args, **kwargs)
         else:
             value = interruptible(interrupt_key, variables.run, function, *args, **kwargs)
     finally:
+        if seeding is not None:
+            end_seeding(seeding)
         check_arguments(args[0] if is_sent else function, run, step)
     del arguments, args, kwargs  # Otherwise, `copied_result` would copy a result that is an argument.
     if observed is not None:
@@ -111,13 +117,18 @@ async def invoke_async(
     """
     args, kwargs = arguments
     observed = None if observe is None else observe(function)
+    seeding = seeding_of(function, step)
     try:
+        if seeding is not None:
+            begin_seeding(seeding)
         value = await_each_call(function, _caught, *args, **kwargs) if CHUNK in kwargs else function(*args, **kwargs)
         if inspect.isawaitable(value):
             if variables is not None:
                 value = awaited_in(variables, value)
             value = await (value if wait is None else wait(value))
     finally:
+        if seeding is not None:
+            end_seeding(seeding)
         check_arguments(function, run, step)
     del arguments, args, kwargs  # as in `invoke`
     if observed is not None:

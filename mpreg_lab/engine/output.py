@@ -7,18 +7,17 @@ import logging
 import re
 import sys
 import traceback
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from functools import partial, wraps
+from functools import cache, partial, wraps
 from types import MappingProxyType
 from typing import Any, TextIO
-from weakref import WeakSet
 
-from mpreg_lab import runtime
-from mpreg_lab.import_hook import after_import
+from mpreg_lab.patches import Patch, Patches
 from mpreg_lab.system import after_fork
+from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.record import Failure, Progress
 from mpreg_lab.workflow.text import whole
 
@@ -173,8 +172,6 @@ class _Screen:
 
 
 _PRINTED: ContextVar[Printed | None] = ContextVar("mpreg_printed", default=None)
-# A child process cannot report the output of its step, so it prints to the streams of the process.
-after_fork(partial(_PRINTED.set, None))
 
 
 _REDIRECTED: ContextVar[Mapping[str, Any]] = ContextVar("mpreg_redirected", default=MappingProxyType({}))
@@ -221,29 +218,33 @@ class _StepStream(io.TextIOBase):
         return getattr(self.stream, name)
 
 
-def _redirect_for_step(kind: Any) -> None:
-    """Change `redirect_stdout` or `redirect_stderr`, which replace the stream for all threads. Steps need their own."""
-    enter, leave = kind.__enter__, kind.__exit__
+def _redirect_for_steps(contextlib: Any) -> Iterator[Patch]:
+    """Change `redirect_stdout` and `redirect_stderr`, which replace a stream for all threads. Steps need their own."""
 
-    def begin(self: Any) -> Any:
-        if _PRINTED.get() is None:
-            return enter(self)
-        before = _REDIRECTED.get()
-        self._old_targets.append(before)
-        _REDIRECTED.set({**before, self._stream: self._new_target})
-        return self._new_target
+    def begin(enter: Callable[..., Any]) -> Callable[..., Any]:
+        def method(self: Any) -> Any:
+            if _PRINTED.get() is None:
+                return enter(self)
+            before = _REDIRECTED.get()
+            self._old_targets.append(before)
+            _REDIRECTED.set({**before, self._stream: self._new_target})
+            return self._new_target
 
-    def end(self: Any, *error: Any) -> None:
-        if _PRINTED.get() is None:
-            leave(self, *error)
-        else:
-            _REDIRECTED.set(self._old_targets.pop())
+        return method
 
-    kind.__enter__, kind.__exit__ = begin, end
+    def end(leave: Callable[..., Any]) -> Callable[..., Any]:
+        def method(self: Any, *error: Any) -> None:
+            if _PRINTED.get() is None:
+                leave(self, *error)
+            else:
+                _REDIRECTED.set(self._old_targets.pop())
 
+        return method
 
-_redirect_for_step(redirect_stdout)
-_redirect_for_step(redirect_stderr)
+    for kind in (contextlib.redirect_stdout, contextlib.redirect_stderr):
+        yield Patch(kind, "__enter__", begin)
+        yield Patch(kind, "__exit__", end)
+
 
 _FIGURES: ContextVar[OrderedDict[Any, Any] | None] = ContextVar("mpreg_figures", default=None)
 
@@ -282,23 +283,28 @@ MATPLOTLIB_BACKEND = {"MPLBACKEND": "module://mpreg_lab.engine.pyplot"}
 """The environment variable for node processes. Otherwise, `plt.show()` would use the backend of the notebook there."""
 
 
-class _Bars(WeakSet[Any]):
+class _Bars:
     """Replaces the open progress bars of tqdm, which has one set for all threads. Each step sees only its own.
 
     Otherwise, tqdm would place the bars of parallel steps below each other, as if they were on one screen.
     """
 
+    def __init__(self, bars: WeakSet[Any]) -> None:
+        self._bars = bars
+
     def add(self, bar: Any) -> None:
         bar.mpreg_step = _step()
-        super().add(bar)
+        self._bars.add(bar)
 
     def __iter__(self) -> Iterator[Any]:
         here = _step()
-        return (bar for bar in super().__iter__() if bar.mpreg_step is here)
+        return (bar for bar in self._bars if getattr(bar, "mpreg_step", None) is here)
 
-    def copy(self) -> WeakSet[Any]:  # type: ignore[override]  # another `_Bars` would only yield those of its reader
-        """Return all bars. The thread of tqdm that updates slow bars calls this."""
-        return WeakSet(super().__iter__())
+    def __len__(self) -> int:
+        return len(self._bars)
+
+    def __getattr__(self, name: str) -> Any:  # The thread of tqdm that updates slow bars gets all with `copy`.
+        return getattr(self._bars, name)
 
 
 def _step() -> object:
@@ -306,31 +312,21 @@ def _step() -> object:
     return None if printed is None else printed.step
 
 
-def _separate_figures(helpers: Any) -> None:
-    if type(helpers.Gcf.figs) is OrderedDict:
-        helpers.Gcf.figs = _Figures(helpers.Gcf.figs)
-
-
-def _separate_bars(tqdm: Any) -> None:
-    tqdm.tqdm._instances = _Bars(tqdm.tqdm._instances)
-
-
-def _print_bars_of_steps(notebook: Any) -> None:
+def _print_bars_of_steps(notebook: Any) -> Iterator[Patch]:
     """Change the notebook widget of tqdm, which `tqdm.auto` uses in a kernel, so that it is a text bar in steps.
 
     The class of the bar stays the same, because subclasses can have further methods and keyword arguments.
     """
     kind = notebook.tqdm_notebook
-    kind.mpreg_step = None  # `_Bars` sets it, but not for bars that were closed before.
+    text_bars = WeakSet[Any]()
 
-    def text_in_steps(name: str) -> Callable[..., Any]:
-        of_widget = getattr(kind, name)
-
+    def text_in_steps(name: str, of_widget: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(of_widget)
         def method(self: Any, *args: Any, **options: Any) -> Any:
-            if self.mpreg_step is None:
+            if getattr(self, "mpreg_step", None) is None:
                 return of_widget(self, *args, **options)
             if name == "__init__":
+                text_bars.add(self)
                 self.status_printer = notebook.std_tqdm.status_printer
                 options.pop("display", None)
                 options["disable"] = bool(options.get("disable"))  # As the widget does. None would hide the bar.
@@ -338,53 +334,55 @@ def _print_bars_of_steps(notebook: Any) -> None:
 
         return method
 
-    for name in ("__init__", "__iter__", "update", "display", "clear", "reset", "close"):
-        setattr(kind, name, text_in_steps(name))
+    def disable_open_bars(*_: object) -> None:
+        for bar in text_bars:
+            bar.disable = True  # It has no widget that the original methods could close.
+
+    for name in ("__init__", "__iter__", "update", "display", "clear", "reset"):
+        yield Patch(kind, name, partial(text_in_steps, name))
+    yield Patch(kind, "close", partial(text_in_steps, "close"), disable_open_bars)
 
 
-# Patch these modules on import, not when a cluster starts: a step can be the first to import them.
-after_import("matplotlib._pylab_helpers", _separate_figures)
-after_import("tqdm.std", _separate_bars)
-after_import("tqdm.notebook", _print_bars_of_steps)
+def _stream_for_steps(name: str, stream: Any) -> _StepStream:
+    return stream if isinstance(stream, _StepStream) else _StepStream(stream, name)
 
 
-_lock = runtime.Lock()
-_replaced: deque[_StepStream] = deque(maxlen=16)
-"""Keeps the latest streams alive, because `print` holds no reference to the stream that it uses (CPython 3.11)."""
-_users: set[int] = set()
+def _capture_streams(module: Any) -> list[Patch]:
+    return [Patch(module, name, partial(_stream_for_steps, name), _redirect) for name in ("stdout", "stderr")]
+
+
+_patches = Patches(
+    {
+        "sys": _capture_streams,
+        "contextlib": _redirect_for_steps,
+        "matplotlib._pylab_helpers": lambda module: [Patch(module.Gcf, "figs", _Figures)],
+        "tqdm.std": lambda module: [Patch(module.tqdm, "_instances", _Bars)],
+        "tqdm.notebook": _print_bars_of_steps,
+    }
+)
 
 
 def install(user: object) -> None:
-    """Replace sys.stdout and sys.stderr if necessary. They stay replaced until all users have called `uninstall`."""
-    if id(user) in _users and type(sys.stdout) is type(sys.stderr) is _StepStream:
-        return
-    with _lock:
-        _users.add(id(user))
-        for name in ("stdout", "stderr"):
-            stream = getattr(sys, name)
-            if stream is not None and not isinstance(stream, _StepStream):
-                ours = _StepStream(stream, name)
-                _replaced.append(ours)
-                setattr(sys, name, ours)
-                _redirect(stream, ours)
+    """Give each step its own output, figures and progress bars, until all users have called `uninstall`."""
+    if not (_patches.is_held_by(user) and type(sys.stdout) is type(sys.stderr) is _StepStream):
+        _prepare_forks()
+        _patches.hold(user)
 
 
 def uninstall(user: object) -> None:
-    """Remove a user. After the last one, restore the streams, unless they have been replaced again by other code."""
-    with _lock:
-        _users.discard(id(user))
-        if _users:
-            return
-        for name in ("stdout", "stderr"):
-            stream = getattr(sys, name)
-            if isinstance(stream, _StepStream):
-                setattr(sys, name, stream.stream)
-                _redirect(stream, stream.stream)
+    """Remove a user. After the last one, restore everything that other code has not replaced again."""
+    _patches.release(user)
+
+
+@cache
+def _prepare_forks() -> None:
+    # A child process cannot report the output of its step, so it prints to the streams of the process.
+    after_fork(partial(_PRINTED.set, None))
 
 
 def _redirect(before: TextIO | _StepStream, now: TextIO | _StepStream) -> None:
     """Change the stream of all logging handlers that write to `before`."""
-    for logger in (logging.getLogger(), *logging.root.manager.loggerDict.values()):
+    for logger in (logging.getLogger(), *logging.root.manager.loggerDict.copy().values()):
         for handler in getattr(logger, "handlers", ()):
             if isinstance(handler, logging.StreamHandler) and handler.stream is before:
                 handler.setStream(now)

@@ -19,7 +19,7 @@ _EVALUATE = frozenset(("eval", "evaluate", "query", "sql"))
 _IMPORT = ("import_module", "__import__")
 _BY_TEXT = ("eval", "exec", "globals")
 _CONSTANT_USE = re.compile(r"(CALL LOAD_(ATTR|METHOD) )?LOAD_CONST CALL\b|CALL LOAD_CONST (BINARY_SUBSCR|BINARY_OP)")
-_ATTRIBUTE = ("LOAD_ATTR", "LOAD_METHOD")
+ATTRIBUTE = ("LOAD_ATTR", "LOAD_METHOD")
 
 
 class Mentions(NamedTuple):
@@ -53,7 +53,7 @@ def mentions(code: CodeType) -> Mentions:
     texts: list[str] = []
     names: set[str] = set()
     computes_names = False
-    for inner in _with_inner(code):
+    for inner in with_inner(code):
         names.update(inner.co_names)
         found = [each for each in dis.get_instructions(inner) if each.opname != "EXTENDED_ARG"]
         for place, instruction in enumerate(found):
@@ -66,14 +66,14 @@ def mentions(code: CodeType) -> Mentions:
                 operation.endswith("DEREF") and value in code.co_freevars
             ):
                 after = found[place + 1 : place + 20]
-                path = tuple([each.argval for each in takewhile(lambda each: each.opname in _ATTRIBUTE, after)])
+                path = tuple([each.argval for each in takewhile(lambda each: each.opname in ATTRIBUTE, after)])
                 variables.setdefault(value, {})[path] = None
                 if not operation.startswith("LOAD"):
                     assigned.add(value)
                 computes_names |= value in _BY_TEXT and not _takes_constant(after)
                 if value in _IMPORT and not _takes_constant(after):
                     computes_names = True
-            elif operation in _ATTRIBUTE and value in _IMPORT:
+            elif operation in ATTRIBUTE and value in _IMPORT:
                 computes_names |= not _takes_constant(found[place + 1 : place + 20])
     computes_names |= "modules" in names and ("__name__" in variables or "__main__" in texts)
     if not names.isdisjoint(_IMPORT):
@@ -96,11 +96,12 @@ def mentions(code: CodeType) -> Mentions:
     )
 
 
-def _with_inner(code: CodeType) -> Iterator[CodeType]:
+def with_inner(code: CodeType) -> Iterator[CodeType]:
+    """Yield some code, and that of the functions and classes inside it."""
     yield code
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            yield from _with_inner(constant)
+            yield from with_inner(constant)
 
 
 def _texts_in(constant: object) -> list[str]:

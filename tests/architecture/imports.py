@@ -16,7 +16,7 @@ LEVELS = {
     "deprecation": 0,
     "errors": 0,
     "files": 0,
-    "import_hook": 0,
+    "patches": 0,
     "runtime": 0,
     "system": 0,
     "types": 0,

@@ -6,14 +6,13 @@ from __future__ import annotations
 import asyncio
 import decimal
 import gc
-import pickle
 import random
 import sys
 import threading
 import warnings
 import weakref
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 
 import numpy as np
@@ -23,7 +22,7 @@ import sklearn
 from joblib import Parallel, delayed
 
 from mpreg_lab import AsyncClient, Client, LocalCluster, Ref, Step, Workflow
-from mpreg_lab.engine import seeds
+from mpreg_lab.engine import generators
 from mpreg_lab.protocol.messages import Submit
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.peer import Peer
@@ -177,7 +176,7 @@ def test_steps_on_threads_have_the_context_variables_of_the_program_until_they_e
 
 
 def test_steps_that_seed_a_global_generator_at_the_same_time_warn_once(threads: LocalCluster, monkeypatch):
-    monkeypatch.setattr(seeds, "_warned", set())
+    monkeypatch.setattr(generators, "_warned", set())
     together = threading.Barrier(2)
 
     for module, remedy in ((random, "random.Random(seed)"), (np.random, "default_rng(seed)")):
@@ -197,7 +196,7 @@ def test_steps_that_seed_a_global_generator_at_the_same_time_warn_once(threads: 
 
 
 def test_steps_that_seed_one_after_the_other_get_their_numbers_without_a_warning(threads: LocalCluster, monkeypatch):
-    monkeypatch.setattr(seeds, "_warned", set())
+    monkeypatch.setattr(generators, "_warned", set())
 
     def draw(seed):
         random.seed(seed)
@@ -207,9 +206,23 @@ def test_steps_that_seed_one_after_the_other_get_their_numbers_without_a_warning
     assert [threads.submit(draw, seed).result() for seed in range(3)] == [draw(seed) for seed in range(3)]
 
 
-def test_the_observed_seed_functions_can_be_pickled():
-    for function in (random.seed, np.random.seed, np.random.seed.__wrapped__):
-        assert pickle.loads(pickle.dumps(function)) is function
+def test_steps_that_seed_torch_in_a_helper_warn(threads: LocalCluster, monkeypatch):
+    monkeypatch.setattr(generators, "_warned", set())
+    together = threading.Barrier(2)
+
+    def prepare(seed):
+        with suppress(ImportError):
+            import torch
+
+            torch.manual_seed(seed)
+
+    def train(seed, wait=together.wait):
+        prepare(seed)
+        wait(60)
+
+    threads.register(train)
+    with pytest.warns(RuntimeWarning, match=r"torch\.Generator"):
+        list(threads.map("train", range(2)))
 
 
 async def test_a_guest_cannot_send_settings():

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from mpreg_lab import runtime
-from mpreg_lab.import_hook import after_import
+from mpreg_lab.patches import Define, Patch
 from mpreg_lab.protocol.file_states import Aspect
 from mpreg_lab.system import after_fork, paths
 from mpreg_lab.values.bytecode import mentions
@@ -81,8 +81,6 @@ Handler = Callable[..., object]
 
 _lock = runtime.Lock()
 _open: list[Ledger] = []
-_replacements: list[tuple[Any, str, Any, Any]] = []
-"""An object, the name of its attribute, the original value and the replacement."""
 
 
 def begin(ledger: Ledger) -> None:
@@ -90,8 +88,6 @@ def begin(ledger: Ledger) -> None:
     with _lock:
         _install()
         _open.append(ledger)
-        if len(_open) == 1:
-            _swap(forth=True)
     _current.set(ledger)
 
 
@@ -101,8 +97,6 @@ def end(ledger: Ledger) -> None:
         ledger.is_open = False
         if ledger in _open:
             _open.remove(ledger)
-            if not _open:
-                _swap(forth=False)
 
 
 def report(handler: Handler, frame: FrameType | None, *args: Any) -> None:
@@ -121,10 +115,29 @@ def report(handler: Handler, frame: FrameType | None, *args: Any) -> None:
         _is_reporting.reset(token)
 
 
-def replace_while_watching(owner: Any, name: str, handler: Handler) -> None:
-    """Report the calls of a function of a module, with their positional and keyword arguments."""
-    if (original := getattr(owner, name, None)) is not None:
-        _add_replacement(owner, name, original, _Reporting(owner, name, original, handler))
+def functions(**handlers: Handler) -> Define:
+    """Report the calls of functions of a module, with their positional and keyword arguments."""
+    return lambda module: [
+        Patch(module, name, functools.partial(_Reporting, module, name, handler)) for name, handler in handlers.items()
+    ]
+
+
+def methods(kind: str, **handlers: Handler) -> Define:
+    """Report the calls of methods of a class, with their object and their arguments."""
+
+    def reporting(handler: Handler, original: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(original)
+        def method(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+            report(handler, sys._getframe().f_back, self, *args, *kwargs.values())
+            return original(self, *args, **kwargs)
+
+        return method
+
+    return lambda module: [
+        Patch(getattr(module, kind), name, functools.partial(reporting, handler))
+        for name, handler in handlers.items()
+        if hasattr(module, kind)
+    ]
 
 
 def path_of(value: Any) -> str:
@@ -294,7 +307,7 @@ _EVENTS: dict[str, Handler] = {
 class _Reporting:
     """Reports the calls of a function. It is no function itself, so that it does not become a method of a class."""
 
-    def __init__(self, owner: Any, name: str, original: Callable[..., Any], handler: Handler) -> None:
+    def __init__(self, owner: Any, name: str, handler: Handler, original: Callable[..., Any]) -> None:
         functools.update_wrapper(self, original)
         self._original, self._handler = original, handler
         self.__module__, self._name = owner.__name__, name
@@ -354,9 +367,8 @@ def _on_thread(ledger: Ledger, origin: Origin, thread: object, *_: object) -> No
         setattr(thread, _OF_THREAD, ledger)
 
 
-def _in_thread_pool(module: Any) -> None:
+def _in_thread_pool(original: Callable[..., Any]) -> Callable[..., Any]:
     """Let the tasks that a call gives to a pool report to its ledger. The threads can be older than the call."""
-    original = module.ThreadPoolExecutor.submit
 
     def run(ledger: Ledger, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         token = _current.set(ledger)
@@ -372,51 +384,22 @@ def _in_thread_pool(module: Any) -> None:
             return original(self, run, ledgers[0], function, *args, **kwargs)
         return original(self, function, *args, **kwargs)
 
-    _add_replacement(module.ThreadPoolExecutor, "submit", original, submit)
+    return submit
 
 
-def replace_method(kind: str, name: str, handler: Handler, module: Any) -> None:
-    """Report the calls of a method, with its object and its arguments."""
-    original = getattr(getattr(module, kind, None), name, None)
-    if original is not None:
-
-        @functools.wraps(original)
-        def method(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-            report(handler, sys._getframe().f_back, self, *args, *kwargs.values())
-            return original(self, *args, **kwargs)
-
-        _add_replacement(getattr(module, kind), name, original, method)
-
-
-def _add_replacement(owner: Any, name: str, original: Any, replacement: Any) -> None:
-    _replacements.append((owner, name, original, replacement))
-    if _open:
-        setattr(owner, name, replacement)
-
-
-def _swap(*, forth: bool) -> None:
-    for owner, name, original, replacement in _replacements:
-        old, new = (original, replacement) if forth else (replacement, original)
-        if getattr(owner, name) is old:  # Otherwise, the program has replaced it too.
-            setattr(owner, name, new)
+PATCHES: dict[str, Define] = {
+    "os": functions(stat=_on_status, lstat=_on_status, access=_on_access, readlink=_on_access, getcwd=_on_directory),
+    "os.path": functions(**dict.fromkeys(paths.NATIVE_TESTS, _on_test), **{paths.NATIVE_ABSPATH: _on_absolute}),
+    "threading": methods("Thread", start=_on_thread),
+    "concurrent.futures.thread": lambda module: [Patch(module.ThreadPoolExecutor, "submit", _in_thread_pool)],
+    "multiprocessing.process": methods("BaseProcess", start=_on_worker),
+    "concurrent.futures.process": methods("ProcessPoolExecutor", submit=_on_worker),
+    "joblib.externals.loky.process_executor": methods("ProcessPoolExecutor", submit=_on_worker),
+}
+"""What is replaced while a watched call is running."""
 
 
 @functools.cache
 def _install() -> None:
     sys.addaudithook(_on_event)
     after_fork(_open.clear)
-    handlers = {"stat": _on_status, "lstat": _on_status, "access": _on_access, "readlink": _on_access}
-    for name, handler in handlers.items():
-        replace_while_watching(os, name, handler)
-    replace_while_watching(os, "getcwd", _on_directory)
-    for name in paths.NATIVE_TESTS:
-        replace_while_watching(os.path, name, _on_test)
-    replace_while_watching(os.path, paths.NATIVE_ABSPATH, _on_absolute)
-    after_import("threading", functools.partial(replace_method, "Thread", "start", _on_thread))
-    after_import("concurrent.futures.thread", _in_thread_pool)
-    for module, kind, name in (
-        ("multiprocessing.process", "BaseProcess", "start"),
-        ("concurrent.futures.process", "ProcessPoolExecutor", "submit"),
-        ("joblib.externals.loky.process_executor", "ProcessPoolExecutor", "submit"),
-    ):
-        after_import(module, functools.partial(replace_method, kind, name, _on_worker))

@@ -16,11 +16,11 @@ from collections.abc import Callable, Iterator
 from types import CodeType, FrameType
 from typing import Any
 
-from mpreg_lab.import_hook import after_import
+from mpreg_lab.patches import Define, Patch
 from mpreg_lab.system.paths import SEPARATORS, has_separator
 from mpreg_lab.values.texts import texts_in
 
-from .hooks import Handler, Origin, path_of, replace_method, replace_while_watching, report
+from .hooks import Handler, Origin, functions, methods, path_of, report
 from .ledger import NETWORK, Ledger
 
 _PREPARES_PATH = ("_stringify_path", "normalize_filepath")
@@ -37,15 +37,6 @@ _COMPUTED = re.compile(r"\b(read_\w+|\w+_scan)\s*\([\s\[]*(\w+\s*\(|('[^']*'|\?|
 _ATTACH = re.compile(r"\battach\b[\w\s]*$", re.I)
 _ATTACHES = re.compile(r"(^|;)\s*attach\b", re.I | re.M)
 _CALL = compile("__function__(*__args__, **__kwargs__)", "<duckdb>", "eval")
-
-
-@functools.cache
-def install() -> None:
-    """Observe the libraries from now on, including those that are imported later."""
-    replace_while_watching(os.path, "expanduser", _on_expand)
-    after_import("pyarrow.lib", lambda module: replace_while_watching(module, "encode_file_path", _on_encode))
-    after_import("polars.sql.context", functools.partial(replace_method, "SQLContext", "execute", _on_sql))
-    after_import("duckdb", _wrap_duckdb)
 
 
 def literals_in(sql: str) -> Iterator[tuple[str, str]]:
@@ -108,7 +99,7 @@ def _callee(code: CodeType, offset: int) -> str:
 # --- DuckDB ---
 
 
-def _wrap_duckdb(duckdb: Any) -> None:
+def _wrap_duckdb(duckdb: Any) -> Iterator[Patch]:
     queries = dict.fromkeys(("sql", "query", "from_query", "execute", "executemany", "query_df"), _on_query)
     readers = ("read_csv", "from_csv_auto", "read_json", "read_parquet", "from_parquet", "table_function")
     writers = dict.fromkeys(("write_csv", "to_csv", "write_parquet", "to_parquet"), _on_target)
@@ -117,13 +108,11 @@ def _wrap_duckdb(duckdb: Any) -> None:
     for owner in (duckdb, *kinds):
         for name, handler in handlers.items():
             if name in vars(owner):
-                wrapper = _wrapped(getattr(owner, name), handler)
-                wrapper.__module__ = "duckdb"  # Pickle finds functions by their names.
-                wrapper.__qualname__ = name if owner is duckdb else f"{owner.__name__}.{name}"
-                setattr(owner, name, wrapper)
+                qualified = name if owner is duckdb else f"{owner.__name__}.{name}"
+                yield Patch(owner, name, functools.partial(_wrapped, qualified, handler))
 
 
-def _wrapped(original: Callable[..., Any], handler: Handler) -> Callable[..., Any]:
+def _wrapped(name: str, handler: Handler, original: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(original, updated=())
     def wrapper(*args: Any, **kwargs: Any) -> Any:
         caller = sys._getframe(1)
@@ -137,6 +126,7 @@ def _wrapped(original: Callable[..., Any], handler: Handler) -> Callable[..., An
             report(_on_views, caller, args[0] if type(args[0]) is not str else kwargs.get("connection"))
         return result
 
+    wrapper.__module__, wrapper.__qualname__ = "duckdb", name  # Pickle finds functions by their names.
     return wrapper
 
 
@@ -201,3 +191,12 @@ def _on_connect(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
     for path in _paths_in(values)[:1]:
         if not path.startswith(":"):
             ledger.connect(path)
+
+
+PATCHES: dict[str, Define] = {
+    os.path.__name__: functions(expanduser=_on_expand),
+    "pyarrow.lib": functions(encode_file_path=_on_encode),
+    "polars.sql.context": methods("SQLContext", execute=_on_sql),
+    "duckdb": _wrap_duckdb,
+}
+"""What is replaced while a watched call is running."""

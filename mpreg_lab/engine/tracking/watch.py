@@ -10,6 +10,7 @@ from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
+from mpreg_lab.patches import Patches
 from mpreg_lab.protocol.file_states import Observed
 from mpreg_lab.system.paths import NATIVE_TESTS
 from mpreg_lab.values.bytecode import mentions
@@ -30,6 +31,7 @@ _OBSERVED = frozenset(
 )
 """The packages whose use of files is seen, except for the functions in _UNSEEN."""
 _UNSEEN = frozenset(("read_hdf", "to_hdf", "HDFStore", "open_input_file", "open_input_stream", "get_file_info"))
+_patches = Patches(hooks.PATCHES | native.PATCHES)
 
 
 class FileWatch:
@@ -85,12 +87,13 @@ class FileWatch:
                 ledger.untracked["a database that its query attaches"] = None
         for function in {each: None for named in (*self._arguments, *variables) for each in named.memoized}:
             self._memoized.append(Memoized(function, ledger, self._run))
-        native.install()
+        _patches.hold(ledger)
         hooks.begin(ledger)
 
     def stop(self) -> None:
         """Stop observing. It can be called repeatedly, and in any context."""
         hooks.end(self._ledger)
+        _patches.release(self._ledger)
         for each in self._memoized:
             each.end()
 

@@ -18,7 +18,6 @@ from mpreg_lab.engine.caller_context import context_of
 from mpreg_lab.engine.invoke import Arguments, end_child, invoke, invoke_async, reportable
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture_with
-from mpreg_lab.engine.seeds import seeding
 from mpreg_lab.errors import NodeLostError, NotCachedError, UnknownFunctionError, UnserialisableResultError
 from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.functions import Function
@@ -146,7 +145,7 @@ class Caller:
         finally:
             if cached is not None:
                 cached.end()
-            if seeding or self.process_state is not None:
+            if self.process_state is not None:
                 self._leave(job, call)
 
     async def call_async(
@@ -202,7 +201,6 @@ class Caller:
 
     def _leave(self, job: Job, call: Call) -> None:
         step = job.run, call.step, call.attempt
-        seeding.pop(step, None)
         if self.process_state is not None:
             self.process_state.end(step)
 

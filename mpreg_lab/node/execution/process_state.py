@@ -18,9 +18,9 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.caller_context import Options, set_pandas_options
-from mpreg_lab.engine.seeds import Attempt
+from mpreg_lab.engine.per_node_values import Attempt
 from mpreg_lab.errors import NoStepError
-from mpreg_lab.import_hook import after_import
+from mpreg_lab.patches import Patch, after_import
 from mpreg_lab.step_context import current_step
 from mpreg_lab.system.environment import DIRECTORY_SETTERS, key_of, set_variable, variables
 
@@ -266,7 +266,7 @@ for _name in ("append", "insert", "extend", "remove", "pop", "clear", "__setitem
 def _replace(name: str, function: Callable[..., Any]) -> None:
     """Replace a function of `os`, also in the module where pickle looks for it."""
     for module in (os, sys.modules[function.__module__]):
-        setattr(module, name, function)
+        Patch(module, name, lambda _: function).apply()
 
 
 def _directory() -> str | None:

@@ -1,0 +1,99 @@
+"""Warns if steps that run at the same time in one process seed a global random generator.
+
+The process has one such generator, so each step draws some of the numbers of the other one. The code of the function
+shows that it seeds one; no library is patched for this.
+"""
+
+from __future__ import annotations
+
+import re
+import warnings
+from functools import partial
+from types import FunctionType, MethodType, ModuleType
+from typing import Any
+
+from mpreg_lab import runtime
+from mpreg_lab.types import StepName
+from mpreg_lab.values.fingerprint import Fingerprint, fingerprint
+from mpreg_lab.values.libraries import is_library, module_of
+from mpreg_lab.values.library_names import library_names
+from mpreg_lab.values.parts import Parts
+
+_GENERATORS = {
+    r"random\.seed": ("random", "random.Random(seed)"),
+    r"numpy\.random\.(mtrand\.)?seed": ("numpy.random", "np.random.default_rng(seed)"),
+    r"torch\.(cuda\.)?(random\.)?manual_seed(_all)?": ("torch", "torch.Generator().manual_seed(seed)"),
+}
+_SEEDS_ALL = re.compile(r".*\.(set_seed|set_random_seed|seed_everything)")
+"""The functions of transformers, Keras, Lightning and others that seed all global generators."""
+_MOST_FUNCTIONS = 10_000
+_CURRENT_S = 1.0
+"""How long an answer for a function is used. The functions that it calls can be redefined."""
+
+Seeding = tuple[StepName, frozenset[str]]
+"""A step and the generators that it seeds, as keys of _GENERATORS."""
+
+_known: dict[object, tuple[frozenset[str], float]] = {}
+_running: dict[int, Seeding] = {}
+_warned: set[str] = set()
+
+
+def seeding_of(function: Any, step: StepName) -> Seeding | None:
+    """Return what to pass to `begin_seeding` and `end_seeding` around a call. None: it seeds no generator."""
+    while type(function) in (partial, MethodType):
+        function = function.func if type(function) is partial else function.__func__
+    key: object
+    if type(function) is FunctionType:
+        code = function.__code__  # Calls bring copies of it, and its own hash is slow.
+        key = code.co_filename, code.co_firstlineno, code.co_code, code.co_names
+        if function.__defaults__:
+            key = key, *[each for each in function.__defaults__ if type(each) is ModuleType]
+    else:
+        function = function if isinstance(function, type) else type(function)
+        key = id(function)
+    found, now_s = _known.get(key), runtime.monotonic()
+    if found is None or abs(now_s - found[1]) > _CURRENT_S:
+        if len(_known) > _MOST_FUNCTIONS:
+            _known.clear()
+        found = _known[key] = _seeded_by(function), now_s
+    return (step, found[0]) if found[0] else None
+
+
+def begin_seeding(seeding: Seeding) -> None:
+    """Note that a step runs, and warn once for each generator that another running step seeds too."""
+    step, generators = _running[id(seeding)] = seeding
+    for other in _running.copy().values():
+        for generator in sorted(generators & other[1] - _warned) if other is not seeding else ():
+            _warned.add(generator)
+            module, remedy = _GENERATORS[generator]
+            warnings.warn(
+                f"steps {other[0]!r} and {step!r} seed the global generator of {module} and run at the same time in "
+                f"one process. They share it, so their results depend on timing. Create a generator in each step: "
+                f"{remedy}. Or use LocalCluster(..., processes=True, slots=1)",
+                RuntimeWarning,
+                stacklevel=1,
+            )
+
+
+def end_seeding(seeding: Seeding) -> None:
+    """Note that a step has ended."""
+    _running.pop(id(seeding), None)
+
+
+def _seeded_by(function: Any) -> frozenset[str]:
+    if isinstance(function, type) and is_library(module_of(function)):
+        return frozenset()
+    names = [use.name for use in library_names(Parts(_only_code).follow(function)) if not use.is_bare]
+    names = [name for name in names if "seed" in name]
+    if any(_SEEDS_ALL.fullmatch(name) and not name.startswith("torch.") for name in names):
+        return frozenset([*_GENERATORS][:2])
+    return frozenset(pattern for pattern in _GENERATORS if any(re.fullmatch(pattern, name) for name in names))
+
+
+def _only_code(value: Any) -> Fingerprint:
+    """Lead to functions and classes. Data is not read."""
+    while type(value) in (partial, MethodType, staticmethod, classmethod):
+        value = value.func if type(value) is partial else value.__func__
+    if type(value) is FunctionType or isinstance(value, type):
+        return fingerprint(value)
+    return Fingerprint(b"") if is_library(module_of(type(value))) else fingerprint(type(value))

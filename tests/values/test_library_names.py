@@ -1,0 +1,38 @@
+"""The names of libraries that a function uses are found however it has imported them."""
+
+import random
+import time
+from datetime import datetime
+from random import seed
+
+import numpy as np
+
+from mpreg_lab.values.library_names import Use, library_names
+from mpreg_lab.values.parts import Parts
+
+
+def names(function):
+    return library_names(Parts().add("the function", function))
+
+
+def test_names_are_found_through_aliases_imports_defaults_and_other_functions():
+    def imports(n):
+        import numpy.random as generator
+        import torch
+        from numpy import random as other
+
+        return generator.seed(n), torch.manual_seed(n), other.rand(n)
+
+    assert Use("numpy.random.seed") in names(lambda n: np.random.seed(n))
+    assert Use("random.seed") in names(lambda n: seed(n))
+    assert Use("random.seed") in names(lambda n, module=random: module.seed(n))
+    assert Use("datetime.datetime.now", is_bare=True) in names(lambda: datetime.now())  # noqa: DTZ005  # noqa: DTZ005
+    assert Use("time.time") in names(time.time)
+    assert names(lambda: imports(1)) >= {Use("numpy.random.seed"), Use("torch.manual_seed"), Use("numpy.random.rand")}
+
+
+def test_methods_of_own_objects_are_not_the_functions_of_their_module():
+    generator = random.Random(0)
+    method = generator.seed
+    assert names(lambda config: (generator.seed(config.seed), method(1))) == set()
+    assert names(lambda: random.seed(None)) == {Use("random.seed", is_bare=True)}
