@@ -28,6 +28,7 @@ from mpreg_lab.step_context import is_in_step
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.values.copying import SubmittedMemo, copied_arguments
 from mpreg_lab.values.payload import CannotTravelError, Payload
+from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.attributes import callee_of, name_of
 from mpreg_lab.workflow.chunks import shape_of
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow, references, with_references
@@ -90,7 +91,7 @@ class Submitter:
         """Returns the cluster that stops when nothing refers to it. Calls keep it, as with other executors."""
         self.outputs: deque[list[str]] = deque(maxlen=_MOST_OUTPUTS)
         """The output of the last calls that have printed. Those whose result is never requested print it at the end."""
-        self.unfetched = weakref.WeakSet[CallFuture]()
+        self.unfetched = WeakSet[CallFuture]()
         """The futures whose results were left on their nodes."""
 
     def check_accepts_calls(self) -> None:

@@ -111,7 +111,7 @@ async def _done(order: Order, handle: InProcessHandle, network: Network, state: 
                 handle.node.loading_s += took_s
                 return Answer(handle.member, differences=differences)
             case ListLibraries():
-                return Answer(handle.member, libraries=tuple(filter(is_library, tuple(sys.modules))))
+                return Answer(handle.member, libraries=tuple(filter(is_library, sys.modules.copy())))
             case ApplyFaults():
                 network.apply_faults(order.network_faults)
                 await network.settled()

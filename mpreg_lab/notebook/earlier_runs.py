@@ -18,7 +18,7 @@ def hint_for(name: str, variables: Mapping[str, object], records: Iterable[RunRe
     """Return what to write instead of a name, if it is that of a step of an earlier run. Otherwise, return ""."""
     having = {
         variable: value
-        for variable, value in variables.copy().items()
+        for variable, value in dict(variables).items()
         if isinstance(value, Run) and not variable.startswith("_") and _has(value.record, name)
     }
     if having:
@@ -52,7 +52,7 @@ class UsedResults:
             steps = {key: run.record.members(run.record.known(key)) for key in keys}
             found = outdated_results(client.submitter, run, [step for members in steps.values() for step in members])
             notes |= {(run, step): note for step, note in found.items()}
-            variable = next((n for n, value in variables.copy().items() if value is run and n[:1] != "_"), "run")
+            variable = next((n for n, value in dict(variables).items() if value is run and n[:1] != "_"), "run")
             for key, members in steps.items():
                 reasons = {reason: None for step in members if step in found for reason in found[step].reasons}
                 if reasons:
