@@ -12,6 +12,7 @@ from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.view.html import run_html
 from mpreg_lab.view.layout import topological
 from mpreg_lab.view.outlook import Freshness, Outlook, reason_rows
+from mpreg_lab.view.reasons import untracked_line
 from mpreg_lab.view.style import counted, duration, line
 from mpreg_lab.view.tables import data_frame
 from mpreg_lab.workflow.cache_notes import CacheNote
@@ -91,6 +92,8 @@ class Prediction:
         if running and self.expected_s is not None:
             bound = "about" if len(self._ran_s) == len(running) else "at least"
             self.headline += f", {bound} {duration(self.expected_s)}"
+        if untracked := untracked_line(table.cache.values()):
+            self.headline += f"; {untracked}"
 
     def frame(self) -> pd.DataFrame:
         """Return one row per step, with the columns function, state, reason and expected_s (NaN if unknown)."""

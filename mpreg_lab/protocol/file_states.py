@@ -12,12 +12,12 @@ from msgspec.structs import replace
 Stamp = tuple[int, int, int, int]
 """The size of a file, the times of its last modification and status change in nanoseconds, and its inode."""
 
-Aspect = Literal["content", "kind", "size", "time", "names", "matches", "all matches", "tree", "directory"]
+Aspect = Literal["content", "kind", "size", "time", "names", "matches", "all matches", "tree", "directory", "remote"]
 """What matters about a path.
 
 The content of a file; whether there is a file, a folder or a link; its size; its size and time of modification; the
-names in a folder; the matches of a pattern, without or with hidden files; the files below a folder; and whether it is
-the working directory.
+names in a folder; the matches of a pattern, without or with hidden files; the files below a folder; whether it is
+the working directory; and the files behind a URL.
 """
 
 

@@ -32,6 +32,8 @@ def _folders(*paths: str) -> tuple[str, ...]:
 _OF_LIBRARIES = _folders("/site-packages", "/dist-packages", "/share/zoneinfo", "/__pycache__")
 _IN_CLOUD = _folders("/Library/CloudStorage", "/Library/Mobile Documents")
 """Where macOS keeps the documents of Dropbox, OneDrive, Google Drive and iCloud."""
+_REVISION = re.compile(r"[\\/](models|datasets|spaces)--[^\\/]+[\\/]refs[\\/]")
+"""Finds the files in the cache of the Hugging Face Hub that say which revision a branch has."""
 _OF_USER = [os.path.expanduser(f"~/{name}") for name in (".cache", ".config", ".local", ".matplotlib", ".fonts")]
 if sys.platform == "win32":
     _NO_DATA = _folders(os.path.dirname(os.__file__), "//./nul")
@@ -62,7 +64,7 @@ def is_never_data(path: str) -> bool:
 
 def is_of_system(path: str) -> bool:
     """Whether a path is in a folder for programs, fonts, time zones or settings."""
-    return path.startswith(_OF_SYSTEM) and not any(part in path for part in _IN_CLOUD)
+    return path.startswith(_OF_SYSTEM) and not any(part in path for part in _IN_CLOUD) and not _REVISION.search(path)
 
 
 def has_separator(text: str) -> bool:

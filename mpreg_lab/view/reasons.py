@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 
-from mpreg_lab.workflow.cache_notes import ReasonKind
+from mpreg_lab.workflow.cache_notes import CacheNote, ReasonKind
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.text import plain
 
@@ -25,9 +25,8 @@ def reasons_line(record: RunRecord) -> str:
     """
     table = record.table
     causes, inputs = Counter[str](), Counter[str]()
-    stale, saved_s, untracked = [], 0.0, 0
+    stale, saved_s = [], 0.0
     for key, note in sorted(table.cache.copy().items()):
-        untracked += bool(note.untracked)
         if table.status[key] is StepStatus.CACHED:
             saved_s += note.ran_s or 0.0
         elif table.status[key] is StepStatus.REUSED and note.reasons:
@@ -37,11 +36,19 @@ def reasons_line(record: RunRecord) -> str:
                 (inputs if reason.kind is ReasonKind.INPUT else causes)[reason.text] += 1
     reasons = [text if n == 1 else f"{text} ({counted(n, 'step')})" for text, n in (causes or inputs).most_common()]
     texts = [line(text, 160) for text in _first([*stale, *reasons], _MOST_REASONS)]
-    if untracked:
-        texts.append(f"{counted(untracked, 'step')} with inputs that are not tracked")
+    if untracked := untracked_line(table.cache.copy().values()):
+        texts.append(untracked)
     if saved_s >= _NOTABLE_S:
         texts.append(f"the cache saved {duration(saved_s)}")
     return "; ".join(texts)
+
+
+def untracked_line(notes: Iterable[CacheNote]) -> str:
+    """Return how many steps have inputs that are not tracked, and the most frequent of these. Empty if none has."""
+    marked = [note.untracked for note in notes if note.untracked]
+    inputs = [line(text, 100) for text, _ in Counter(text for texts in marked for text in texts).most_common()]
+    named = "; ".join(_first(inputs, _MOST_REASONS))
+    return f"{counted(len(marked), 'step')} with inputs that are not tracked ({named})" if marked else ""
 
 
 def cache_texts(step: StepRecord) -> tuple[tuple[str, str], ...]:

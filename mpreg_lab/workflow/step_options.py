@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -89,7 +90,7 @@ def paths_in(value: object) -> tuple[str, ...] | None:
     """Return one path or a collection of paths as strings. None if the value is something else."""
     items = value if isinstance(value, (list, tuple, set, frozenset)) else [value]
     paths: list[Any] = [os.fspath(item) if isinstance(item, os.PathLike) else item for item in items]
-    if not all(isinstance(path, str) and path and path.isprintable() for path in paths):
+    if not all(isinstance(path, str) and path and not re.search("[\0\ud800-\udfff]", path) for path in paths):
         return None
     return tuple(sorted(paths))
 

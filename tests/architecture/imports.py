@@ -75,6 +75,7 @@ LIBRARIES = {
     "comm": ("notebook",),
     "dask": ("cluster.dask_pool",),
     "distributed": ("cluster.dask_pool",),
+    "fsspec": ("engine.tracking.remote",),
     "hypothesis": ("testing",),
     "ipykernel": ("notebook",),
     "ipywidgets": ("notebook",),

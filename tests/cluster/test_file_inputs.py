@@ -3,12 +3,14 @@
 import asyncio
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import polars as pl
 import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
+from mpreg_lab.view.reasons import reasons_line
 
 
 @pytest.fixture(scope="module", params=[False, True], ids=["threads", "processes"])
@@ -65,6 +67,52 @@ def test_a_declared_file_counts_for_a_subprocess(cluster):
 
     assert (first.read, first.untracked) == (("a.*", "a.csv"), ("a subprocess",))
     assert run(cluster, step) == (5, {"last": "a.csv changed"})
+
+
+WRITE = """import os, sys, uuid
+source, target = sys.argv[1:]
+if "." not in target:
+    os.makedirs(target, exist_ok=True)
+    target += "/page.txt"
+text = open(source).read()
+open(target, "w").write(f"{uuid.uuid4()} {text}")
+"""
+
+
+def convert(source, target):
+    subprocess.run([sys.executable, "-S", "-c", WRITE, source, target], check=True)
+
+
+def test_a_program_that_overwrites_its_own_output_runs_once_for_each_edit(cluster):
+    cluster.register(convert)
+    for target in ("report.txt", "site"):
+        step = Step("made", "convert", ["a.csv", target], cache=True)
+        run(cluster, step)
+        Path("a.csv").write_text(f"for {target}")
+        assert run(cluster, step)[1] == {"made": "a.csv changed"}
+        assert run(cluster, step)[1] == {}
+
+        step = Step("made", "convert", ["b.csv", target], cache=True)
+        assert run(cluster, step)[1]
+        assert run(cluster, step)[1] == {}
+
+
+def test_a_program_that_changes_the_output_of_another_step_in_place_is_not_cached(cluster):
+    cluster.register(convert)
+    run(cluster, Step("made", "convert", ["a.csv", "table.txt"], cache=True))
+    done = cluster.run(Workflow([Step("again", "convert", ["table.txt", "table.txt"], cache=True)]))
+
+    assert "table.txt changed while the step ran" in done.record.steps["again"].cache.problem
+
+
+def test_the_header_and_the_dry_run_name_inputs_that_are_not_tracked(cluster):
+    cluster.register(lambda: time.time() > 0, name="is_due")
+    workflow = Workflow([Step("due", "is_due", cache=True, cache_files="nofile.*")])
+    mark = "1 step with inputs that are not tracked (the clock; nofile.*, which matches no file)"
+
+    assert mark in reasons_line(cluster.run(workflow).record)
+    assert mark in reasons_line(cluster.run(workflow).record)
+    assert mark in cluster.outdated(workflow).headline
 
 
 def test_a_process_without_cached_steps_is_not_observed():

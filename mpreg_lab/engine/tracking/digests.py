@@ -117,7 +117,7 @@ def content_of(path: str, status: os.stat_result, *, wait: bool, by_stamp: bool 
     return digest, stamp
 
 
-def known_digest(path: str, stamp: Stamp) -> str | None:
+def known_digest(path: str, stamp: Stamp | str) -> str | None:
     """Return the digest that a file had with a stamp. None if it was not read then."""
     key = _key(path, stamp)
     if key not in _known:
@@ -126,7 +126,21 @@ def known_digest(path: str, stamp: Stamp) -> str | None:
     return _known.get(key)
 
 
-def _key(path: str, stamp: Stamp) -> str:
+def note_output(writer: str, path: str) -> None:
+    """Remember that a step writes a path that it names. The logs have this as a line whose digest is its key."""
+    if not is_output(writer, path):
+        key = _key(path, writer)
+        _known[key] = key
+        for log in tuple(_logs.values()):
+            log.add(key, key)
+
+
+def is_output(writer: str, path: str) -> bool:
+    """Return whether `note_output` was called with these values, in this process or in one with the same store."""
+    return known_digest(path, writer) is not None
+
+
+def _key(path: str, stamp: Stamp | str) -> str:
     return digest_of(os.fsencode(f"{stamp} {os.path.abspath(path)}")).hex()
 
 

@@ -267,6 +267,14 @@ def _on_network(ledger: Ledger, origin: Origin, *_: object) -> None:
         ledger.untracked[NETWORK] = None
 
 
+def _on_send(ledger: Ledger, origin: Origin, connection: Any, *_: object) -> None:
+    """Notice a request over a connection that is older than the call. Event loops wake themselves through sockets."""
+    if origin.frame is not None and "_write_to_self" not in origin.through:
+        with suppress(OSError):  # It is not connected, and the call gets that error.
+            if connection.getpeername():  # A pair of sockets has no address.
+                ledger.untracked[NETWORK] = None
+
+
 def _on_process(ledger: Ledger, _: Origin, *args: Any) -> None:
     ledger.untracked[SUBPROCESS] = None
     ledger.lose_sight()
@@ -390,6 +398,8 @@ def _in_thread_pool(original: Callable[..., Any]) -> Callable[..., Any]:
 PATCHES: dict[str, Define] = {
     "os": functions(stat=_on_status, lstat=_on_status, access=_on_access, readlink=_on_access, getcwd=_on_directory),
     "os.path": functions(**dict.fromkeys(paths.NATIVE_TESTS, _on_test), **{paths.NATIVE_ABSPATH: _on_absolute}),
+    "socket": methods("socket", send=_on_send, sendall=_on_send, sendmsg=_on_send),
+    "ssl": methods("SSLSocket", send=_on_send, write=_on_send),
     "threading": methods("Thread", start=_on_thread),
     "concurrent.futures.thread": lambda module: [Patch(module.ThreadPoolExecutor, "submit", _in_thread_pool)],
     "multiprocessing.process": methods("BaseProcess", start=_on_worker),

@@ -10,7 +10,7 @@ import os
 import re
 import sys
 import traceback
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from itertools import islice
 from types import CodeType
@@ -22,7 +22,9 @@ from mpreg_lab import runtime
 from mpreg_lab.protocol.file_states import Aspect, FileState, Observed, Stamp, escaped, readable
 from mpreg_lab.system.paths import SEPARATORS, from_url, has_separator, is_never_data, is_of_system
 
-from .digests import databases, is_in_store, known_digest, stamp_of
+from .companions import companions_of
+from .digests import databases, is_in_store, is_output, known_digest, note_output, stamp_of
+from .remote import FAILED, can_check_urls
 from .states import (
     FILE,
     FOLDER,
@@ -58,6 +60,10 @@ class Ledger:
 
     Methods take paths as the call has given them. `own` says that the code of the user has done so, and no library.
 
+    Args:
+        writer: Returns what identifies the call as the writer of a path, also after its code or its inputs change.
+        outputs: The paths that an equal call has written.
+
     Attributes:
         is_open: Whether the call is still running.
         untracked: See `Observed`.
@@ -66,7 +72,9 @@ class Ledger:
         memoized: Receives the inputs that are added while one of these functions is running. None: at any time.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, writer: Callable[[str], str], outputs: Collection[str] = ()) -> None:
+        self._writer, self._earlier_outputs = writer, outputs
+        self._declared: dict[str, str] = {}  # the declared paths, and what stands for them
         self.is_open = True
         self.untracked: dict[str, None] = {}
         self.problem: str | None = None
@@ -83,6 +91,7 @@ class Ledger:
         self._stamps: dict[str, dict[str, Stamp] | None] = {}  # the files of these; None: too many
         self._trees: dict[str, dict[str, Stamp]] = {}  # the files in folders that are written, before that
         self._created: set[str] = set()
+        self._words: list[str] = []  # arguments such as "site", which are paths only if the call creates them
         self._is_opaque = False
         self._lock = runtime.RLock()
 
@@ -156,8 +165,22 @@ class Ledger:
         if is_one_file and (name := self._name(path, own=True)) is not None:
             self._certain.add(name)
             self._named.setdefault(name, self._state(name, "content"))
+            self._certain.update(self._name_companions(name))
         else:
             self.read_all(path, own=True)
+
+    def declare(self, text: str) -> None:
+        """Note a file, a folder, a pattern or a URL that counts in any case."""
+        if not _URL.match(text) or text.startswith("file:"):
+            path = from_url(text[7:]) if text.startswith("file://") else os.path.expanduser(text)
+            self._declared[text] = path = _with_literal_folders(path)
+            self.use(path)
+        elif not can_check_urls():
+            self.untracked[f"{text}, because fsspec is not installed"] = None
+        elif not (value := self._add(text, "remote").value):
+            self.untracked[_matches_nothing(text)] = None
+        elif value.startswith(FAILED):
+            self.problem = f"{text} cannot be checked: {value.split(' ', 2)[2]}"
 
     # --- what earlier calls have read and left in memory ---
 
@@ -192,10 +215,14 @@ class Ledger:
         if kind == FILE:
             if (name := self._name(text, own=own)) is not None and name not in self._named:
                 self._named[name] = self._state(name, "content")
+                if self._is_opaque:
+                    self._name_companions(name)
         elif own and text.strip(_NO_NAME) and (kind or has_separator(text) or "." in text) and not _URL.match(text):
             self._broad[text] = self._broad.get(text) or (is_argument and bool(kind or glob.has_magic(text)))
             if self._is_opaque:
                 self._expand(text)
+        elif is_argument and not kind:
+            self._words.append(text)
 
     def name_among(self, texts: Collection[str]) -> None:
         """Note the texts in a container. Its files count unless the call is seen to choose among them."""
@@ -210,12 +237,22 @@ class Ledger:
         with self._lock:
             if not self._is_opaque:
                 self._is_opaque = True
+                for name in [*self._named]:
+                    self._name_companions(name)
                 for text in [*self._broad]:
                     self._expand(text)
                 while self._containers:
                     self.name_among(self._containers.pop())
                 for state in [*self._inputs.values()]:
                     self._expand_listing(state)
+
+    def _name_companions(self, name: str) -> list[str]:
+        """Note the files that native code opens along with a file, and return them."""
+        found = companions_of(name)
+        for each in found:
+            if each not in self._named:
+                self._named[each] = self._state(each, "content")
+        return found
 
     def _expand(self, text: str) -> None:
         """Note the files that a text can stand for, without reading them yet."""
@@ -228,6 +265,7 @@ class Ledger:
             files = matches_of(text, hidden=True) if "**" not in text or has_separator(text.partition("*")[0]) else ()
         else:
             self._named.setdefault(name, FileState(name, "content", kind_of(status_of(text))))
+            self._name_companions(name)
             if has_separator(text) and "." not in os.path.basename(text):  # It can be the start of an f-string.
                 self._expand(glob.escape(text) + "*")
             return
@@ -248,6 +286,9 @@ class Ledger:
             self._settle_containers()
             self._settle_broad()
             self._settle_named()
+            for text, path in self._declared.items():
+                if not os.path.lexists(self._place(path)) and not self._has_matches(path):
+                    self.untracked[_matches_nothing(text)] = None
             gone = {name for name in self._created if not os.path.lexists(self._place(name))}
             inside = tuple(name + os.sep for name in gone)
             states = [each for each in [*self._inputs.values()] if self._is_input(each)] + self._output_states()
@@ -263,6 +304,19 @@ class Ledger:
                 states.append(FileState(self._directory, "directory", "here"))
             files = tuple([state.converted(escaped) for state in states])
             return Observed(files, tuple(map(readable, [*self.untracked])), self.problem and readable(self.problem))
+
+    def _has_matches(self, pattern: str) -> bool:
+        name = self._name(pattern, own=True)
+        state = None if name is None else self._inputs.get((name, "all matches"))
+        return name is None or (state is not None and bool(state.names or self._state(name, "all matches").names))
+
+    def _is_own_output(self, name: str) -> bool:
+        """Whether an earlier call of this step has created a path. A change of it is then the work of this call."""
+        return name in self._earlier_outputs or is_output(self._writer(name), self._place(name))
+
+    def _add_unseen_output(self, name: str) -> None:
+        self._outputs[name], self._trees[name] = "tree", {}
+        note_output(self._writer(name), self._place(name))
 
     def _settle_containers(self) -> None:
         opened = {self._absolute(name) for name, aspect in [*self._inputs] if aspect == "content"}
@@ -293,6 +347,9 @@ class Ledger:
                 self.untracked[f"the files in {name}"] = None
                 continue
             is_folder = os.path.isdir(self._place(name))
+            if is_folder and self._is_opaque and self._is_own_output(name) and self._stamps_of(before) != before:
+                self._add_unseen_output(name)
+                continue
             listing = self._add(name, "tree" if is_folder else "all matches")
             paths = [os.path.join(name, each) for each in listing.names] if is_folder else listing.names
             for path in sorted({*self._stamps_of(paths), *before}):
@@ -304,6 +361,9 @@ class Ledger:
 
     def _settle_named(self) -> None:
         """Decide for each named file whether it is an input or an output."""
+        for text in self._words if self._is_opaque else ():
+            if status_of(self._place(text)) is not None and (name := self._name(text, own=True)) is not None:
+                self._named.setdefault(name, FileState(name, "content", ""))
         known = {self._absolute(name) for name, aspect in [*self._inputs] if aspect == "content"}
         known.update(map(self._absolute, self._outputs))
         for name, before in self._named.copy().items():
@@ -311,12 +371,14 @@ class Ledger:
                 continue
             is_used = self._is_opaque or name in self._certain
             now = self._state(name, "content")
-            if now.value == before.value:
+            is_touched = (now.value, now.stamp) != (before.value, before.stamp)
+            if is_used and is_touched and (not before.value or self._is_own_output(name)):
+                self._add_unseen_output(name)
+            elif now.value == before.value:
                 self._inputs[name, "content"] = now
-            elif is_used and not before.value:
-                self._outputs[name], self._trees[name] = "tree", {}
             elif before.value:
-                self.problem = self.problem or _changed(name)
+                remedy = ". If the step only writes this file, delete it once" if is_used else ""
+                self.problem = self.problem or _changed(name) + remedy
 
     def _is_input(self, state: FileState) -> bool:
         if state.aspect != "kind":
@@ -405,7 +467,22 @@ class Ledger:
 
     def _place(self, name: str) -> str:
         """Return the path that leads to a recorded file now."""
-        return name if working_directory() == self._directory else os.path.join(self._directory, name)
+        is_same = working_directory() == self._directory or _URL.match(name)
+        return name if is_same else os.path.join(self._directory, name)
+
+
+def _with_literal_folders(pattern: str) -> str:
+    """Escape the leading folders of a pattern that exist under their names, such as `Sales [2024]`."""
+    if not glob.has_magic(pattern) or os.path.lexists(pattern):
+        return pattern
+    folder = os.path.dirname(pattern)
+    while glob.has_magic(folder) and not os.path.isdir(folder) and folder != os.path.dirname(folder):
+        folder = os.path.dirname(folder)
+    return glob.escape(folder) + pattern[len(folder) :]
+
+
+def _matches_nothing(text: str) -> str:
+    return f"{text}, which matches no file"
 
 
 def _changed(path: str) -> str:

@@ -18,14 +18,22 @@ import msgspec
 from mpreg_lab.values.libraries import is_library, is_of_library, module_of
 
 from .native import literals_in
+from .states import status_of
 
 _MOST_ITEMS, _MOST_TEXTS = 20_000, 1_000
 _LONGEST_PATH, _LONGEST_QUERY = 1_000, 100_000
 _QUERY = re.compile(r"\b(from|copy|attach)\b", re.I)
+_FILTER = re.compile(r"\b(select|where)\s|[<>]", re.I)
 _ATTACHES = re.compile(r"""(^|;)\s*attach\s+(database\s+)?($|[?:@$%{]|(['"])(?![^'"%{]+\4\s*as\b))""", re.I)
 """Finds ATTACH with a path that is not in the text."""
 _NO_PATHS = frozenset((int, float, bool, complex, bytes, type(None), FunctionType, ModuleType))
 _OF_DATA = ("numpy", "pandas", "polars", "pyarrow", "scipy", "sklearn", "mpreg_lab")
+_IN_NO_PATH = re.compile("[\0\ud800-\udc7f\udd00-\udfff]")
+
+
+def _can_be_path(text: str) -> bool:
+    """Whether a text can name a file. One with several lines is usually prose, so it counts only if the file exists."""
+    return _IN_NO_PATH.search(text) is None and ("\n" not in text or status_of(text) is not None)
 
 
 class Named:
@@ -33,6 +41,7 @@ class Named:
 
     Attributes:
         texts: Strings and paths that can name a file, a folder or a pattern.
+        words: The strings that can ask a library for the present time: queries, and words such as "today".
         sources: The paths that lazy tables read when they are used.
         memoized: The functions with `functools.cache`, except those that libraries define.
         is_container: Whether the texts are items or attributes of the values.
@@ -42,6 +51,7 @@ class Named:
 
     def __init__(self, *values: Any) -> None:
         self.texts: dict[str, None] = {}
+        self.words: list[str] = []
         self.sources: list[str] = []
         self.memoized: list[Any] = []
         self.is_container = not all(isinstance(value, (str, PurePath)) for value in values)
@@ -60,11 +70,13 @@ class Named:
     def _add_text(self, text: str) -> None:
         text = str.__str__(text)
         found = []
+        if text in ("now", "today") or _FILTER.search(text):
+            self.words.append(text)
         if " " in text and _QUERY.search(text):
             found = [literal for literal, _ in literals_in(text)]
             self.attaches |= _ATTACHES.search(text) is not None
         for each in (text, *found):
-            if 0 < len(each) < _LONGEST_PATH and each.isprintable():
+            if 0 < len(each) < _LONGEST_PATH and _can_be_path(each):
                 self.texts[os.path.expanduser(each) if each.startswith(("~/", "~" + os.sep)) else each] = None
 
     def _inside(self, value: Any) -> Iterable[Any]:

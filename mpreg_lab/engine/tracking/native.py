@@ -29,13 +29,19 @@ _REMOTE = ("S3FileSystem", "GcsFileSystem", "AzureFileSystem", "HadoopFileSystem
 _WRITES = re.compile(r"write|Writer|sink|^new_(file|stream)$|^output_stream$|^create_memory_map$|\.serialize$")
 _READS = re.compile(r"read|Reader|scan|^open_|^input_stream$|dataset$|Dataset|ParquetFile|ORCFile|deserialize")
 _LITERAL = re.compile(
-    r"""--[^\n]*|/\*[\s\S]*?\*/|'((?:[^']|'')*)'?|"([^"]*)"?|\b(?:from|join)\s+([\w./]+\.\w+)""", re.I
+    r"""--[^\n]*|/\*[\s\S]*?\*/|'((?:[^']|'')*)'?|"([^"]*)"?|\b(?:from|join)\s+([\w./]+\.\w+)"""
+    r"|\$((?:[a-z_]\w*)?)\$([\s\S]*?)\$\4\$",
+    re.I,
 )
 _SOURCE = re.compile(r"(\b(from|join|database)|\b(read_\w+|\w+_scan|parquet_\w+|glob)\s*\([\s\[]*)\s*$", re.I)
 _TARGET = re.compile(r"\b(copy\b.*\bto|export\s+database)\s*$", re.I | re.S)
 _COMPUTED = re.compile(r"\b(read_\w+|\w+_scan)\s*\([\s\[]*(\w+\s*\(|('[^']*'|\?|\$\w+)\s*\|\|)", re.I)
 _ATTACH = re.compile(r"\battach\b[\w\s]*$", re.I)
 _ATTACHES = re.compile(r"(^|;)\s*attach\b", re.I | re.M)
+_TAKE_SQL = (
+    *("sql", "query", "from_query", "execute", "executemany", "query_df", "SQLExpression"),
+    *("filter", "project", "select", "aggregate", "order", "join", "apply"),  # Expressions can have subqueries.
+)
 _CALL = compile("__function__(*__args__, **__kwargs__)", "<duckdb>", "eval")
 
 
@@ -43,7 +49,7 @@ def literals_in(sql: str) -> Iterator[tuple[str, str]]:
     """Yield the quoted texts of a query, each with the text before it."""
     for found in _LITERAL.finditer(sql):
         if found.lastindex is not None:
-            start = found.start() if found.lastindex < 3 else found.start(3)
+            start = found.start(3) if found.lastindex == 3 else found.start()
             yield found[found.lastindex].replace("''", "'"), sql[max(0, start - 2000) : start]
 
 
@@ -100,8 +106,8 @@ def _callee(code: CodeType, offset: int) -> str:
 
 
 def _wrap_duckdb(duckdb: Any) -> Iterator[Patch]:
-    queries = dict.fromkeys(("sql", "query", "from_query", "execute", "executemany", "query_df"), _on_query)
-    readers = ("read_csv", "from_csv_auto", "read_json", "read_parquet", "from_parquet", "table_function")
+    queries = dict.fromkeys(_TAKE_SQL, _on_query)
+    readers = ("read_csv", "from_csv_auto", "read_json", "read_parquet", "from_parquet", "table_function", "table")
     writers = dict.fromkeys(("write_csv", "to_csv", "write_parquet", "to_parquet"), _on_target)
     handlers: dict[str, Handler] = {**queries, **dict.fromkeys(readers, _on_source), **writers, "connect": _on_connect}
     kinds = [getattr(duckdb, name) for name in ("DuckDBPyConnection", "DuckDBPyRelation") if hasattr(duckdb, name)]
@@ -136,7 +142,8 @@ def _paths_in(values: Any) -> list[str]:
 
 
 def _on_query(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
-    queries = [value for value in values if type(value) is str]
+    statements = [value.query for value in values if type(value).__name__ == "Statement"]
+    queries = [value for value in (*values, *statements) if type(value) is str]
     if any(map(_COMPUTED.search, queries)):
         ledger.untracked["a path that its query computes"] = None
     for text, before in (found for query in queries for found in literals_in(query)):

@@ -15,6 +15,7 @@ from mpreg_lab.system import files
 from mpreg_lab.system.paths import SEPARATORS
 
 from .digests import BY_STAMP, content_of, is_in_store, stamp_of
+from .remote import remote_state
 
 FOLDER, FILE, OTHER, PATTERN = "folder", "file", "other", "pattern"
 _NOT_DATA = frozenset(("__pycache__", ".ipynb_checkpoints", ".git"))
@@ -57,6 +58,8 @@ def changes_of(state: FileState, path: str | None = None) -> list[FileChange]:
 
 def state_of(path: str, aspect: Aspect, *, wait: bool = False, by_stamp: bool = False) -> FileState:
     """Return the present state of a path. See `content_of` for the options."""
+    if aspect == "remote":
+        return FileState(path, aspect, remote_state(path))
     if aspect == "directory":
         return FileState(path, aspect, "here" if working_directory() == path else "elsewhere")
     if aspect in ("matches", "all matches"):

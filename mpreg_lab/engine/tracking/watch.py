@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import os
 import sys
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
@@ -21,6 +21,7 @@ from . import hooks, native
 from .ledger import Inputs, Ledger
 from .memoized import Memoized
 from .named import Named
+from .unseen import unseen_inputs
 
 _OBSERVED = frozenset(
     (
@@ -39,8 +40,9 @@ class FileWatch:
 
     Args:
         parts: The parts of the call. Their constants and variables can name files, as the arguments can.
-        declared: Files, folders and patterns that count in any case.
+        declared: Files, folders, patterns and URLs that count in any case.
         run: Identifies the calls that were submitted together.
+        outputs: The paths that an equal call has written.
     """
 
     def __init__(
@@ -50,10 +52,11 @@ class FileWatch:
         kwargs: Mapping[str, Any],
         declared: Iterable[str] = (),
         run: Hashable = None,
+        outputs: Collection[str] = (),
     ) -> None:
-        self._ledger = Ledger()
         # Only texts are kept, because a further reference to an argument would cause a copy if it is returned.
         self._arguments = [Named(value) for value in (*args, *kwargs.values())]
+        self._ledger = Ledger(functools.partial(_writer, parts, self._arguments), outputs)
         self._given = {os.fspath(value) for value in (*args, *kwargs.values()) if isinstance(value, (str, PurePath))}
         self._parts, self._declared = parts, declared
         self._run = run
@@ -63,7 +66,7 @@ class FileWatch:
         """Record the files that the call names, and observe the current context from now on."""
         ledger, parts = self._ledger, self._parts
         for path in self._declared:
-            ledger.use(os.path.expanduser(path))
+            ledger.declare(path)
         functions = [each for each in parts.references if type(each) is FunctionType]
         codes = [each.__code__ for each in functions if not is_library(each.__globals__.get("__name__"))]
         if _can_read_unseen(parts, codes):
@@ -73,7 +76,11 @@ class FileWatch:
                 ledger.lose_sight()
                 ledger.untracked[f"what it tests with {name} instead of os.path.{name}"] = None
         variables = [Named(part.value) for part in parts.found if not isinstance(part.value, (CodeType, ModuleType))]
-        for named in (*self._arguments, *variables, *map(_named_by, codes)):
+        everything = (*self._arguments, *variables, *map(_named_by, codes))
+        ledger.untracked.update(
+            dict.fromkeys(unseen_inputs(parts, [text for each in everything for text in each.words]))
+        )
+        for named in everything:
             for path in named.sources:
                 ledger.read_all(path, own=True)
             if named.is_container:
@@ -112,6 +119,18 @@ class FileWatch:
         for each in self._memoized:
             each.add_to_call()
         return self._ledger.close()
+
+
+def _writer(parts: Parts, arguments: list[Named], path: str) -> str:
+    """Identify a call as the writer of a path: by its function, and by the arguments that name the path.
+
+    One function can write a file in one step and read it in another, or run different commands on it.
+    """
+    function = next((each.__qualname__ for each in parts.references if type(each) is FunctionType), "")
+    stem = os.path.basename(path).partition(".")[0]  # Companions have other endings.
+    return ascii(
+        (function, [(place, text) for place, each in enumerate(arguments) for text in each.texts if stem in text])
+    )
 
 
 @functools.lru_cache(4096)

@@ -1,0 +1,43 @@
+"""The inputs that only the code of a call shows: the clock, and connections of native libraries."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from mpreg_lab.values.library_names import library_names
+from mpreg_lab.values.parts import Parts
+
+from .ledger import NETWORK
+
+CLOCK = "the clock"
+_READS_CLOCK = re.compile(r".*\.(now|utcnow|today)|time\.(time|time_ns|strftime)")
+"""Not `perf_counter` and `monotonic`, which only measure durations."""
+_READS_IF_BARE = re.compile(r"time\.(localtime|gmtime|ctime|asctime)")
+_PARSES_DATES = re.compile(r"(pandas|numpy)\..*(Timestamp|Period|to_datetime|date_range|period_range|datetime64)")
+_CLOCK_IN_SQL = re.compile(
+    r"\bcurrent_(date|timestamp|time)\b|\b(now|today|getdate|curdate)\(\)|\b(date|datetime|julianday|strftime|unixepoch)"
+    r"\([^()]*'now'",
+    re.I,
+)
+_NATIVE_CLIENTS = frozenset(
+    (
+        *("psycopg", "psycopg2", "MySQLdb", "mariadb", "pyodbc", "pymssql", "oracledb", "cx_Oracle", "connectorx"),
+        *("adbc_driver_postgresql", "grpc", "pycurl", "curl_cffi", "confluent_kafka", "zmq", "obstore"),
+    )
+)
+
+
+def unseen_inputs(parts: Parts, texts: Iterable[str]) -> list[str]:
+    """Return the inputs that a call seems to have, and that are not tracked.
+
+    Args:
+        texts: The strings in its code, its variables and its arguments.
+    """
+    uses, texts = library_names(parts), [*texts]
+    reads_clock = (
+        any(_READS_CLOCK.fullmatch(name) or (is_bare and _READS_IF_BARE.fullmatch(name)) for name, is_bare in uses)
+        or (("now" in texts or "today" in texts) and any(_PARSES_DATES.fullmatch(name) for name, _ in uses))
+        or any(" " in text and _CLOCK_IN_SQL.search(text) for text in texts)
+    )
+    return [CLOCK] * reads_clock + [NETWORK] * (not _NATIVE_CLIENTS.isdisjoint(parts.libraries))
