@@ -33,6 +33,7 @@ from mpreg_lab.values.copying import copied_arguments
 from mpreg_lab.values.handles import packing_for
 from mpreg_lab.values.parts import variables_of
 from mpreg_lab.values.payload import CannotTravelError, Payload, message_of
+from mpreg_lab.values.stand_in import StandIn
 from mpreg_lab.view.state import library_of
 from mpreg_lab.view.values import encodable
 from mpreg_lab.workflow.chunks import CHUNK, for_each_call
@@ -217,6 +218,7 @@ def call_of(
             values[ref] = follow(result_of(ref.step), ref)
         return values[ref]
 
+    function = function.load() if isinstance(function, StandIn) else function
     args = tuple([substitute(value, resolve) for value in step.args[step.function == SENT_FUNCTION :]])
     kwargs = {keyword: substitute(value, resolve) for keyword, value in step.kwargs.items()}
     return StepCall(context, for_each_call(function) if CHUNK in kwargs else function, args, kwargs, exception)

@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
 from multiprocessing import current_process
+from types import MethodType
 from typing import Any, cast
 from weakref import WeakValueDictionary, proxy
 
@@ -183,8 +184,15 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
                 large.append(found)
             return _Place(large.index(found))
 
+        # Each task can have its own object for the same method.
+        functions = {_identity(function): function for function, _, _ in tasks}
+        packed = {key: self._cluster._registry.packed_once(function) for key, function in functions.items()}
         tasks = [
-            (function, tuple(map(replace, args)), {name: replace(value) for name, value in kwargs.items()})
+            (
+                packed[_identity(function)],
+                tuple(map(replace, args)),
+                {name: replace(value) for name, value in kwargs.items()},
+            )
             for function, args, kwargs in tasks
         ]
         if not self._remote:
@@ -355,6 +363,10 @@ class _Batch(_Shared):
                 function(*map(put_back, args), **{name: put_back(value) for name, value in kwargs.items()})
                 for function, args, kwargs in self.value
             ]
+
+
+def _identity(function: Any) -> tuple[int, ...]:
+    return (id(function.__self__), id(function.__func__)) if type(function) is MethodType else (id(function),)
 
 
 def _read_only(array: Any) -> Any:

@@ -48,6 +48,8 @@ _REPEAT_S = 1.0
 _REPEAT_AT_MOST_S = 8.0
 """The delay doubles after each repetition. Only injected faults drop single frames, not real connections."""
 _REPLIES = frozenset((Fetched, Recalled, Claimed, Described, Done, ValuesListed, Welcome, Refused, InternalAnswer))
+_COPIED_BYTES = 512 << 10
+"""Sending a smaller frame takes less time than passing the place of its buffers in shared memory."""
 _STALLED_BYTES = 64 << 20
 """A peer with more unread data than this is monitored for progress."""
 _STALLED_S = 30.0
@@ -200,10 +202,13 @@ class Peer:
             return
         parts = codec.parts(message)
         size_bytes = sum(map(len, parts))
-        if size_bytes <= CHUNK_BYTES:
+        if size_bytes <= _COPIED_BYTES or (size_bytes <= CHUNK_BYTES and not self._can_be_mapped(parts)):
             self._send(b"".join(parts), _key(message))
         else:
             self._send_in_parts(parts, size_bytes, _key(message))
+
+    def _can_be_mapped(self, parts: list[bytes | memoryview]) -> bool:
+        return self._shares_memory and bool(shared_memory.shared_places(codec.buffers_in(parts)))
 
     def _send(self, frame: Frame | None, key: str | None = None) -> None:
         if frame is None:

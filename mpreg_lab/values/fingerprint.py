@@ -10,6 +10,7 @@ This module pickles values but never unpickles them.
 
 from __future__ import annotations
 
+import copyreg
 import functools
 import gc
 import operator
@@ -17,8 +18,6 @@ import pickle
 import sys
 import weakref
 from collections.abc import Callable, Iterable, Sequence
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
 from enum import Enum
 from itertools import chain, compress, count, repeat
 from types import (
@@ -37,23 +36,33 @@ from typing import Any, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
 from .hashing import digest_of, new_hash
 from .libraries import is_library, is_of_library, module_of
 from .reducers import exception_parts, library_generators, loses_attributes, lost_attributes, registered_reducer
+from .snapshots import CONSTANTS as CONSTANTS
+from .snapshots import CONTAINERS, LEAVES, Snapshots, addresses_of
+from .stand_in import StandIn
 from .tables import contents_of_table, is_container_of_library, is_table_of_data
 
-CONSTANTS = frozenset((type(None), bool, int, float, complex, str, bytes))
 LARGE = 1 << 20
 """Above this `effort`, a fingerprint takes more than about 50 µs."""
 
-_LEAVES = CONSTANTS | {date, datetime, time, timedelta, Decimal}
 _PLAIN_CONTAINERS = frozenset((list, tuple, dict))
 _MUTABLE = frozenset((list, dict, set))
-_PLAIN = _LEAVES | _PLAIN_CONTAINERS
+_PLAIN = LEAVES | _PLAIN_CONTAINERS
 _PLAIN_DEPTH = 4
+"""Data up to this depth is pickled as a whole. Digests depend on it."""
+_SKIPPED_DEPTH = 12
 _MANY = 16
 _OBJECT_EFFORT, _ITEM_EFFORT, _PICKLED_BYTE_EFFORT = 50_000, 5_000, 50
 _TRAILER = b"digest 1"
 _CHUNK_BYTES = 1 << 22
 _OUTSIDE = ("mpreg_lab.client.", "mpreg_lab.cluster.local", "mpreg_lab.cluster.dask", "multiprocessing.")
 """Objects of these modules stand for something in other processes."""
+_LIVE = frozenset(
+    (
+        *("asyncio.base_events.BaseEventLoop", "asyncio.transports.BaseTransport", "selectors._BaseSelectorImpl"),
+        *("concurrent.futures.thread.ThreadPoolExecutor", "concurrent.futures.process.ProcessPoolExecutor"),
+    )
+)
+"""Objects of these classes cannot be pickled. Their attributes lead to all that runs on them, such as a cluster."""
 
 
 class Fingerprint(NamedTuple):
@@ -82,15 +91,21 @@ class Fingerprint(NamedTuple):
     effort: int = 0
 
 
-def fingerprint(value: Any) -> Fingerprint:
-    """Return the fingerprint of a value. All of it is read."""
+def fingerprint(value: Any, snapshots: Snapshots[Fingerprint] | None = None, *, gives_up: bool = False) -> Fingerprint:
+    """Return the fingerprint of a value. All of it is read.
+
+    Args:
+        snapshots: With them, plain data that has not changed is not read again. The digest can then only be compared
+            with others that were made with snapshots.
+        gives_up: Whether to stop at the first part that cannot be compared. Only `unknown` has a meaning then.
+    """
     if type(value) in CONSTANTS and sys.getsizeof(value) < LARGE:
         return Fingerprint(_of_constant(value))
     if type(value) in (FunctionType, ModuleType):  # A shortcut, because most variables of functions are of these types.
         name, library = _named(value, type(value))
         digest = _of_name(name, 0 if library else 1)
         return Fingerprint(digest, (), frozenset((library,))) if library else Fingerprint(digest, (value,))
-    return _Reader(reads_data=True).read(value)
+    return _Reader(reads_data=True, snapshots=snapshots, gives_up=gives_up).read(value)
 
 
 def only_references(value: Any) -> Fingerprint:
@@ -119,13 +134,14 @@ class ReadOnce:
         known: The large objects and their fingerprints, by address.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, snapshots: Snapshots[Fingerprint] | None = None, *, gives_up: bool = False) -> None:
+        self._snapshots, self._gives_up = snapshots, gives_up
         self.known: dict[int, tuple[Any, Fingerprint]] = {}
 
     def __call__(self, value: Any) -> Fingerprint:
         if (known := self.known.get(id(value))) is not None:
             return known[1]
-        found = fingerprint(value)
+        found = fingerprint(value, self._snapshots, gives_up=self._gives_up)
         if found.effort > LARGE:
             self.known[id(value)] = value, found
         return found
@@ -163,11 +179,17 @@ def _of_constant(value: Any) -> bytes:
     return digest_of(pickle.dumps(value, 5))
 
 
+class _GivenUpError(Exception):
+    """Ends a reading at a part that cannot be compared."""
+
+
 class _Reader:
     """Computes one fingerprint."""
 
-    def __init__(self, *, reads_data: bool) -> None:
-        self._reads_data = reads_data
+    def __init__(
+        self, *, reads_data: bool, snapshots: Snapshots[Fingerprint] | None = None, gives_up: bool = False
+    ) -> None:
+        self._reads_data, self._snapshots, self._gives_up = reads_data, snapshots, gives_up
         self._seen: dict[int, tuple[bytes, Any]] = {}  # It keeps the objects, so that their addresses are not reused.
         self._inner: set[int] = set()  # objects that were read together with others
         self._temporary: list[Any] = []
@@ -183,6 +205,8 @@ class _Reader:
             digest = self._of(value)
         except (RecursionError, RuntimeError):  # It is nested too deeply, or another thread changes it.
             digest, self._unknown, self._addresses = b"", _name_of(type(value)), [-next(_unique)]
+        except _GivenUpError:
+            return Fingerprint(b"", unknown=self._unknown, addresses=(-next(_unique),))
         references = tuple([item for name in sorted(self._references) for item in self._references[name]])
         libraries, addresses = frozenset(self._libraries), tuple(self._addresses)
         size_bytes, effort = self._size_bytes, self._size_bytes + self._effort
@@ -198,14 +222,18 @@ class _Reader:
             return _joined(b"again", known[0]) if _is_mutable(kind) else known[0]
         self._effort += _OBJECT_EFFORT
         self._seen[id(value)] = _joined(b"cycle %d" % len(self._seen)), value
-        digest = self._of_container(value) if kind in _PLAIN_CONTAINERS else self._of_object(value, kind)
+        if self._snapshots is not None and kind in CONTAINERS and (plain := self._snapshots.read(value, fingerprint)):
+            digest = plain.digest
+            self._size_bytes += plain.size_bytes
+            self._effort += plain.effort - plain.size_bytes
+        else:
+            digest = self._of_container(value) if kind in _PLAIN_CONTAINERS else self._of_object(value, kind)
         self._seen[id(value)] = digest, value
         return _joined(b"again", digest) if id(value) in self._inner and _is_mutable(kind) else digest
 
     def _of_container(self, value: Any) -> bytes:
-        inner = _containers_in(value)
-        mutable = list(compress(inner, map(_MUTABLE.__contains__, map(type, inner)))) if inner else []
-        if inner is not None and (not self._reads_data or self._are_new(mutable)):
+        mutable = _mutable_in(value, _PLAIN_DEPTH if self._reads_data else _SKIPPED_DEPTH)
+        if mutable is not None and (not self._reads_data or self._are_new(mutable)):
             return self._of_plain(value)
         items = [*value, *value.values()] if type(value) is dict else list(value)
         return _joined(type(value).__name__.encode(), self._of_items(items))
@@ -232,6 +260,8 @@ class _Reader:
         numbers = {kind: number for number, kind in enumerate(dict.fromkeys(kinds))}
         if len(numbers) > _MANY:
             return _joined(b"items", *map(self._of, items))
+        if len(numbers) == 1:
+            return _joined(b"types", self._of_bytes(memoryview(bytes(len(items)))), self._of_group(list(items)))
         groups = [list(compress(items, map(operator.is_, kinds, repeat(kind)))) for kind in numbers]
         pattern = self._of_bytes(memoryview(bytes(map(numbers.__getitem__, kinds))))
         return _joined(b"types", pattern, *map(self._of_group, groups))
@@ -239,7 +269,7 @@ class _Reader:
     def _of_group(self, items: list[Any]) -> bytes:
         """Return one digest for objects of one type."""
         kind = type(items[0])
-        if kind in _LEAVES:
+        if kind in LEAVES:
             return self._of_plain(items)
         self._effort += _ITEM_EFFORT * len(items)
         if len(items) >= _MANY and (kind is tuple or self._are_new(items)):
@@ -260,7 +290,9 @@ class _Reader:
 
     def _are_new(self, objects: list[Any]) -> bool:
         """Whether none of these objects occurs twice in the value so far. If so, they are noted."""
-        addresses = set(map(id, objects))
+        if not objects:
+            return True
+        addresses = set(addresses_of(tuple(objects)))
         are_new = len(addresses) == len(objects) and self._inner.isdisjoint(addresses)
         if are_new := are_new and self._seen.keys().isdisjoint(addresses):
             self._inner |= addresses
@@ -291,8 +323,14 @@ class _Reader:
             raise
         except Exception:  # noqa: BLE001 - runs code of the value's class; the step then counts as changed
             self._unknown = self._unknown or _name_of(kind)
+            if self._gives_up:
+                raise _GivenUpError from None
             self._addresses.append(id(value))
             return combined("unknown", self._of(kind))
+        if not self._reads_data and is_library(module_of(kind)) and not issubclass(kind, Enum):
+            # If the class is sent, it is among the contents. A class that a library makes can hold all of its state.
+            self._libraries.add(module_of(kind).partition(".")[0])
+            return self._of_items(tuple(contents))
         return _joined(b"object", self._of(kind), self._of_items(tuple(contents)))
 
     def _of_reference(self, value: Any, kind: type) -> bytes:
@@ -352,27 +390,43 @@ def _name_of(kind: type) -> str:
 
 def is_plain(container: Any) -> bool:
     """Whether a container has only numbers, strings and dates, also in a few levels of lists, tuples and dicts."""
-    return _containers_in(container) is not None
+    return _mutable_in(container, _PLAIN_DEPTH) is not None
 
 
-def _containers_in(container: Any) -> list[Any] | None:
-    """Return each occurrence of a container within plain data. None if it is not plain data."""
+def _mutable_in(container: Any, depth: int) -> list[Any] | None:
+    """Return each occurrence of a list or dict within plain data. None if it is not plain data up to this depth."""
     found: list[Any] = []
     items = gc.get_referents(container) if type(container) is dict else container
-    for _ in range(_PLAIN_DEPTH):
+    for _ in range(depth):
         kinds = set(map(type, items))
-        if kinds <= _LEAVES:
+        if kinds <= LEAVES:
             return found
         if not kinds <= _PLAIN:
             return None
-        inner = list(compress(items, map(_PLAIN_CONTAINERS.__contains__, map(type, items))))
-        found += inner
-        items = gc.get_referents(*dict(zip(map(id, inner), inner, strict=True)).values())
+        are_containers = kinds <= _PLAIN_CONTAINERS
+        inner = tuple(
+            items if are_containers else compress(items, map(_PLAIN_CONTAINERS.__contains__, map(type, items)))
+        )
+        found += compress(inner, map(_MUTABLE.__contains__, map(type, inner))) if tuple in kinds else inner
+        if len(set(addresses := addresses_of(inner))) < len(inner):
+            inner = tuple(dict(zip(addresses, inner, strict=True)).values())
+        items = gc.get_referents(*inner)
     return None
 
 
 def _is_mutable(kind: type) -> bool:
     return kind in _MUTABLE or not (issubclass(kind, (Enum, tuple, type)) or is_library(module_of(kind)))
+
+
+def _is_live(kind: Any) -> bool:
+    if (found := _live_classes.get(kind)) is None:
+        is_own = kind.__reduce_ex__ is not object.__reduce_ex__ or kind.__reduce__ is not object.__reduce__
+        is_prepared = is_own or kind.__getstate__ is not object.__getstate__ or kind in copyreg.dispatch_table
+        found = _live_classes[kind] = not is_prepared and not _LIVE.isdisjoint(map(_name_of, kind.__mro__))
+    return found
+
+
+_live_classes = weakref.WeakKeyDictionary[type, bool]()
 
 
 def _reducer_of(kind: type) -> Callable[[Any], Any] | None:
@@ -384,7 +438,7 @@ def _reduced_items(items: list[Any], kind: type) -> list[Any] | None:
     is_special = kind in _CONTENTS or kind in (FunctionType, object, bytearray) or module_of(kind).startswith(_OUTSIDE)
     if is_special or issubclass(kind, (type, ModuleType, set, frozenset, Enum)) or is_container_of_library(kind):
         return None
-    if loses_attributes(kind):
+    if loses_attributes(kind) or StandIn in kind.__mro__ or _is_live(kind):
         return None
     try:
         reducer = _reducer_of(kind)
@@ -408,6 +462,10 @@ def _contents(value: Any, kind: type) -> Iterable[Any]:
         )
     if module_of(kind).startswith(_OUTSIDE):
         raise TypeError("its state is in another process")
+    if _is_live(kind):
+        raise TypeError("it belongs to this process")
+    if StandIn in kind.__mro__:
+        return tuple(value.code)
     if module_of(kind) == "_thread" and kind.__name__ in ("lock", "RLock"):
         return ()
     if value is sys.stdout or value is sys.stderr or any(value is each for each in library_generators().values()):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import pickle
+from collections.abc import Callable
 from typing import Any
 
 from .mappings import writable
@@ -12,16 +13,20 @@ Packed = tuple[bytes | memoryview, tuple[bytes | memoryview, ...]]
 """A pickled value: its head and its buffers. A named tuple would take longer to create than most pickles."""
 
 
-def loads(packed: Packed) -> Any:
-    """Unpickle a value. Its buffers are not modified, and can be used again."""
+def loads(packed: Packed, copy: Callable[[Any], Any] = writable) -> Any:
+    """Unpickle a value. Its buffers are not modified, and can be used again.
+
+    Args:
+        copy: Returns the buffers that the value gets. If nothing else uses them, they need no copies.
+    """
     head, buffers = packed
     # Arrays become views of the buffers, which are shared with other users of the value.
     try:
-        return pickle.loads(head, buffers=buffers and writable(buffers))  # noqa: S301 - the sender has the token
+        return pickle.loads(head, buffers=buffers and copy(buffers))  # noqa: S301 - the sender has the token
     except ModuleNotFoundError as error:
         if error.name not in _MOVED:
             raise
-    return _EarlierUnpickler(io.BytesIO(head), buffers=buffers and writable(buffers)).load()
+    return _EarlierUnpickler(io.BytesIO(head), buffers=buffers and copy(buffers)).load()
 
 
 _SAME_NAME = (

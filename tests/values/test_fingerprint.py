@@ -1,5 +1,6 @@
 """Equal values have equal digests, however they were made, and different values have different ones."""
 
+import asyncio
 import copyreg
 import dataclasses
 import datetime
@@ -201,6 +202,24 @@ def test_parts_that_cannot_be_compared_are_named_and_the_rest_still_counts():
     assert fingerprint(i for i in [1]).unknown == "generator"
     assert fingerprint(deep).unknown == "list"
     assert fingerprint(deep).addresses != fingerprint(deep).addresses
+
+
+class Counted:
+    reads = 0
+
+    def __getstate__(self):
+        Counted.reads += 1
+        return {}
+
+
+def test_what_runs_on_the_event_loop_of_a_client_is_not_read():
+    loop = asyncio.new_event_loop()
+    loop.call_soon(print, Counted())
+    found = fingerprint(SimpleNamespace(loop=loop))
+    given_up = fingerprint([(i for i in [1]), Counted()], gives_up=True)
+    loop.close()
+
+    assert (found.addresses, given_up.unknown, Counted.reads) == ((id(loop),), "generator", 0)
 
 
 def test_code_of_the_user_is_a_reference_and_that_of_libraries_is_not():

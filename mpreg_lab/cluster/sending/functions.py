@@ -19,7 +19,7 @@ from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import BUILTINS, Function, describe
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.fingerprint import CONSTANTS, only_references
-from mpreg_lab.values.parts import Parts, parts_of
+from mpreg_lab.values.parts import Parts
 from mpreg_lab.values.payload import CannotTravelError, Payload, is_plain
 from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.attributes import attribute_of
@@ -27,11 +27,12 @@ from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 
 from .joined_nodes import JoinedNodes
+from .large_values import LargeValues
 from .late_variables import LateVariables
 from .sent_functions import Registration, SentFunctions
 from .shared_state import SharedState, Use, has_shared
-from .variables import FUNCTIONS, namesake, with_current_variables
-from .versions import FunctionVersions, functions_of_program
+from .variables import FUNCTIONS, namesake, with_current_variables, with_small_variables
+from .versions import FunctionVersions, functions_of_program, parts_to_compare
 
 _BUILTINS: dict[str, Function] = {builtin.__name__: builtin for builtin in BUILTINS}
 _WITHOUT_CODE = CONSTANTS | {Ref}
@@ -59,6 +60,7 @@ class FunctionRegistry:
         self.clients = clients = WeakSet[AsyncClient]()
         self._is_busy: Callable[[FunctionName], bool] = lambda name: any(client.uses(name) for client in tuple(clients))
         self._shared = SharedState(launcher, self._is_busy, self._versions.outdate) if by_code else None
+        self._large = LargeValues(loop) if by_code else None
         self._late = LateVariables()
         self._joined = JoinedNodes(launcher)
 
@@ -84,7 +86,7 @@ class FunctionRegistry:
         else:
             walked: dict[FunctionName, Parts] = {}
             is_changed = bool(self._versions.changed({name}, walked))
-            kept = with_current_variables(function, walked[name], copies_large=False) if walked else function
+            kept = with_small_variables(function, walked[name]) if walked else function
             if not is_changed:
                 self._kept[kept] = name, self._versions.number(name)
         return kept
@@ -96,7 +98,12 @@ class FunctionRegistry:
                     payload.pack()
 
     def kept_argument(self, value: Any) -> Any:
-        return self._sent(value) if type(value) in (*FUNCTIONS, functools.partial) else value
+        is_function = self.by_code and type(value) in (*FUNCTIONS, functools.partial)
+        return with_current_variables(value) if is_function else value
+
+    def packed_once(self, function: Function) -> Function:
+        """Return a function whose large values are not pickled for each call. If it has none, return it unchanged."""
+        return function if self._large is None else self._large.sent(function, copies_small=False)
 
     def name_of_kept(self, function: Function) -> FunctionName | None:
         if type(function) not in FUNCTIONS or (kept := self._kept.get(function)) is None:
@@ -119,7 +126,7 @@ class FunctionRegistry:
     def _sent(self, function: Function) -> Function:
         """Return the function to send with a call."""
         # Other processes receive it when they have a free slot. A loop may have changed its variables by then.
-        return function if self._location is None else with_current_variables(function)
+        return function if self._large is None else self._large.sent(function, copies_small=True)
 
     def _is_everywhere(self, name: FunctionName) -> bool:
         """Whether all nodes offer a function."""
@@ -131,7 +138,7 @@ class FunctionRegistry:
         await self._relocate()
         parts = None
         if self._shared is not None:
-            parts = parts_of(placed.function)
+            parts = parts_to_compare(placed.function)
             await self._shared.update([Use(parts, (name,))])
         await self._send(name, placed, parts, tuple(self._launcher.handles.values()))
         self._versions.forget(name)
@@ -142,8 +149,7 @@ class FunctionRegistry:
     ) -> None:
         todo: dict[Handle, Awaitable[None]] = {}
         if parts is not None:
-            # This copy is kept, so copying large tables and models would double their memory use.
-            placed = replace(placed, as_sent=with_current_variables(placed.function, parts, copies_large=False))
+            placed = replace(placed, as_sent=with_small_variables(placed.function, parts))
         sent = SentFunctions({name: placed})
         for handle in handles:
             if placed.belongs_on(handle.spec):
@@ -245,11 +251,11 @@ class FunctionRegistry:
         if missing := self._versions.missing(names):
             known_names = {info.name for member in await client.members() for info in member.functions}
             missing = {name: missing[name] for name in missing.keys() - (known_names - self._placed.keys())}
-        objects = {name: missing.pop(name) for name in tuple(missing) if _is_object(missing[name])}
+        objects = {name: self.packed_once(missing.pop(name)) for name in tuple(missing) if _is_object(missing[name])}
         walked: dict[FunctionName, Parts] = {}
         changed = self._versions.changed(names - missing.keys(), walked)
         if self._shared is not None:
-            walked |= {name: parts_of(function) for name, function in missing.items()}
+            walked |= {name: parts_to_compare(function) for name, function in missing.items()}
             await self._shared.update(self._uses(workflow.steps, walked, objects.values(), uses_earlier=uses_earlier))
         busy = [name for name in changed if self._is_everywhere(name) and client.uses(name)]
         objects |= {name: self._sent(changed.pop(name)) for name in busy}

@@ -13,7 +13,7 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.values import copying
 from mpreg_lab.values.bytecode import mentions
-from mpreg_lab.values.fingerprint import fingerprint, only_references
+from mpreg_lab.values.fingerprint import only_references
 from mpreg_lab.values.libraries import is_always_code
 from mpreg_lab.values.parts import Parts, global_names, parts_of
 
@@ -60,7 +60,11 @@ def _data_of(kind: type) -> dict[str, Any]:
 
 
 def with_current_variables(
-    function: Callable[..., Any], parts: Parts | None = None, *, copies_large: bool = True
+    function: Callable[..., Any],
+    parts: Parts | None = None,
+    *,
+    replaced: Callable[[Any], Any] = lambda _: None,
+    memo: copying.SubmittedMemo | None = None,
 ) -> Callable[..., Any]:
     """Return a copy of a function that keeps the current values of its outer variables, and of those that it uses.
 
@@ -69,17 +73,11 @@ def with_current_variables(
 
     Args:
         parts: The parts of the function, if they are known.
-        copies_large: Whether large tables and models are copied.
+        replaced: Returns what the copy has in place of a value. None: a copy of the value.
+        memo: Receives the copies of the values.
     """
-    memo = copying.SubmittedMemo()
-    if parts is None:
-        parts = parts_of(function, only_references if copies_large else fingerprint)
-    settings = settings_in(parts)
-    large = (
-        set()
-        if copies_large
-        else {id(part.value) for part in parts.found if part.fingerprint.size_bytes > _LARGE_BYTES}
-    )
+    copies = copying.SubmittedMemo() if memo is None else memo
+    settings = settings_in(parts_of(function, only_references) if parts is None else parts)
     functions: dict[int, FunctionType] = {}
     variables: dict[int, dict[str, Any]] = {}
     cells: dict[int, CellType] = {}
@@ -91,7 +89,7 @@ def with_current_variables(
             vars(copied).update(vars(value))
             return copied
         if type(value) is not FunctionType:
-            return value if id(value) in large else copying.copied(value, memo)
+            return copying.copied(value, copies) if (other := replaced(value)) is None else other
         if not is_always_code(value.__module__) and namesake(value) is value:
             return value
         if id(value) in functions:
@@ -127,9 +125,17 @@ def with_current_variables(
         return copied
 
     result: Callable[..., Any] = copy(function)
-    for found in (memo, functions, variables, cells):
-        found.clear()  # `copy` refers to itself, and would keep these until the next garbage collection.
+    # `copy` refers to itself, and would keep these until the next garbage collection.
+    for found in (functions, variables, cells):
+        found.clear()
+    copies, replaced = copying.SubmittedMemo(), id
     return result
+
+
+def with_small_variables(function: Callable[..., Any], parts: Parts) -> Callable[..., Any]:
+    """Like `with_current_variables`, but share large tables and models. Copies would double their memory use."""
+    large = {id(part.value) for part in parts.found if part.fingerprint.size_bytes > _LARGE_BYTES}
+    return with_current_variables(function, parts, replaced=lambda value: value if id(value) in large else None)
 
 
 def _warn_of_variables(function: FunctionType) -> None:

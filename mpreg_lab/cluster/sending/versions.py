@@ -15,8 +15,9 @@ from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.sync import Client
 from mpreg_lab.node.functions import Function
 from mpreg_lab.types import FunctionName
-from mpreg_lab.values.fingerprint import ReadOnce
+from mpreg_lab.values.fingerprint import Fingerprint, ReadOnce
 from mpreg_lab.values.parts import Parts, State, parts_of, variables_of
+from mpreg_lab.values.snapshots import Snapshots
 
 from .variables import FUNCTIONS, namesake, place_of
 
@@ -32,6 +33,8 @@ class _Known:
     is_followed: bool = False
     """See `FunctionVersions.follow`."""
     number: int = 0
+    snapshots: Snapshots[Fingerprint] | None = None
+    """Those of the last check, which can have been one of several functions."""
 
 
 class FunctionVersions:
@@ -53,7 +56,7 @@ class FunctionVersions:
             state: Its state when it was copied for sending. None: it is the current one.
         """
         if state is None:
-            state = parts_of(function).state() if self._by_code else ()
+            state = parts_to_compare(function).state() if self._by_code else ()
         known = self._known.get(name)
         if known is None or known.function is not function:
             is_alias = type(function) in FUNCTIONS and _wraps(function, namesake(function))
@@ -108,17 +111,20 @@ class FunctionVersions:
         Args:
             walked: Receives the parts of the current versions, if functions are sent as code.
         """
-        found, read = {}, ReadOnce() if self._by_code else None
-        for name in names:
-            if (known := self._known.get(name)) is None:
-                continue
-            latest = self._latest(name, known)
-            parts = None if read is None else parts_of(latest, read)
-            if latest is not known.function or (parts is not None and parts.state() != known.state):
-                found[name] = latest
-            if parts is not None and walked is not None:
-                walked[name] = parts
-        return found
+        functions = {name: known for name in names if (known := self._known.get(name)) is not None}
+        found = {name: self._latest(name, known) for name, known in functions.items()}
+        changed = {name: latest for name, latest in found.items() if latest is not functions[name].function}
+        if self._by_code and functions:
+            snapshots = Snapshots(*[known.snapshots for known in functions.values()])
+            read = ReadOnce(snapshots)
+            for name, known in functions.items():
+                parts, known.snapshots = parts_of(found[name], read), snapshots
+                if parts.state() != known.state:
+                    changed[name] = found[name]
+                if walked is not None:
+                    walked[name] = parts
+            snapshots.end()
+        return changed
 
     def latest(self, name: str) -> Function | None:
         """Return the current version of a function, or None if it is unknown."""
@@ -142,6 +148,11 @@ class FunctionVersions:
         twins = {id(other) for other in others if place_of(other) == place_of(function)}
         # Functions that one `def` creates in a loop do not replace each other.
         return function if wraps or _uses_cluster(inspect.unwrap(latest)) or len(twins) > 1 else latest
+
+
+def parts_to_compare(function: Function) -> Parts:
+    """Return the parts of a function, with a state that `FunctionVersions` can compare with later ones."""
+    return parts_of(function, ReadOnce(Snapshots()))
 
 
 def _uses_cluster(function: Any) -> bool:

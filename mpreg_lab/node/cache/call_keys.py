@@ -75,7 +75,7 @@ class _Variable:
 class _Reading:
     """The large values that a function has read in a run. It reads each of them once, not for each step."""
 
-    read: ReadOnce = field(default_factory=ReadOnce)
+    read: ReadOnce = field(default_factory=functools.partial(ReadOnce, gives_up=True))
     is_checked: bool = False
     """Whether they were read again after a step."""
     described: set[tuple[object, ...]] = field(default_factory=set)
@@ -267,7 +267,7 @@ def key_of(
             value = given
             if call.refers:
                 value = substitute(given, functools.partial(_stand_in, results, inputs, shared=shared))
-            known = fingerprint(value)
+            known = fingerprint(value, gives_up=True)
             found[name] = known._replace(libraries=known.libraries.union(*[each.libraries for _, each in inputs]))
         values.append(value)
         digests = [(step, each.digest) for step, each in inputs]
@@ -343,4 +343,6 @@ def _not_comparable(part: Part) -> str:
     if part.attribute == NAMES:
         return f"{part.name} can use {unknown}"
     name = part.name if part.owner is None or part.attribute == DEFAULTS else repr(part.name)
-    return f"{name} cannot be compared, because of a value of type {unknown}"
+    is_argument = part.owner is None and part.name.startswith("argument")
+    advice = "Pass what it is made from" if is_argument else "Create it in the function, or in a helper with @per_node"
+    return f"{name} cannot be compared, because of a value of type {unknown}. {advice}"

@@ -1,0 +1,120 @@
+"""Tells whether plain data has changed without reading it: it is the same if it consists of the same objects.
+
+Numbers, strings and dates cannot be modified. A snapshot keeps them alive, so that no others get their addresses.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import gc
+from array import array
+from collections.abc import Callable
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from itertools import chain, compress, islice
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from .hashing import digest_of
+
+T = TypeVar("T")
+
+CONSTANTS = frozenset((type(None), bool, int, float, complex, str, bytes))
+LEAVES = CONSTANTS | {date, datetime, time, timedelta, Decimal}
+CONTAINERS = frozenset((list, tuple, dict, set, frozenset))
+_PLAIN = LEAVES | CONTAINERS
+_MANY_ITEMS, _LONG_TEXT = 100, 100_000
+"""Reading less takes no longer than a comparison with a snapshot."""
+_TEXTS = frozenset((str, bytes))
+_POINTER_BYTES = ctypes.sizeof(ctypes.c_void_p)
+
+
+def addresses_of(items: tuple[Any, ...]) -> memoryview:
+    """Return the `id` of each item. Calling `id` takes 30 times as long, and longer still with an audit hook."""
+    try:
+        return memoryview(ctypes.string_at(id(items) + tuple.__basicsize__, len(items) * _POINTER_BYTES)).cast("P")
+    except ctypes.ArgumentError as error:  # ctypes reports a full stack like this.
+        raise RecursionError from error
+
+
+class _Snapshot(NamedTuple):
+    """The objects of which a container consists.
+
+    Attributes:
+        dicts: The dicts in it, at any depth.
+        others: Its other containers.
+        objects: Its own items, and those of these containers.
+        digest: The digest of the lengths of these containers, and of the addresses of their items.
+        found: What was read from the container.
+    """
+
+    dicts: list[Any]
+    others: list[Any]
+    objects: tuple[tuple[Any, ...], ...]
+    digest: bytes
+    found: Any
+
+
+class Snapshots(Generic[T]):
+    """What one check has read from large plain data: lists, tuples, dicts and sets of numbers, strings and dates.
+
+    Args:
+        earlier: Those of previous checks. This one keeps only what it is asked for again.
+    """
+
+    def __init__(self, *earlier: Snapshots[T] | None) -> None:
+        self._earlier = {
+            key: known for each in earlier if each is not None for key, known in each._taken.copy().items()
+        }
+        self._taken: dict[tuple[type, bytes], _Snapshot] = {}
+
+    def end(self) -> None:
+        """Release the data of the previous checks."""
+        self._earlier = {}
+
+    def read(self, container: Any, read: Callable[[Any], T]) -> T | None:
+        """Return `read(container)`, without a call if it has not changed. None if it is small, or not plain data."""
+        # By its items, because objects make new containers when they are taken apart.
+        items, values = tuple(container), tuple(container.values() if type(container) is dict else ())
+        key = type(container), digest_of(addresses_of(items)) + digest_of(addresses_of(values))
+        known = self._taken.get(key) or self._earlier.get(key)
+        if known is None or _contents(known.dicts, known.others)[1] != known.digest:
+            if (inner := _containers_of_large([*items, *values])) is None:
+                return None
+            dicts, others = _of_types(inner, frozenset((dict,))), _of_types(inner, CONTAINERS - {dict})
+            objects, digest = _contents(dicts, others)  # First, because another thread may change it meanwhile.
+            known = _Snapshot(dicts, others, (items, values, objects), digest, read(container))
+        self._taken[key] = known
+        found: T = known.found
+        return found
+
+
+def _contents(dicts: list[Any], others: list[Any]) -> tuple[tuple[Any, ...], bytes]:
+    """Return the items of some containers, and a digest of their addresses and of where they are."""
+    if not dicts and not others:
+        return (), b""
+    objects = (*chain.from_iterable(dicts), *gc.get_referents(*dicts, *others))
+    lengths = array("q", map(len, chain(dicts, others)))
+    return objects, digest_of(addresses_of(objects)) + digest_of(lengths)
+
+
+def _containers_of_large(items: list[Any]) -> list[Any] | None:
+    """Return the containers among some items, at any depth. None if they are not plain data, or not much."""
+    found: dict[int, Any] = {}
+    count, has_long_text = 0, False
+    while items:
+        kinds = set(map(type, items))
+        if not kinds <= _PLAIN:
+            return None
+        count += len(items)
+        if count < _MANY_ITEMS and not kinds.isdisjoint(_TEXTS):
+            has_long_text |= max(map(len, _of_types(items, _TEXTS))) > _LONG_TEXT
+        if kinds <= LEAVES:
+            break
+        inner, before = tuple(_of_types(items, CONTAINERS)), len(found)
+        found.update(zip(addresses_of(inner), inner, strict=True))
+        items = gc.get_referents(*islice(found.values(), before, None))  # It omits keys only if they are strings.
+    return [*found.values()] if count >= _MANY_ITEMS or has_long_text else None
+
+
+def _of_types(items: list[Any], kinds: frozenset[type]) -> list[Any]:
+    return list(compress(items, map(kinds.__contains__, map(type, items))))
