@@ -466,6 +466,7 @@ class AsyncClient:
                 earlier=earlier,
                 results=dict(results),
                 fresh=plan.fresh,
+                cache_keys=plan.cache_keys,
                 local=local,
                 settings=context.settings if local is None and peer.connection.trusted else "",
             )
@@ -696,6 +697,16 @@ def _keeping(plan: Plan, source: Run, keep: Iterable[StepName]) -> Plan:
     return msgspec.structs.replace(plan, earlier={step: (source, step) for step in keep})
 
 
+def _reused_cache_keys(plan: Plan) -> dict[StepName, str]:
+    found = {}
+    for here, (run, there) in plan.earlier.items():
+        if plan.workflow.steps[plan.keys[here]].cache:
+            step = run.record.steps.get(there)
+            if step is not None and step.cache is not None and step.cache.key:
+                found[here] = step.cache.key
+    return found
+
+
 def with_saved_results(plan: Plan) -> tuple[Plan, Results]:
     """Split the earlier results: return a plan with those that are on nodes, and the others separately."""
     found: dict[StepName, Payload | None] = {}
@@ -705,7 +716,7 @@ def with_saved_results(plan: Plan) -> tuple[Plan, Results]:
             saved = source.saved(names.values())
             found |= {here: saved.get(there) for here, there in names.items()}
     left = {here: there for here, there in plan.earlier.items() if here not in found}
-    return msgspec.structs.replace(plan, earlier=left), found
+    return msgspec.structs.replace(plan, earlier=left, cache_keys=_reused_cache_keys(plan)), found
 
 
 async def _fetch(session: Session, run: RunId, step: StepName) -> Payload:

@@ -72,6 +72,8 @@ class Plan(msgspec.Struct, frozen=True):
     """Steps that represent results of earlier runs: the run, and the name of the step there."""
     fresh: tuple[StepName, ...] = ()
     """Steps that run even if the cache has their results."""
+    cache_keys: dict[StepName, str] = {}
+    """The keys of the cached results that steps reuse."""
 
     @property
     def wanted(self) -> frozenset[int]:

@@ -8,7 +8,8 @@ from collections import Counter
 import numpy as np
 import pytest
 
-from mpreg_lab import DaskCluster, LocalCluster, Ref, Step, Workflow, parse_workflow
+from mpreg_lab import DaskCluster, Group, LocalCluster, Ref, Step, Workflow, parse_workflow
+from mpreg_lab.client import mapping
 from mpreg_lab.errors import NotCachedError
 from mpreg_lab.view.reasons import cache_texts, changed_lines, reasons_line
 from tests.cluster.launching import ON_DASK
@@ -317,6 +318,84 @@ def test_equal_steps_that_are_ready_together_run_once(analyst, kind):
 
     assert set(run.results.values()) == {45, 1_999_999_000_000}
     assert (analyst.calls(), predicted.will_run) == ({"total": 2}, ("s0", "s1"))
+
+
+DRAW = "def total(sums):\n    note('total')\n    return os.urandom(8).hex()"
+
+
+@pytest.mark.parametrize(
+    ("kind", "cell"),
+    [
+        ("", "draws = [total(1) for i in range(LEAST)]"),
+        ("async ", "draws = [total(1) for i in range(LEAST)]"),
+        ("", "ones = echo([1] * LEAST)\ndraws = [total(one) for one in ones]"),
+        ("", "ones = [clean([1], i * 0) for i in range(LEAST)]\ndraws = [total(one) for one in ones]"),
+    ],
+    ids=["arguments", "async", "items of a result", "equal results"],
+)
+def test_equal_calls_of_a_fan_out_are_separate_draws_that_later_runs_reuse(analyst, kind, cell):
+    analyst.define(f"LEAST = 8\n{kind}{DRAW}")
+    first = analyst.run(cell)["draws"]
+    assert (len(set(first)), analyst.calls()["total"]) == (8, 8)
+
+    assert analyst.run(cell.replace("draws", "renamed"))["renamed"] == first
+    assert analyst.calls() == {}
+
+    analyst.define("LEAST = 11")
+    more = analyst.run(cell)["draws"]
+    assert (len(set(more)), set(first) < set(more), analyst.calls()["total"]) == (11, True, 3)
+
+
+def test_equal_calls_of_a_map_are_separate_draws_of_which_one_is_the_single_call(analyst):
+    analyst.define(DRAW)
+    single = analyst.cluster.call("total", 1)
+
+    first, second = (list(analyst.cluster.map("total", [1, 2, 1, 1, 2])) for _ in range(2))
+    moved = list(analyst.cluster.map("total", [3, 2, 2, 1, 1, 1]))
+
+    assert (len(set(first)), single in first, second, set(moved[1:])) == (5, True, first, set(first))
+    assert analyst.calls() == {"total": 6}
+
+
+def test_draws_are_separate_in_a_map_that_needs_several_runs(analyst, monkeypatch):
+    monkeypatch.setattr(mapping, "MOST_CALLS", 4)
+    analyst.define(DRAW)
+
+    first, second = (list(analyst.cluster.map("total", [1] * 12, buffersize=2)) for _ in range(2))
+
+    assert (len(set(first)), second) == (12, first)
+
+
+def test_the_steps_of_a_group_are_separate_draws(analyst):
+    analyst.define(DRAW)
+    workflow = Workflow([Step(name, "total", (1,)) for name in "abc"], groups=[Group("draws", "abc")])
+
+    assert len(set(analyst.cluster.run(workflow)["draws"])) == 3
+
+
+@pytest.mark.parametrize("items", ["range(4)"])
+def test_reruns_after_restarts_do_not_repeat_the_draws_that_they_reuse(items, tmp_path):
+    def gate(number):
+        assert (tmp_path / str(number)).exists()
+
+    cell = f"""
+numbers = echo([0, 1, 2, 3])
+opened = [gate(number) | cache(False) for number in {items}]
+draws = [draw(each) for each in opened]
+"""
+    for opened in ("01", "2", "3"):
+        for number in opened:
+            (tmp_path / number).touch()
+        with LocalCluster(1, store=tmp_path / "store", cache=True) as cluster:
+            cluster.register(gate)
+            cluster.register(lambda _: os.urandom(8).hex(), name="draw")
+            if cluster.runs:
+                run = cluster.runs[-1].rerun(from_failed=True, check=False)
+            else:
+                run = cluster.run(parse_workflow(cell, {}).workflow, check=False)
+            if opened == "3":
+                assert len(set(run["draws"])) == 4
+                assert cluster.run(parse_workflow(cell, {}).workflow)["draws"] == run["draws"]
 
 
 def test_equal_steps_that_fail_all_fail(analyst):

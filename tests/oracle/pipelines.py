@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 from tests.oracle import ways
 from tests.oracle.programs import Cell, Program, named
+from tests.oracle.reruns import DRAWS
 
 
 @dataclass(frozen=True)
@@ -116,6 +117,7 @@ _FUNCTIONS = {
     "    <writer>\n    return path",
     "review": "def review$(path):\n    return pathlib.Path(path).read_text().split() + [<k> // 2]",
     "unknown": "def unknown$(total):\n    return eval(str(total))",
+    "draw": "def draw$(given):\n    return os.urandom(8).hex()",
 }
 """An edit raises `<k>` by one, so every other edit leaves the results as they were."""
 _OUTPUT = "'out$/report.csv'"
@@ -173,6 +175,8 @@ class Pipeline:
             "amount": "total$(cleaned, FACTOR$)",
             "written": "report$(amount)",
             "reviewed": "review$(written)",
+            "drawn": f"[draw$(rows){option} for rows in cleaned]",
+            "sampled": f"[draw$(0){option} for i in range(FACTOR$ + 1)]",
             **({"guessed": "unknown$(amount)"} if self.has_unknown else {}),
         }
         if self.lists_in_step and self.location.argument != "name":
@@ -182,8 +186,11 @@ class Pipeline:
             steps["table"] = f"[load$(each){option} for each in given]"
         text = "\n".join(f"{name} = {call}{'' if call[0] == '[' else option}" for name, call in steps.items())
         flags = "--cache" if self.has_switch else ""
-        compared = [name for name in steps if name != "given"]  # Absolute paths differ between the two forms.
-        observe = f"observe(*[got$[name] for name in {compared}], reruns.content({_OUTPUT}))"
+        compared = [
+            name for name in steps if name not in ("given", *DRAWS)
+        ]  # Absolute paths differ between the two forms.
+        distinct = f"[len(set(got$[name])) for name in {DRAWS}]"
+        observe = f"observe(*[got$[name] for name in {compared}], {distinct}, reruns.content({_OUTPUT}))"
         source = [
             f'before$ = {_FILES}\ntext$ = """\n{text}\n"""',
             f"get_ipython().run_cell_magic('mpreg_workflow', '{flags} --dry-run -o plan$', text$)",
@@ -209,6 +216,8 @@ class Pipeline:
             "reviewed": f"[({version['review']}, reruns.content({_OUTPUT}))]",
             "given": "got$['found']",
             "guessed": "None",
+            "drawn": "got$['cleaned']",
+            "sampled": "[0] * (FACTOR$ + 1)",
         }
         return "{" + ", ".join(f"{name!r}: {inputs[name]}" for name in steps) + "}"
 

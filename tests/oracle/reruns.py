@@ -5,9 +5,12 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
+
+DRAWS = ("drawn", "sampled")
+"""The lines whose steps return random values, also if they are equal."""
 
 
 class BrokenPromiseError(Exception):
@@ -55,32 +58,45 @@ def check(run: Any, plan: Any, files: tuple[Any, Any], inputs: Callable[..., dic
         memory: The file that keeps the inputs for the next run, also after a restart.
     """
     earlier = json.loads(Path(memory).read_text()) if Path(memory).exists() else {}
-    for line, members in json.loads(json.dumps(inputs(files[0]))).items():
+    now, equal = json.loads(json.dumps(inputs(files[0]))), {}
+    for line, members in now.items():
+        ran = []
         for place, member in enumerate([None] if members is None else members):
             name = line if line in run.record.steps else f"{line}[{place}]"
-            step = run.record.steps[name]
+            step, equal[name] = run.record.steps[name], f"{line} {member}"
             if step.status == "cached":
                 continue
+            ran.append(member)
             if not step.cache.reasons:
                 raise BrokenPromiseError(f"{name} ran without a reason")
             if (members is None) != any(reason.kind == "incomparable" for reason in step.cache.reasons):
                 raise BrokenPromiseError(f"{name} is wrongly marked or not marked as not comparable: {step.cache}")
-            if members is not None and (member in earlier.get(line, ()) or step.cache.problem):
+            # Each of several equal calls has its own result.
+            is_needless = ran.count(member) > (members or []).count(member) - (earlier.get(line) or []).count(member)
+            if members is not None and (is_needless or step.cache.problem):
                 raise BrokenPromiseError(
                     f"the inputs of {name} are unchanged, but it ran or is not cached: {step.cache}"
                 )
-    Path(memory).write_text(json.dumps(inputs(files[1])))
-    check_plan(run, plan)
+    draws = {f"results of {line}": run[line] for line in DRAWS if line in now}
+    for line in DRAWS:
+        if line in earlier and now[line] == earlier[line] and run[line] != earlier[f"results of {line}"]:
+            raise BrokenPromiseError(f"the inputs of {line} are unchanged, but its draws or their order are not")
+    Path(memory).write_text(json.dumps(inputs(files[1]) | draws))
+    check_plan(run, plan, equal)
 
 
-def check_plan(run: Any, plan: Any) -> None:
-    """Check that current steps were cached and outdated ones ran. Those that depend on outdated ones can do either."""
+def check_plan(run: Any, plan: Any, inputs: Mapping[str, str] | None = None) -> None:
+    """Check that current steps were cached and outdated ones ran. Those that depend on outdated ones can do either.
+
+    Args:
+        inputs: A text for each step that is the same for equal steps of a fan-out.
+    """
     steps, states = run.record.steps, plan.states
     if "dependent" in states.values() and "outdated" not in states.values():
         raise BrokenPromiseError(f"the dry run has steps that depend on outdated ones, but none of these: {states}")
     equal: dict[str, list[str]] = {}
     for name, step in steps.items():
-        equal.setdefault((step.cache and step.cache.key) or name, []).append(name)
+        equal.setdefault((inputs or {}).get(name) or (step.cache and step.cache.key) or name, []).append(name)
     unlisted = "dependent" if "dependent" in states.values() else "current"
     for names in equal.values():  # Any one of several equal steps runs.
         # A fan-out over an outdated result is listed as one step.

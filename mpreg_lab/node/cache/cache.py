@@ -23,7 +23,7 @@ from mpreg_lab.types import NodeName
 from mpreg_lab.values.moved_values import use_existing_files
 from mpreg_lab.values.payload import Packed, Payload
 
-from .step_history import StepHistory
+from .step_history import StepHistory, drawn_here
 
 if TYPE_CHECKING:
     from mpreg_lab.store import CacheFolder
@@ -154,7 +154,9 @@ class Cache:
         return reply.value.pack() if isinstance(reply, Recalled) and reply.value is not None else None
 
     async def claim(self, entry: NodeName | None, claim: Claim) -> Claimed:
-        """Ask the entry node of a call whether an equal call is running. Without a reply, there is none."""
+        """Ask the entry node of a call whether an equal call is running, or for its draw. No reply: none."""
+        if claim.fan_out and (drawn := drawn_here(claim)) is not None:
+            return drawn
         if entry is None or entry == self._name:
             return self.history.claim(claim)
         reply = await self._ask(entry, claim)
@@ -162,6 +164,8 @@ class Cache:
 
     def claim_now(self, entry: NodeName | None, claim: Claim) -> Claimed:
         """Like `claim`, for worker threads."""
+        if claim.fan_out and (drawn := drawn_here(claim)) is not None:
+            return drawn
         return self._on_loop(self.claim(entry, claim)) or Claimed(claim.u)
 
     async def _ask(self, node: NodeName, message: Recall | Claim) -> object:

@@ -1,14 +1,17 @@
-"""The side of the cache on the entry node: it records why steps ran, and lets only one of several equal steps run."""
+"""The side of the cache on the entry node: records why steps ran, numbers draws, and lets equal steps run only once."""
 
 from __future__ import annotations
 
 import json
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from itertools import count
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
 import msgspec
 
+from mpreg_lab import runtime
 from mpreg_lab.protocol.messages import CallFailed, CallReturned, Claim, Claimed
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.fingerprint import combined
@@ -18,6 +21,7 @@ from mpreg_lab.workflow.names import line_of
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 
 from .changes import NEW, Line, reasons_for
+from .draws import Draws, Numbers, fan_out_of
 
 if TYPE_CHECKING:
     from mpreg_lab.store import CacheFolder
@@ -25,7 +29,18 @@ if TYPE_CHECKING:
 _FORMAT = "steps 1"
 """Part of the name of each file, so that other formats are not found."""
 _MOST_LINES = 2000
+_MOST_REPEATED_CALLS = 100_000
+_MOST_MAPS = 8
 ALWAYS_RUNS = CacheNote(reasons=(Reason(ReasonKind.REQUESTED, "it always runs"),))
+
+_runs_here: WeakValueDictionary[RunId, RunNotes] = WeakValueDictionary()
+"""The active runs of all entry nodes in this process."""
+
+
+def drawn_here(claim: Claim) -> Claimed | None:
+    """Answer a claim for a draw on any thread. None if the entry node of its run is in another process."""
+    notes = _runs_here.get(claim.run)
+    return None if notes is None else notes.draw(claim)
 
 
 class StepHistory:
@@ -42,6 +57,10 @@ class StepHistory:
         """The active runs that use the cache."""
         self.claims: dict[str, Claim] = {}
         """For each cache key, the last call of these runs that has set out to compute the result."""
+        self._numbers: OrderedDict[str, Numbers] = OrderedDict()
+        self._maps: OrderedDict[str, Draws] = OrderedDict()
+        self.drawing = runtime.Lock()
+        """For all draws. Worker threads take them too."""
 
     def last(self, workflow: str, line: StepName) -> Line | None:
         """Return the last run of a line. None if there is none."""
@@ -61,12 +80,42 @@ class StepHistory:
             if len(self._lines) > _MOST_LINES:
                 self._lines.popitem(last=False)
 
+    def numbers(self, key: str) -> Numbers:
+        """Return the draws that the calls with a key had in earlier runs."""
+        found = None if self._folder is None else self._folder.read(f"draws-{key}", None)
+        try:
+            return (
+                self._numbers.get(key, {}) if found is None else msgspec.convert(json.loads(bytes(found[0])), Numbers)
+            )
+        except (ValueError, msgspec.ValidationError):  # The file is damaged.
+            return {}
+
+    def keep_numbers(self, key: str, numbers: Numbers) -> None:
+        """Replace the draws of the calls with a key."""
+        self._numbers.pop(key, None)
+        if self._folder is None or not self._folder.put(f"draws-{key}", (json.dumps(numbers).encode(), ())):
+            self._numbers[key] = numbers
+            if len(self._numbers) > _MOST_REPEATED_CALLS:
+                self._numbers.popitem(last=False)
+
+    def draws_of_map(self, name: str, *, continues: bool) -> Draws:
+        """Return the draws of a `map`. A long one continues in further runs."""
+        last = self._maps.pop(name, None)
+        self._maps[name] = last if continues and last is not None else Draws(self.numbers)
+        if len(self._maps) > _MOST_MAPS:
+            self._maps.popitem(last=False)
+        return self._maps[name]
+
     def clear(self) -> None:
         """Forget the lines that are in memory."""
         self._lines.clear()
+        with self.drawing:
+            self._numbers.clear()
 
     def claim(self, claim: Claim) -> Claimed:
         """Let a call compute a result, unless an equal call is doing so. That ends with its attempt."""
+        if claim.fan_out:
+            return drawn_here(claim) or Claimed(claim.u)
         other = self.claims.get(claim.cache_key)
         if other is not None and (other.run, other.key) == (claim.run, claim.key):
             other = None  # A retry, or the same message again.
@@ -94,7 +143,51 @@ class RunNotes:
         self._last: dict[StepName, Line | None] = {}
         self._now: dict[StepName, Line] = {}
         self._new: set[StepName] = set()
-        history.runs[run] = self
+        self._groups = {step: group.name for group in record.groups for step in group.steps}
+        self._draws: dict[str, Draws] = {}
+        self._rows: dict[str, int] = {}
+        self._only_looks_up = True
+        history.runs[run] = _runs_here[run] = self
+
+    def fan_out(self, step: Step) -> str:
+        """Return `Caching.fan_out` for a step that is sent."""
+        self._only_looks_up &= step.cache_only
+        return self._fan_out(step.name)
+
+    def reuse(self, cache_keys: Mapping[int, tuple[StepName, str]]) -> None:
+        """Note the names and the cache keys of steps whose results are reused, by their keys."""
+        for key, (step, cache_key) in cache_keys.items():
+            self._record.table.cache.setdefault(key, CacheNote(key=cache_key))  # For a rerun of this run.
+            if name := self._fan_out(step):
+                with self._history.drawing:
+                    self._draws_of(name).reserve(step.removeprefix(name), cache_key)
+
+    def draw(self, claim: Claim) -> Claimed:
+        """Give a call of a fan-out its cache key. It can be called on any thread, without the lock."""
+        name, table, rows = claim.fan_out, self._record.table, self._rows
+
+        def is_ahead(position: str) -> bool:
+            rows.update(zip(table.names[len(rows) :], count(len(rows))))
+            row = rows.get(name + position, rows.get(position, claim.key))
+            return row < claim.key and not table.status[row].ended
+
+        with self._history.drawing:
+            position = claim.step.removeprefix(name)
+            key = self._draws_of(name).key_for(position, claim.cache_key, runtime.monotonic(), is_ahead)
+        return Claimed(claim.u, running=not key, cache_key=key)
+
+    def _fan_out(self, step: StepName) -> str:
+        return fan_out_of(step) or self._groups.get(step, "")
+
+    def _draws_of(self, name: str) -> Draws:
+        if name not in self._draws:
+            if name == self._record.name and not self._only_looks_up:
+                steps = (step for step in self._record.table.names if fan_out_of(step) == name)
+                first = f"{name}[0]"
+                self._draws[name] = self._history.draws_of_map(name, continues=next(steps, first) != first)
+            else:
+                self._draws[name] = Draws(self._history.numbers)
+        return self._draws[name]
 
     def take(self, outcome: CallReturned | CallFailed, steps: Sequence[Step]) -> None:
         """Note the outcome of a call, before the scheduler receives it."""
@@ -118,6 +211,11 @@ class RunNotes:
         """Keep the lines of the run for later ones."""
         history, table = self._history, self._record.table
         del history.runs[self._run]
+        _runs_here.pop(self._run, None)
+        with history.drawing:
+            for draws in self._draws.values():
+                for key, numbers in draws.changed():
+                    history.keep_numbers(key, numbers)
         for key in self.claimed:
             if (claim := history.claims.get(key)) is not None and claim.run == self._run:
                 history.claims.pop(key, None)

@@ -95,6 +95,8 @@ class RunCalls:
         self._settings_by_key: dict[int, str] = {}
         self._sent_steps: dict[int, tuple[float, int]] = {}
         """When each step was last sent, and the number of the message. Nodes of this process need no message."""
+        if submit.cache_keys:
+            self._reuse_cached(submit.workflow.steps, 0, submit.cache_keys)
 
     def add(self, new: NewSteps) -> None:
         """Take the arguments and options of steps that are appended."""
@@ -105,6 +107,17 @@ class RunCalls:
         self._late.update(new.late or ())
         if new.settings:
             self._settings_by_key.update(dict.fromkeys(range(first, first + len(new.steps)), new.settings))
+        if new.cache_keys:
+            self._reuse_cached(new.steps, first, new.cache_keys)
+
+    def _reuse_cached(self, steps: Iterable[Step], first: int, cache_keys: dict[StepName, str]) -> None:
+        names = enumerate([step.name for step in steps], first)
+        self._cache_notes().reuse({key: (name, cache_keys[name]) for key, name in names if name in cache_keys})
+
+    def _cache_notes(self) -> RunNotes:
+        scheduler = self._scheduler
+        self._notes = self._notes or RunNotes(self._history, self.id, scheduler.record, scheduler.is_current)
+        return self._notes
 
     def drop_arguments(self, ended: Iterable[int]) -> None:
         """Release the arguments of steps that have ended, unless they may run again."""
@@ -227,14 +240,13 @@ class RunCalls:
         return self._shortened.before(key)
 
     def _caching(self, key: int, step: Step) -> Caching | None:
-        scheduler = self._scheduler
         if step.always_run:
-            scheduler.record.table.cache[key] = ALWAYS_RUNS
+            self._scheduler.record.table.cache[key] = ALWAYS_RUNS
             return None
-        self._notes = self._notes or RunNotes(self._history, self.id, scheduler.record, scheduler.is_current)
+        fan_out = self._cache_notes().fan_out(step)
         resources, fresh = tuple(sorted(step.resources)), step.name in self._fresh
         batch = self._batches[bisect(self._batches, key) - 1]
-        return Caching(resources, step.cache_ttl_s, fresh, step.cache_files or (), step.cache_only, batch)
+        return Caching(resources, step.cache_ttl_s, fresh, step.cache_files or (), step.cache_only, batch, fan_out)
 
     def _add_values(self, message: Calls, key: int, node: NodeName, made: Collection[int]) -> tuple[StepName, ...]:
         """Add the values that a step needs, except those that the node has or computes earlier in its chain.

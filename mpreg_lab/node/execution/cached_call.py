@@ -19,6 +19,7 @@ from mpreg_lab.errors import MpregError, NotCachedError
 from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.cache.cached_results import loading_for, pack_result, unpack_result
 from mpreg_lab.node.cache.call_keys import CallKey, NotComparableError, key_of
+from mpreg_lab.node.cache.draws import key_of_draw
 from mpreg_lab.protocol.file_states import FileState, Observed
 from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
@@ -80,8 +81,11 @@ class CachedCall:
         self._is_hit = False
         self.problem = ""
         self._key: CallKey | None = None
+        self._cache_key = ""
+        """The key of the call, or of its draw if a fan-out has several equal calls."""
         try:
             self._key = key_of(job.run, call, function, job.values, settings, shared=shared)
+            self._cache_key = self._key.key
         except NotComparableError as error:
             self.problem, self._reasons = str(error), (Reason(ReasonKind.INCOMPARABLE, error.reason),)
 
@@ -93,9 +97,16 @@ class CachedCall:
         Raises:
             NotCachedError: If there is none, and the function must not be called.
         """
+        if self._draws():
+            claimed, pauses = self._cache.claim_now(self._job.origin, self._claim_draw()), _pauses()
+            while claimed.running:
+                with release_slot():
+                    runtime.sleep(next(pauses))
+                claimed = self._cache.claim_now(self._job.origin, self._claim_draw())
+            self._take_draw(claimed)
         if self._key is None or self._caching.fresh:
             return self._missing()
-        key, cache, ttl_s = self._key.key, self._cache, self._caching.ttl_s
+        key, cache, ttl_s = self._cache_key, self._cache, self._caching.ttl_s
         if (found := self._current(cache.find_now(key, ttl_s))) is not None or self._caching.only:
             return found or self._missing()
         first = claimed = cache.claim_now(self._job.origin, self._claim(key))
@@ -114,9 +125,14 @@ class CachedCall:
 
     async def find(self) -> Payload | None:
         """Like `find_now`, on the loop."""
+        if self._draws():
+            pauses = _pauses()
+            while (claimed := await self._cache.claim(self._job.origin, self._claim_draw())).running:  # noqa: ASYNC110
+                await asyncio.sleep(next(pauses))
+            self._take_draw(claimed)
         if self._key is None or self._caching.fresh:
             return self._missing()
-        key, cache, ttl_s = self._key.key, self._cache, self._caching.ttl_s
+        key, cache, ttl_s = self._cache_key, self._cache, self._caching.ttl_s
         if (found := self._current(await cache.find(key, ttl_s))) is not None or self._caching.only:
             return found or self._missing()
         first = claimed = await cache.claim(self._job.origin, self._claim(key))
@@ -129,6 +145,26 @@ class CachedCall:
             await asyncio.sleep(_KEEP_S)
             found = self._current(await cache.find(key, ttl_s))
         return found or self._missing()
+
+    def _draws(self) -> bool:
+        key = self._key
+        return bool(self._caching.fan_out) and key is not None and not any(each.is_pending for each in key.arguments)
+
+    def _claim_draw(self) -> Claim:
+        call = self._call
+        return Claim(
+            runtime.token_hex(8),
+            self._job.run,
+            call.key,
+            call.attempt,
+            self._cache_key,
+            self._caching.fan_out,
+            call.step,
+        )
+
+    def _take_draw(self, claimed: Claimed) -> None:
+        # Without an answer, another step may have the key of the call.
+        self._cache_key = claimed.cache_key or key_of_draw(self._cache_key, self._call.step)
 
     def _claim(self, key: str) -> Claim:
         return Claim(runtime.token_hex(8), self._job.run, self._call.key, self._call.attempt, key)
@@ -202,7 +238,7 @@ class CachedCall:
             self.problem = f"{exc.culprit} at {exc.path} cannot be stored"
             return
         text = json.dumps(msgspec.to_builtins(self._about)).encode()  # msgspec cannot encode every file name.
-        self.problem = self._cache.keep(self._key.key, (head, (*buffers, text))) or ""
+        self.problem = self._cache.keep(self._cache_key, (head, (*buffers, text))) or ""
 
     def end(self) -> None:
         """Stop observing, whatever the outcome."""
@@ -216,7 +252,7 @@ class CachedCall:
     def lookup(self) -> Lookup:
         """Return what the entry node needs for the record."""
         key, about = self._key, self._about
-        note = CacheNote(reasons=self._reasons, key="" if key is None else key.key, problem=whole(self.problem))
+        note = CacheNote(reasons=self._reasons, key=self._cache_key, problem=whole(self.problem))
         if about is not None:
             seen = Observed(about.files)
             read, written = seen.read, seen.written
