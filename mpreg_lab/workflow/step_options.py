@@ -15,8 +15,8 @@ from typing import Any
 
 RAISE, SKIP = "raise", "skip"
 """The values of `on_error` that are not results."""
-_MISTAKEN = ("ignore", "continue", "drop")
-"""Other tools use these words for SKIP. They must not become results unnoticed."""
+_MISTAKEN = (RAISE, SKIP, "ignore", "continue", "drop", "coerce")
+"""Other tools use the further words. In any spelling, none of these may become a result unnoticed."""
 _DEEPEST_DATA = 8
 
 
@@ -132,6 +132,10 @@ def _is_positive(value: object) -> bool:
     return _is_between(value, 0, math.inf)
 
 
+def _is_mistaken(value: Any) -> bool:
+    return type(value) is str and value not in (RAISE, SKIP) and value.casefold().strip(" \t\n'\"") in _MISTAKEN
+
+
 def _is_data(value: object, depth: int = 0) -> bool:
     """Whether a value arrives unchanged without pickle, which an entry node does not use for other programs."""
     if type(value) is list:
@@ -215,7 +219,7 @@ STEP_OPTIONS: dict[str, StepOption] = {
             "on_error",
             "value",
             '"skip", or a value to use instead: None, a number, a string, or a list or dict of these',
-            lambda value: _is_data(value) and value not in _MISTAKEN,
+            lambda value: _is_data(value) and not _is_mistaken(value),
         ),
         {
             "max_failures": OptionValue(

@@ -103,7 +103,7 @@ def test_invalid_options_are_named():
         ("retry_on", KeyError()),
         ("jitter", -1),
         ("on_error", np.zeros(2)),
-        ("on_error", "ignore"),
+        *[("on_error", word) for word in ("ignore", "Ignore", "Skip", "SKIP", " skip", "Raise", "coerce")],
         ("max_failures", 3),
         ("limit_key", "api"),
     ):
