@@ -9,7 +9,6 @@ from __future__ import annotations
 import operator
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from types import CellType, FunctionType, ModuleType
 from typing import Any
 
@@ -17,23 +16,26 @@ from mpreg_lab.values.fingerprint import CONSTANTS, LARGE, Fingerprint, combined
 from mpreg_lab.values.indirect_parts import add_indirect
 from mpreg_lab.values.libraries import module_of
 from mpreg_lab.values.parts import CODE, DEFAULTS, Part, Parts
+from mpreg_lab.values.variables import Variable
 
 
-@dataclass
-class _Variable:
+class _Observed(Variable[bytes]):
     """A part that can change.
 
     Attributes:
         part: Its fingerprint is that before the set-up and the steps have changed it.
-        left: Its digest after that.
         is_log: Whether a set-up has changed it. Its later changes do not count either.
         is_assigned: Whether they can assign it, and not only modify its value.
     """
 
-    part: Part
-    left: bytes
-    is_log: bool = False
-    is_assigned: bool = False
+    def __init__(self, part: Part, *, is_assigned: bool) -> None:
+        super().__init__(_digest(part.fingerprint))
+        self.part, self.is_assigned, self.is_log = part, is_assigned, False
+
+    def accept(self, now: bytes, *, of_set_up: bool) -> None:
+        """Count its digest as the work of a set-up or a step."""
+        self.is_log = of_set_up and not self.is_unchanged(now)
+        self.leave(now)
 
     def is_still(self, value: Any) -> bool:
         """Whether the variable has this value although the notebook has not assigned it."""
@@ -48,7 +50,7 @@ class _AsFound(Parts):
     def __init__(self, earlier: Sequence[Definition]) -> None:
         super().__init__(for_cache=True)
         self.earlier = earlier
-        self.continued: dict[tuple[int, str], _Variable] = {}
+        self.continued: dict[tuple[int, str], _Observed] = {}
 
     def add_part(
         self, name: str, owner: Any, attribute: str, value: Any, known: Fingerprint | None = None, *, read: bool = False
@@ -57,16 +59,16 @@ class _AsFound(Parts):
         users = [each for each in self.earlier if place in each.variables]
         if known is None and users and place not in self._places:
             before = users[0].variables[place]
-            if before.is_still(value) and (before.is_log or _is_as_left(before, known := fingerprint(value), users)):
+            if before.is_still(value) and (before.is_log or _is_left_alone(before, known := fingerprint(value), users)):
                 self.continued[place], known = before, before.part.fingerprint
         super().add_part(name, owner, attribute, value, known, read=read)
 
 
-def _is_as_left(variable: _Variable, now: Fingerprint, users: Sequence[Definition]) -> bool:
+def _is_left_alone(variable: _Observed, now: Fingerprint, users: Sequence[Definition]) -> bool:
     """Whether the notebook has left a variable alone. Changes count as those of set-ups and steps that are running."""
-    if _digest(now) != variable.left and any(each.set_ups or each.steps for each in users):
-        variable.is_log, variable.left = any(each.set_ups for each in users), _digest(now)
-    return _digest(now) == variable.left
+    if not variable.is_unchanged(_digest(now)) and any(each.set_ups or each.steps for each in users):
+        variable.accept(_digest(now), of_set_up=any(each.set_ups for each in users))
+    return variable.is_unchanged(_digest(now))
 
 
 class Definition:
@@ -92,11 +94,11 @@ class Definition:
         parts.earlier = ()  # Otherwise, each reading would keep all earlier ones.
         self.function, self.parts = function, parts
         self.set_ups = self.steps = 0
-        self.variables: dict[tuple[int, str], _Variable] = {}
+        self.variables: dict[tuple[int, str], _Observed] = {}
         for part in [part for part in parts.found if part.attribute != CODE]:
             place = id(part.owner), part.attribute
             is_assigned = place in parts.assigned or isinstance(part.owner, type)
-            new = _Variable(part, _digest(part.fingerprint), is_assigned=is_assigned)
+            new = _Observed(part, is_assigned=is_assigned)
             self.variables[place] = parts.continued.get(place, new)
         # A value is no instance of a class that was defined again. Classes of settings are copied for each call.
         kinds = [str(id(each)) for each in parts.references if isinstance(each, type) and not parts.only_read[id(each)]]
@@ -109,7 +111,7 @@ class Definition:
         if type(function) is not FunctionType or function.__name__ == "<lambda>":
             return self.key
         cells = [self.variables.get((id(cell), name)) for name, cell in _cells(function)]
-        return combined(*[_digest(variable.part.fingerprint) for variable in cells if variable is not None])
+        return combined(*[variable.found for variable in cells if variable is not None])
 
     def observe(self, *, of_set_up: bool) -> None:
         """Accept the changes since the last call, because a set-up or a step has ended.
@@ -118,9 +120,7 @@ class Definition:
         """
         for variable in self.variables.values() if of_set_up else self._small:
             if not variable.is_log and variable.is_still(value := variable.part.current()):
-                digest = _digest(fingerprint(value))
-                variable.is_log = of_set_up and digest != variable.left
-                variable.left = digest
+                variable.accept(_digest(fingerprint(value)), of_set_up=of_set_up)
 
 
 def family_of(function: Callable[..., Any]) -> str:
@@ -138,7 +138,7 @@ def _digest(found: Fingerprint) -> bytes:
     return combined(found.digest, *map(str, found.addresses)) if found.addresses else found.digest
 
 
-def _is_quick(variable: _Variable) -> bool:
+def _is_quick(variable: _Observed) -> bool:
     value = variable.part.value
     is_fixed = isinstance(value, (FunctionType, ModuleType, type)) or (
         type(value) in CONSTANTS and not variable.is_assigned

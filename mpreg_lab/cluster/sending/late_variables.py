@@ -5,21 +5,26 @@ from __future__ import annotations
 import functools
 import warnings
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from types import CodeType, FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint
 from mpreg_lab.values.libraries import is_of_library
-from mpreg_lab.values.parts import Part, Parts
+from mpreg_lab.values.parts import Parts
+from mpreg_lab.values.variables import record
 
 
 class _Submitted(NamedTuple):
-    """The variables of a function when it was last submitted: constants by value, and others by address."""
+    """A function when it was last submitted.
+
+    Attributes:
+        changed: Returns which variables have changed since: constants by value, and others by address.
+    """
 
     function: weakref.ref[FunctionType]
-    variables: list[tuple[Part, object]]
+    changed: Callable[[], list[str]]
 
 
 class LateVariables:
@@ -40,7 +45,7 @@ class LateVariables:
             return
         earlier = self._submitted.get(function.__code__)
         if earlier is not None and earlier.function() is not None:
-            changed = [part.name for part, mark in earlier.variables if _mark(part.current()) != mark]
+            changed = earlier.changed()
             if changed and is_busy():
                 warnings.warn(
                     f"{changed[0]!r} has changed, but earlier calls of {function.__name__}() have not ended. They run "
@@ -52,13 +57,13 @@ class LateVariables:
                 return
         parts = Parts(_only_code).follow(function)
         variables = [
-            (part._replace(value=None), _mark(part.value))
+            part
             for part in parts.found
             if part.is_variable and (id(part.owner), part.attribute) not in parts.assigned and not callable(part.value)
         ]
         code = function.__code__
         forget = functools.partial(_forget, weakref.ref(self), code)
-        self._submitted[code] = _Submitted(weakref.ref(function, forget), variables)
+        self._submitted[code] = _Submitted(weakref.ref(function, forget), record(variables, _mark))
 
 
 def _forget(owner: weakref.ref[LateVariables], code: CodeType, function: weakref.ref[FunctionType]) -> None:
@@ -68,7 +73,7 @@ def _forget(owner: weakref.ref[LateVariables], code: CodeType, function: weakref
         submitted.pop(code, None)
 
 
-def _mark(value: Any) -> object:
+def _mark(value: Any) -> Hashable:
     # In a tuple, NaN is equal to itself.
     return (type(value), value) if type(value) in CONSTANTS else id(value)
 

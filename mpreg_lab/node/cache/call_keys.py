@@ -1,7 +1,7 @@
 """The keys under which results are cached. Calls have the same key if all parts of them are equal.
 
-A function may change a variable itself, such as a counter. That is observed, not read from its code: such a variable
-counts as unchanged if it is as the function found it, or as its run left it.
+A function may change a variable itself, such as a counter. That is observed, not read from its code: see
+`values/variables.py`.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from mpreg_lab.values.indirect_parts import add_indirect
 from mpreg_lab.values.libraries import version_of
 from mpreg_lab.values.parts import CODE, DEFAULTS, NAMES, Part, Parts
 from mpreg_lab.values.payload import Payload
+from mpreg_lab.values.variables import Variable
 from mpreg_lab.workflow.model import Ref, follow, substitute
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.text import whole
@@ -53,22 +54,18 @@ class NotComparableError(TypeError):
         self.reason = reason or message
 
 
-@dataclass
-class _Variable:
+class _Used(Variable[bytes]):
     """A variable of a function that is running or has changed it.
 
     Attributes:
-        found: Its digest before the function has changed it.
-        left: Its digests after the last step of the function, and after the run of that step.
         running: The number of steps of the function that are in progress, all of them in `run`.
         files: The inputs of the steps that have changed it. It may hold their contents.
     """
 
-    found: bytes
-    run: RunId
-    left: tuple[bytes, ...] = ()
-    running: int = 0
-    files: Inputs = field(default_factory=dict)
+    def __init__(self, found: bytes, run: RunId) -> None:
+        super().__init__(found)
+        self.run, self.running = run, 0
+        self.files: Inputs = {}
 
 
 @dataclass
@@ -86,7 +83,7 @@ class _Reading:
 _Slot = tuple[bytes, int, str]
 """The code of a function, and the owner and the name of one of its variables."""
 _lock = runtime.Lock()
-_variables: OrderedDict[_Slot, _Variable] = OrderedDict()
+_variables: OrderedDict[_Slot, _Used] = OrderedDict()
 _readings: OrderedDict[tuple[RunId, tuple[int, ...]], _Reading] = OrderedDict()
 _changed: dict[_Slot, Part] = {}
 """The variables that functions change themselves, of the runs for which the program is waiting."""
@@ -175,7 +172,7 @@ class CallKey:
             for slot, digest in self._found.items():
                 variable = _variables.get(slot)
                 if variable is None or (variable.found != digest and not variable.running):
-                    variable = _variables[slot] = _Variable(digest, self._run)
+                    variable = _variables[slot] = _Used(digest, self._run)
                 if not variable.running:
                     variable.run = self._run
                 variable.running += 1
@@ -196,10 +193,11 @@ class CallKey:
                 is_own = is_alone or (id(part.owner), part.attribute) in self.parts.assigned
                 with _lock:
                     variable.running -= 1
-                    is_changed = digest not in (self._found[slot], *variable.left)
+                    is_shared = variable.found == self._found[slot]  # Otherwise, steps of another run have noted it.
+                    is_changed = not variable.is_unchanged(digest) if is_shared else digest != self._found[slot]
                     is_changed |= not is_own and [*map(id, references)] != [*map(id, part.fingerprint.references)]
-                    if is_changed and is_own and variable.found == self._found[slot]:
-                        variable.left = (digest,)
+                    if is_changed and is_own and is_shared:
+                        variable.leave(digest)
                         self._settle_later(slot, part)
                     elif is_changed:
                         problem = f"{part.name!r} has changed while the step ran, possibly by the notebook"
@@ -219,7 +217,8 @@ class CallKey:
         digest, variable = part.fingerprint.digest, _variables.get(slot)
         if variable is None:
             return digest
-        if digest in variable.left or (variable.running and variable.run == self._run):
+        is_as_left = digest != variable.found and variable.is_unchanged(digest)
+        if is_as_left or (variable.running and variable.run == self._run):
             self._settle_later(slot, part)
             return variable.found
         return digest
@@ -310,8 +309,8 @@ def _settle() -> None:
         _changed.clear()
         _readings.clear()
     for variable, part in changed:
-        if variable is not None and variable.left:
-            variable.left = variable.left[0], fingerprint(part.current()).digest
+        if variable is not None:
+            variable.settle(fingerprint(part.current()).digest)
 
 
 program.on_resume.append(_settle)

@@ -9,8 +9,9 @@ from functools import partial
 from types import CodeType, FunctionType, MethodType
 from typing import Any
 
-from mpreg_lab.values.fingerprint import CONSTANTS, LARGE, Fingerprint, fingerprint, only_references
-from mpreg_lab.values.parts import Part, Parts
+from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint, ReadOnce, fingerprint, only_references
+from mpreg_lab.values.parts import Parts
+from mpreg_lab.values.variables import record
 
 _CONTAINERS = (list, dict, set, deque, bytearray)
 _TABLES = ("ndarray", "DataFrame", "Series")
@@ -41,16 +42,18 @@ class ChangedVariables:
         large = self._large.setdefault(key, set())
         found = Parts(_without_data).follow(function).found
         watched = [part for part in found if part.is_variable and _is_data(part.value) and part.name not in large]
-        before = [part._replace(fingerprint=fingerprint(part.value)) for part in watched]
-        large.update(part.name for part in before if part.fingerprint.effort > LARGE)
-        return partial(self._after, function.__name__, before) if before else None
+        watched = [part for part in watched if (function.__name__, part.name) not in self._warned]
+        read = ReadOnce()
+        changed = record(watched, _digest, found=lambda part: read(part.value).digest)
+        large.update(part.name for part in watched if id(part.value) in read.known)
+        return partial(self._after, function.__name__, changed) if watched else None
 
-    def _after(self, function: str, parts: list[Part]) -> None:
-        for part in parts:
-            if (function, part.name) not in self._warned and fingerprint(part.current())[0] != part.fingerprint.digest:
-                self._warned.add((function, part.name))
+    def _after(self, function: str, changed: Callable[[], list[str]]) -> None:
+        for name in changed():
+            if (function, name) not in self._warned:
+                self._warned.add((function, name))
                 warnings.warn(
-                    f"{part.name!r} has changed while {function}() ran. Each node has a copy of this variable: other "
+                    f"{name!r} has changed while {function}() ran. Each node has a copy of this variable: other "
                     "nodes and the notebook do not see the change. Return the new value instead, or use "
                     "functools.cache for a cache",
                     RuntimeWarning,
@@ -61,6 +64,10 @@ class ChangedVariables:
 def _key(code: CodeType) -> int:
     """Return a number that is the same for the copies of some code that calls bring with them."""
     return hash((code.co_filename, code.co_firstlineno, code.co_code))
+
+
+def _digest(value: Any) -> bytes:
+    return fingerprint(value).digest
 
 
 def _is_data(value: Any) -> bool:
