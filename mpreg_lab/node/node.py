@@ -220,6 +220,10 @@ class Node:
         """All members of the cluster, as this node sees it. Those of `Workers` come last."""
         return sum((workers.members for workers in self.sender.workers), self.peers.own_members)
 
+    def cache_on(self, node: NodeName) -> None:
+        """Let another node keep the cached results that are in no store, so that they outlive this one."""
+        self._cache.kept_by = node
+
     def attach(self, pool: Workers) -> None:
         """Let a pool execute the steps that the router gives to it. This node keeps the cache for its workers."""
         self.sender.workers.append(pool)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -196,8 +198,24 @@ def test_results_that_other_nodes_cached_outlive_the_node_that_computed_them(fra
 
     assert again.results == {f"x{i}": 2 * i for i in range(30)}
     lost = Counter(states(again))["done"]
-    assert 0 < lost < 30
+    assert lost == 0 if fragile._registry.by_code else 0 < lost < 30
     assert ledger.news == {"double": 30 + lost}
+
+
+@pytest.mark.slow
+def test_a_timeout_that_restarts_a_node_process_repeats_no_cached_call(ledger: Ledger):
+    workflow = Workflow([cached(f"x{i}", i) for i in range(30)])
+    with LocalCluster(1, processes=True, slots=1, store="") as cluster:
+        cluster.register(doubling(ledger))
+        cluster.run(workflow)
+        first = cluster.submit(os.getpid).result()
+        stuck = cluster.options(timeout=1).submit(time.sleep, 600)
+        assert isinstance(stuck.exception(), TimeoutError)
+        while cluster.submit(os.getpid).result() == first:
+            cluster.options(timeout=1).submit(time.sleep, 600).exception()  # It had not begun before its timeout.
+
+        assert set(states(cluster.run(workflow))) == {"cached"}
+    assert ledger.news == {"double": 30}
 
 
 # --- on one kind of cluster: tests that do not depend on how nodes communicate --- ---

@@ -75,6 +75,10 @@ class KeptResults:
         while self.size_bytes > self._most_bytes:
             self._drop(next(iter(self._kept)))
 
+    def grow_to(self, most_bytes: int) -> None:
+        """Raise the total size, unless it is already larger."""
+        self._most_bytes = max(self._most_bytes, most_bytes)
+
     def clear(self) -> None:
         """Remove all results."""
         self._kept.clear()
@@ -110,6 +114,8 @@ class Cache:
         serves_folder: Whether it reads and writes the folder for workers that have no access to it.
         limit_bytes: The size of the largest result that can be cached.
         answer_s: See ANSWER_S.
+        kept_by: The node that keeps all results if there is no folder, provided that it is a member. Otherwise, their
+            keys spread them over the nodes.
         sends_at_once: Whether another node keeps all results, and worker threads can send them to it. A result then
             arrives before the outcome of its step.
     """
@@ -127,6 +133,7 @@ class Cache:
         self.serves_folder = self.sends_at_once = False
         self.limit_bytes = _LARGEST_BYTES if folder is None else max(_LARGEST_BYTES, folder.max_bytes)
         self.answer_s = ANSWER_S
+        self.kept_by: NodeName | None = None
         if folder is not None:
             keep_digests_in(folder.folder)
             use_existing_files(folder.shared.find)
@@ -217,7 +224,7 @@ class Cache:
     async def clear(self) -> None:
         """Remove all results on all nodes."""
         self._clear()
-        others = [member.name for member in self._peers.own_members if member.name != self._name]
+        others = sorted({*self._only_keeper(), *[member.name for member in self._peers.own_members]} - {self._name})
         asked = (self._peers.ask(node, ClearCache(runtime.token_hex(8), everywhere=False)) for node in others)
         for reply in await asyncio.gather(*asked, return_exceptions=True):
             if isinstance(reply, BaseException) and not isinstance(reply, ConnectionError):
@@ -232,7 +239,12 @@ class Cache:
 
     def _keeper(self, key: str) -> NodeName:
         # A node that has left the cluster has no members, not even itself.
-        return keeper(key, [member.name for member in self._peers.own_members] or [self._name])
+        return keeper(key, self._only_keeper() or [member.name for member in self._peers.own_members] or [self._name])
+
+    def _only_keeper(self) -> list[NodeName]:
+        if self.kept_by is None or self._folder is not None:
+            return []
+        return [member.name for member in self._peers.members if member.name == self.kept_by]
 
     # --- messages ---
 
@@ -252,6 +264,8 @@ class Cache:
         peer.post(self.history.claim(message))
 
     def _on_keep(self, _: Peer, message: Keep) -> None:
+        if self._name not in (nodes := [member.name for member in self._peers.own_members]):
+            self._results.grow_to(CACHE_BYTES * len(nodes))  # It runs no steps, and keeps the shares of all nodes.
         self._results.put(message.key, message.value.pack(), runtime.monotonic())
         if self.serves_folder and self._folder is not None:
             # Now, so that it is written when its step has ended.
