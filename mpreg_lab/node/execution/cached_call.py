@@ -20,7 +20,7 @@ from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.cache.cached_results import loading_for, pack_result, unpack_result
 from mpreg_lab.node.cache.call_keys import CallKey, NotComparableError, key_of
 from mpreg_lab.node.cache.draws import key_of_draw
-from mpreg_lab.protocol.file_states import FileState, Observed
+from mpreg_lab.protocol.file_states import FileState, Observed, unescaped
 from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
 from mpreg_lab.step_context import release_slot
@@ -77,6 +77,7 @@ class CachedCall:
         self._reasons: tuple[Reason, ...] = (_RERUN,) if self._caching.fresh else ()
         self._about: _About | None = None
         self._watch: FileWatch | None = None
+        self._outputs: set[str] = set()  # those of an outdated result
         self._began_s: float | None = None
         self._is_hit = False
         self.problem = ""
@@ -191,6 +192,7 @@ class CachedCall:
         except (ValueError, msgspec.ValidationError):
             return None
         if changes := file_changes(about.files):
+            self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
             self._reasons = tuple([Reason(ReasonKind.FILE, whole(str(change))) for change in changes[:_MOST_FILES]])
             return None
         found = Payload.packed(head, tuple(buffers))
@@ -213,7 +215,7 @@ class CachedCall:
             if self._call.function == SENT_FUNCTION:
                 args = () if _only_lists(args[0]) else args[type(args[0]) is FunctionType :]
             run = self._job.run, self._caching.batch
-            self._watch = FileWatch(self._key.parts, args, kwargs, self._caching.files, run)
+            self._watch = FileWatch(self._key.parts, args, kwargs, self._caching.files, run, self._outputs)
             self._key.begin()
             variables.run(self._watch.start)
         self._began_s = runtime.monotonic()
