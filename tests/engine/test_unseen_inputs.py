@@ -9,6 +9,7 @@ import socket
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import duckdb
@@ -16,6 +17,7 @@ import fsspec
 import numpy as np
 import pandas as pd
 import pytest
+from duckdb import sql
 
 from mpreg_lab.engine.tracking import file_changes
 from mpreg_lab.system import paths
@@ -82,6 +84,20 @@ def test_files_in_all_kinds_of_sql_of_duckdb_count():
     seen = [observe(query, 1) for query in queries]
     Path("ids_1.csv").write_text("x\n22\n")
     assert [changes(each) for each in seen] == [["ids_1.csv changed"]] * len(queries)
+
+
+def test_native_code_that_opens_a_file_which_the_call_does_not_name_is_marked():
+    def load(name):
+        with suppress(ImportError, OSError):
+            import h5py
+
+            h5py.File(name if "." in name else f"{name}.h5").close()
+
+    for name in ("a.h5", "a.csv"):
+        Path(name).write_text("x\n1\n")
+    assert observe(load, "a").untracked == ("the files that h5py opens",)
+    assert observe(load, "a.h5").untracked == observe(load, "a", declared=["*.h5"]).untracked == ()
+    assert observe(lambda n: sql(f"from '{n}.csv'").fetchall(), "a").untracked == ("the files that DuckDB opens",)
 
 
 def test_a_file_name_can_have_any_character():

@@ -69,6 +69,7 @@ class Ledger:
         untracked: See `Observed`.
         problem: See `Observed`.
         asked_directory: Whether the call has asked for the working directory, for example to make a path absolute.
+        native_readers: The libraries with which the call opens files unseen. They are marked unless it names a file.
         memoized: Receives the inputs that are added while one of these functions is running. None: at any time.
     """
 
@@ -79,6 +80,7 @@ class Ledger:
         self.untracked: dict[str, None] = {}
         self.problem: str | None = None
         self.asked_directory = False
+        self.native_readers: list[str] = []
         self.memoized: dict[CodeType | None, list[Inputs]] = {}
         self._directory = working_directory()
         self._inputs: Inputs = {}
@@ -283,9 +285,12 @@ class Ledger:
         """Return the inputs and outputs of the call, which has ended."""
         with self._lock:
             self.is_open = False
+            seen = self._used_files()
             self._settle_containers()
             self._settle_broad()
             self._settle_named()
+            if self.native_readers and self._used_files() == seen:
+                self.untracked[f"the files that {' or '.join(self.native_readers)} opens"] = None
             for text, path in self._declared.items():
                 if not os.path.lexists(self._place(path)) and not self._has_matches(path):
                     self.untracked[_matches_nothing(text)] = None
@@ -304,6 +309,10 @@ class Ledger:
                 states.append(FileState(self._directory, "directory", "here"))
             files = tuple([state.converted(escaped) for state in states])
             return Observed(files, tuple(map(readable, [*self.untracked])), self.problem and readable(self.problem))
+
+    def _used_files(self) -> set[str]:
+        inputs = [each.path for each in [*self._inputs.values()] if each.aspect == "content" and each.value]
+        return {*inputs, *self._outputs} if self.native_readers else set()
 
     def _has_matches(self, pattern: str) -> bool:
         name = self._name(pattern, own=True)

@@ -1,11 +1,12 @@
-"""The inputs that only the code of a call shows: the clock, and connections of native libraries."""
+"""The inputs that only the code of a call shows: the clock, and the files and connections of native libraries."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
-from mpreg_lab.values.library_names import library_names
+from mpreg_lab.values.libraries import imported
+from mpreg_lab.values.library_names import Use
 from mpreg_lab.values.parts import Parts
 
 from .ledger import NETWORK
@@ -26,15 +27,37 @@ _NATIVE_CLIENTS = frozenset(
         *("adbc_driver_postgresql", "grpc", "pycurl", "curl_cffi", "confluent_kafka", "zmq", "obstore"),
     )
 )
+_OPENS_FILE = re.compile(
+    r"(h5py|tables|netCDF4|xarray|cv2|rasterio|rioxarray|osgeo|fiona|pyogrio|geopandas|soundfile|librosa|av|pysam|cyvcf2"
+    r"|SimpleITK|itk|vtk\w*|pyvista|open3d|fitz|pymupdf|lxml|safetensors|onnxruntime|torchaudio|pyreadstat|rdkit)"
+    r"\.(\w+\.)*((im|safe_)?(read|open|load)\w*|parse|\w*(File|Dataset|Reader|Capture|Session))",
+    re.I,
+)
+"""Functions of libraries that open files in native code."""
+_OF_DUCKDB = ("sql", "query", "execute", "from_query", "read_csv", "read_json", "read_parquet", "from_parquet")
 
 
-def unseen_inputs(parts: Parts, texts: Iterable[str]) -> list[str]:
+def native_readers(uses: Iterable[Use]) -> list[str]:
+    """Return the libraries with which a call seems to open files unseen."""
+    return sorted({name.partition(".")[0] for name, _ in uses if _OPENS_FILE.fullmatch(name)})
+
+
+def bypasses_of_duckdb(parts: Parts) -> list[str]:
+    """Return "DuckDB" if the call has one of its functions under a name of its own. That one is not patched."""
+    if (duckdb := imported("duckdb")) is None or not any("duckdb" in name for name in parts.libraries):
+        return []
+    offered = [getattr(duckdb, name, duckdb.sql) for name in _OF_DUCKDB]
+    addresses = {id(each) for function in offered for each in (function, getattr(function, "__wrapped__", function))}
+    return ["DuckDB"] * any(id(part.value) in addresses for part in parts.found)
+
+
+def unseen_inputs(parts: Parts, uses: Collection[Use], texts: Iterable[str]) -> list[str]:
     """Return the inputs that a call seems to have, and that are not tracked.
 
     Args:
         texts: The strings in its code, its variables and its arguments.
     """
-    uses, texts = library_names(parts), [*texts]
+    texts = [*texts]
     reads_clock = (
         any(_READS_CLOCK.fullmatch(name) or (is_bare and _READS_IF_BARE.fullmatch(name)) for name, is_bare in uses)
         or (("now" in texts or "today" in texts) and any(_PARSES_DATES.fullmatch(name) for name, _ in uses))

@@ -15,13 +15,14 @@ from mpreg_lab.protocol.file_states import Observed
 from mpreg_lab.system.paths import NATIVE_TESTS
 from mpreg_lab.values.bytecode import mentions
 from mpreg_lab.values.libraries import is_library, module_of
+from mpreg_lab.values.library_names import library_names
 from mpreg_lab.values.parts import Parts
 
 from . import hooks, native
 from .ledger import Inputs, Ledger
 from .memoized import Memoized
 from .named import Named
-from .unseen import unseen_inputs
+from .unseen import bypasses_of_duckdb, native_readers, unseen_inputs
 
 _OBSERVED = frozenset(
     (
@@ -77,9 +78,10 @@ class FileWatch:
                 ledger.untracked[f"what it tests with {name} instead of os.path.{name}"] = None
         variables = [Named(part.value) for part in parts.found if not isinstance(part.value, (CodeType, ModuleType))]
         everything = (*self._arguments, *variables, *map(_named_by, codes))
-        ledger.untracked.update(
-            dict.fromkeys(unseen_inputs(parts, [text for each in everything for text in each.words]))
-        )
+        uses, words = library_names(parts), [text for each in everything for text in each.words]
+        ledger.untracked.update(dict.fromkeys(unseen_inputs(parts, uses, words)))
+        if not self._declared:
+            ledger.native_readers = native_readers(uses) + bypasses_of_duckdb(parts)
         for named in everything:
             for path in named.sources:
                 ledger.read_all(path, own=True)
