@@ -57,7 +57,8 @@ class FunctionRegistry:
         self._packed = SentFunctions({})
         """The functions that were last sent together, because nodes are often restarted together."""
         self._versions = FunctionVersions(by_code=by_code)
-        self.clients = clients = WeakSet[AsyncClient]()
+        clients = WeakSet[AsyncClient]()
+        self.clients: weakref.WeakSet[AsyncClient] = clients
         self._is_busy: Callable[[FunctionName], bool] = lambda name: any(client.uses(name) for client in tuple(clients))
         self._shared = SharedState(launcher, self._is_busy, self._versions.outdate) if by_code else None
         self._large = LargeValues(loop) if by_code else None
