@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from mpreg_lab.step_context import CurrentStep, current_step
     from mpreg_lab.store import Store
     from mpreg_lab.transport.tls import Tls
+    from mpreg_lab.values.class_rules import register_class
     from mpreg_lab.workflow.model import Group, Ref, Step, Workflow
     from mpreg_lab.workflow.notation import parse_workflow
     from mpreg_lab.workflow.plan import levels, validate
@@ -83,6 +84,7 @@ __all__ = [
     "load_ipython_extension",
     "parse_workflow",
     "per_node",
+    "register_class",
     "running_clusters",
     "unload_ipython_extension",
     "validate",
@@ -105,6 +107,7 @@ _MODULES = {
     "step_context": ("CurrentStep", "current_step"),
     "store": ("Store",),
     "transport.tls": ("Tls",),
+    "values.class_rules": ("register_class",),
     "workflow.model": ("Group", "Ref", "Step", "Workflow"),
     "workflow.notation": ("parse_workflow",),
     "workflow.plan": ("levels", "validate"),

@@ -27,6 +27,7 @@ from .caller_context import awaited_in
 from .generators import begin_seeding, end_seeding, seeding_of
 from .interrupt import interruptible
 from .output import failure
+from .shared_connections import use_connections
 
 Arguments = tuple[Any, dict[str, Any]]
 """The positional and keyword arguments, from `arguments_of` or `Payload.arguments`."""
@@ -76,6 +77,7 @@ def invoke(  # each step pays for keywords
     args, kwargs = arguments
     observed = None if observe is None else observe(args[0] if is_sent else function)
     seeding = seeding_of(args[0] if is_sent else function, step)
+    release = use_connections(args[0] if is_sent else function)
     if kwargs and CHUNK in kwargs:
         function = for_each_call(function, _caught, is_sent)
     try:
@@ -88,6 +90,8 @@ def invoke(  # each step pays for keywords
     finally:
         if seeding is not None:
             end_seeding(seeding)
+        if release is not None:
+            release()
         check_arguments(args[0] if is_sent else function, run, step)
     del arguments, args, kwargs  # Otherwise, `copied_result` would copy a result that is an argument.
     if observed is not None:

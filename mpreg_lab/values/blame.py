@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import pickle
+from collections import deque
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
+from itertools import islice
 from types import FunctionType, MethodType
 from typing import Any
 
 from mpreg_lab.errors import MpregError
 
+from .class_rules import rules_of
 from .code_pickling import code_pickler
 from .libraries import is_importable, is_library, module_of, unimportable
 from .parts import variables_of
@@ -85,12 +89,8 @@ def _not_plain(value: Any) -> Iterator[Any]:
 
 
 def is_table(value: Any) -> bool:
-    """Whether a value is an array of numbers or an object of pandas, which consist of a few buffers."""
-    kind = type(value)
-    package = module_of(kind).partition(".")[0]
-    if package == "numpy":
-        return not getattr(getattr(value, "dtype", None), "hasobject", True)
-    return package == "pandas" and kind.__name__ in ("DataFrame", "Series", "Index", "Timestamp")
+    """Whether a value is an array or a table that consists of a few buffers."""
+    return rules_of(type(value)).is_flat(value)
 
 
 class _Sink:
@@ -129,20 +129,40 @@ def _drop(buffer: pickle.PickleBuffer) -> None:
 
 
 def blame(value: Any, path: str) -> CannotTravelError:
-    """Return the error for a value that cannot be pickled. It names the innermost part that fails."""
-    for _ in range(50):  # Limit the depth, also for values that contain themselves.
-        if _refuses(value):
-            break
-        for step, child in _children(value):
-            if why_not(child) is not None:
-                value, path = child, path + step
-                break
-        else:
-            break
+    """Return the error for a value that cannot be pickled. It names the nearest part that fails by itself."""
+    value, steps = _culprit(value)
+    if len(steps) > 2 * _ENDS_OF_PATH + 1:
+        steps = (*steps[:_ENDS_OF_PATH], " ... ", *steps[-_ENDS_OF_PATH:])
+    path += "".join(steps)
     error = why_not(value)
     # "cannot pickle 'generator' object" adds no information to "a generator".
     tells = error is not None and type(value).__name__ not in str(error)
     return CannotTravelError(_noun(value), path, f"{error!s:.200}" if tells else "")
+
+
+_ENDS_OF_PATH = 3
+_MOST_VISITS, _MOST_BRANCHES = 200, 4
+
+
+def _culprit(value: Any) -> tuple[Any, tuple[str, ...]]:
+    """Return a part that fails although its own parts do not, and the way to it. Parts can refer to each other."""
+    todo: deque[tuple[Any, tuple[str, ...]]] = deque([(value, ())])
+    seen, found = {id(value): value}, todo[0]
+    in_circle = None
+    for _ in range(_MOST_VISITS):
+        if not todo:
+            break
+        part, steps = found = todo.popleft()
+        children = () if _refuses(part) else _children(part)
+        failing = ((step, child) for step, child in children if id(child) in seen or why_not(child) is not None)
+        if not (branches := list(islice(failing, _MOST_BRANCHES))):
+            return found
+        if steps and steps[-1].startswith("'s class"):  # Its objects fail whatever they contain.
+            todo.clear()
+        new = [(step, seen.setdefault(id(child), child)) for step, child in branches if id(child) not in seen]
+        in_circle = in_circle or (None if new else found)
+        todo += [(child, (*steps, step)) for step, child in new]
+    return in_circle or found
 
 
 def _refuses(value: Any) -> bool:
@@ -184,10 +204,13 @@ def _children(value: Any) -> Iterator[tuple[str, Any]]:
         yield from ((f".{name}", item) for name, item in vars(value).copy().items() if name[0] != "_" or callable(item))
         yield from ((f"'s base class {base.__name__}", base) for base in value.__bases__)
     elif isinstance(getattr(value, "__dict__", None), dict):
-        for name, item in vars(value).copy().items():
-            yield f".{name}", item
         if not is_importable(type(value)) and not is_library(module_of(type(value))):
-            yield "'s class", type(value)
+            yield f"'s class {type(value).__name__}", type(value)
+        state = None
+        with suppress(Exception):  # It runs code of the value's class, and may leave out some attributes.
+            state = value.__getstate__()
+        for name, item in (state if type(state) is dict else vars(value)).copy().items():
+            yield f".{name}", item
 
 
 _NOUNS = {

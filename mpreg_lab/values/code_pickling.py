@@ -19,6 +19,7 @@ from weakref import WeakKeyDictionary
 from mpreg_lab.weak_set import WeakSet
 
 from .bytecode import mentions
+from .class_rules import registrations
 from .libraries import is_always_code, is_library, unimportable
 from .main_module import note_received
 from .parts import global_names
@@ -105,7 +106,7 @@ def code_pickler() -> Any:
             if kind is not FunctionType:
                 return _reduce_class(obj, reduced)
             make, args, state, _, _, set_state = reduced
-            return make, args, (set_state, state), None, None, _set_function_state
+            return make, args, (set_state, state, *registrations.values()), None, None, _set_function_state
 
         def _dynamic_function_reduce(self, func: FunctionType) -> Any:
             reduced = super()._dynamic_function_reduce(func)
@@ -187,8 +188,8 @@ def _made_class(identifier: str, build: Callable[..., type], args: tuple[Any, ..
     return known
 
 
-def _set_function_state(function: FunctionType, state: tuple[Callable[[FunctionType, Any], object], Any]) -> None:
-    set_state, attributes = state
+def _set_function_state(function: FunctionType, state: tuple[Any, ...]) -> None:
+    set_state, attributes, *_ = state  # The registered classes follow, for the results of the function.
     set_state(function, attributes)
     note_received(function)
 

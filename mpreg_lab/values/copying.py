@@ -13,12 +13,10 @@ import re
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
-from functools import partial
 from itertools import chain, compress, count, islice, repeat
 from pathlib import PurePath
 from pickle import PickleBuffer
@@ -38,29 +36,29 @@ from types import (
 )
 from typing import Any
 from uuid import UUID
-from weakref import WeakKeyDictionary, WeakValueDictionary, getweakrefcount
+from weakref import WeakKeyDictionary, getweakrefcount
 
 from mpreg_lab.workflow.model import Ref
 
-from .dataframes import copy_frame
-from .handles import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
-from .hashing import digest_of
-from .libraries import imported
-from .mappings import place_of, writable
-from .reducers import library_generators, reducer_of, restore_figure, set_chain
-from .shared_memory import SHARED_BYTES, written
+from .class_rules import Registration, derived, package_of, rules_of
+from .handles import has_finalizer, is_resource_class, is_shared_ctypes
+from .reducers import library_generators, reducer_of, set_chain, set_state
 
 __all__ = [
     "IMMUTABLE",
+    "ONE_PLACE",
     "Memo",
     "StepMemo",
     "SubmittedMemo",
+    "are_constant",
     "are_immutable",
     "copied",
     "copied_arguments",
     "copied_result",
+    "copy_item",
+    "copy_object",
     "library_generators",
-    "restore_figure",  # Stored figures name it as a function of this module.
+    "share",
 ]
 
 _Args = tuple[Any, ...]
@@ -148,16 +146,18 @@ def _copy(value: Any, memo: Memo) -> Any:
     return made
 
 
-def _copy_item(memo: Memo, item: Any) -> Any:
+def copy_item(memo: Memo, item: Any) -> Any:
+    """Copy a part of a value that is being copied."""
     return item if type(item) in IMMUTABLE else _copy(item, memo)
 
 
-def _are_constant(values: Iterable[Any]) -> bool:
+def are_constant(values: Iterable[Any]) -> bool:
     """Whether none of the values needs a copy."""
-    return all(_copier_of(kind) is _share for kind in set(map(type, values)) - IMMUTABLE)
+    return all(_copier_of(kind) is share for kind in set(map(type, values)) - IMMUTABLE)
 
 
-def _share(value: Any, _: Memo) -> Any:
+def share(value: Any, _: Memo) -> Any:
+    """Return a value that needs no copy."""
     return value
 
 
@@ -206,19 +206,19 @@ def _copy_set(value: set[Any], memo: Memo) -> set[Any]:
         return value.copy()
     made: set[Any] = set()
     memo[id(value)] = made
-    made.update([_copy_item(memo, item) for item in value])
+    made.update([copy_item(memo, item) for item in value])
     return made
 
 
 def _copy_frozenset(value: frozenset[Any], memo: Memo) -> Any:
     if IMMUTABLE.issuperset(map(type, value)):
         return value
-    items = [_copy_item(memo, item) for item in value]
+    items = [copy_item(memo, item) for item in value]
     return memo.get(id(value)) or frozenset(items)
 
 
 def _copy_method(value: MethodType, memo: Memo) -> MethodType:
-    return MethodType(value.__func__, _copy_item(memo, value.__self__))
+    return MethodType(value.__func__, copy_item(memo, value.__self__))
 
 
 def _copy_buffer(value: PickleBuffer, _: Memo) -> bytes | bytearray:
@@ -239,10 +239,11 @@ _COPIERS: dict[type, _Copier] = {
     bytearray: lambda value, _: value.copy(),
     PickleBuffer: _copy_buffer,
     MethodType: _copy_method,
-    re.Match: _share,
-    **dict.fromkeys((CodeType, GenericAlias, UnionType, TracebackType, property, classmethod, staticmethod), _share),
+    re.Match: share,
+    **dict.fromkeys((CodeType, GenericAlias, UnionType, TracebackType, property, classmethod, staticmethod), share),
 }
 _found_copiers: WeakKeyDictionary[type, _Copier] = WeakKeyDictionary()
+derived.append(_found_copiers)
 
 
 def _copier_of(kind: type) -> _Copier:
@@ -254,32 +255,18 @@ def _copier_of(kind: type) -> _Copier:
 
 def _find_copier(kind: type) -> _Copier:
     """Choose the function that copies objects of a class, without importing its library."""
-    module = str(kind.__module__)
-    package = module.partition(".")[0]
+    package = package_of(kind)
     if issubclass(kind, (type, Enum, ModuleType)) or package in ("typing", "weakref") or is_resource_class(kind):
-        return _share
+        return share
     if any(str(base.__module__).startswith(("mpreg_lab.client.", "mpreg_lab.cluster.")) for base in kind.__mro__):
-        return _share  # A copy of a cluster would be another connection to it.
-    if package == "pyarrow" or (package, kind.__name__) == ("random", "SystemRandom"):
-        return _share
+        return share  # A copy of a cluster would be another connection to it.
+    if kind is Registration or (package, kind.__name__) == ("random", "SystemRandom"):
+        return share
     if package == "pathlib" and issubclass(kind, PurePath):
-        return _share
-    if (numpy := imported("numpy")) is not None and issubclass(kind, (numpy.ndarray, numpy.generic)):
-        if issubclass(kind, numpy.ndarray):
-            _COPIERS[numpy.ndarray] = _copy_array
-            return _copy_array
-        return _share if package == "numpy" and not issubclass(kind, numpy.void) else _copy_object
-    if package == "pandas":
-        pandas = sys.modules["pandas"]
-        if kind in (pandas.DataFrame, pandas.Series):
-            return _copy_frame
-        if kind in (pandas.Timestamp, pandas.Timedelta, pandas.Period, type(pandas.NA), type(pandas.NaT)):
-            return _share
-    if package == "polars" and kind.__name__ in ("DataFrame", "Series"):
-        return _copy_polars
+        return share
     if any(base.__module__ == "_ctypes" for base in kind.__mro__):
         return _copy_ctypes
-    return _copy_object
+    return rules_of(kind).copy or copy_object
 
 
 # --- many containers at once --------------------------------------------------------------------------------------
@@ -363,7 +350,7 @@ _MEANT_TO_BE_SHARED = frozenset(
 """The packages of locks, events and queues."""
 
 
-def _copy_object(value: Any, memo: Memo) -> Any:
+def copy_object(value: Any, memo: Memo) -> Any:
     """Copy any object. If a part of it cannot be copied, such as the lock of a queue, share the whole object."""
     if has_finalizer(value):
         return value
@@ -410,10 +397,10 @@ def _rebuild(value: Any, memo: Memo) -> Any:
     reduced = _reduce(value)
     if isinstance(reduced, str):
         return value  # It is pickled by name.
-    make, args, state, items, pairs, set_state = reduced + (None,) * (6 - len(reduced))
+    make, args, state, items, pairs, set_own_state = reduced + (None,) * (6 - len(reduced))
     items, pairs = items and list(items), pairs and list(pairs)
     memo[_ORIGINALS].append((value, reduced, items, pairs))
-    make, args = _copy_item(memo, make), _copy_tuple(args, memo)
+    make, args = copy_item(memo, make), _copy_tuple(args, memo)
     if id(value) in memo:
         return memo[id(value)]  # It is one of its own arguments.
     made = memo[id(value)] = make(*args)
@@ -423,14 +410,14 @@ def _rebuild(value: Any, memo: Memo) -> Any:
         for item in _copy_list(items, memo):
             made.append(item)
     for key, item in pairs or ():
-        made[_copy_item(memo, key)] = _copy_item(memo, item)
+        made[copy_item(memo, key)] = copy_item(memo, item)
     if state is not None:
         state = _copy(state, memo) if type(state) not in IMMUTABLE else state
         if type(state) is dict:
             _bind_closures(state, value, made)
-        (set_state or _set_state)(made, state)
+        (set_own_state or set_state)(made, state)
     if isinstance(value, BaseException) and made is not value:
-        causes = _copy_item(memo, value.__cause__), _copy_item(memo, value.__context__)
+        causes = copy_item(memo, value.__cause__), copy_item(memo, value.__context__)
         set_chain(made, *causes, value.__suppress_context__, value.__traceback__)
     return made
 
@@ -456,103 +443,8 @@ def _holds(cell: CellType, value: Any) -> bool:
         return False
 
 
-def _set_state(made: Any, state: Any) -> None:
-    # Not `hasattr(made, ...)`: a `__getattr__` would run before the object has its attributes.
-    if hasattr(type(made), "__setstate__"):
-        made.__setstate__(state)
-        return
-    named, slots = state if isinstance(state, tuple) and len(state) == 2 else (state, None)
-    if named:
-        vars(made).update(named)
-    for name, item in (slots or {}).items():
-        setattr(made, name, item)
-
-
-# --- objects of libraries -----------------------------------------------------------------------------------------
-
-
 def _copy_ctypes(value: Any, memo: Memo) -> Any:
-    return value if is_shared_ctypes(value) else _copy_object(value, memo)
-
-
-def _copy_array(value: Any, memo: Memo) -> Any:
-    if type(value) is not sys.modules["numpy"].ndarray:
-        return value if is_mapped(value) else _copy_object(value, memo)
-    if value.base is not None and is_mapped(value):
-        return value
-    dtype = value.dtype
-    if dtype.hasobject or dtype.names:
-        # The names of the fields can be changed, and belong to the dtype.
-        made = memo[id(value)] = value.copy(order="K").view(copied(dtype)) if dtype.names else value.copy(order="K")
-        _copy_objects(made, memo)
-        return made
-    if value.nbytes < _LARGE or not value.flags.forc:
-        return value.copy(order="K")
-    if value.base is not None and place_of(_bytes_of(value)) is not None:  # It is the copy of submitted calls.
-        return value if type(memo) is SubmittedMemo else _like(value, writable([_bytes_of(value)])[0])
-    if type(memo) is not SubmittedMemo:
-        return value.copy(order="K")
-    known = _submitted.get(id(value))
-    if known is None or not _same_content(known, value):
-        known = _submitted[id(value)] = value.copy(order="K")
-    elif known.base is None and known.nbytes >= SHARED_BYTES:
-        with suppress(OSError):  # From the second call on, steps and other processes map the copy.
-            known = _submitted[id(value)] = _like(known, written([_bytes_of(known)]).read())
-    return known
-
-
-def _bytes_of(array: Any) -> memoryview:
-    return memoryview(array.ravel("K").view("u1"))
-
-
-def _like(array: Any, content: bytearray | memoryview) -> Any:
-    return sys.modules["numpy"].ndarray(array.shape, array.dtype, content, strides=array.strides)
-
-
-def _copy_objects(array: Any, memo: Memo) -> None:
-    """Replace the objects in a new array by their copies."""
-    for name in array.dtype.names or ():
-        _copy_objects(array[name], memo)
-    if array.dtype.kind == "O" and not _are_constant(array.ravel("K")):
-        # The results of a ufunc for objects are stored as they are, even lists and arrays.
-        sys.modules["numpy"].frompyfunc(partial(_copy_item, memo), 1, 1)(array, out=array)
-
-
-_LARGE = 1 << 18
-_submitted: WeakValueDictionary[object, Any] = WeakValueDictionary()
-"""The copies of large arrays and tables in arguments of waiting calls. Those of arrays are found by address."""
-
-
-def _same_content(one: Any, other: Any) -> bool:
-    if one.dtype != other.dtype or one.shape != other.shape or one.strides != other.strides:
-        return False
-    left, right = (array.ravel("K").view("u1") for array in (one, other))
-    # In parts, because a comparison allocates memory.
-    return all((left[i : i + _LARGE] == right[i : i + _LARGE]).all() for i in range(0, left.size, _LARGE))
-
-
-def _copy_frame(value: Any, memo: Memo) -> Any:
-    try:
-        made = copy_frame(value, partial(_copy_item, memo), _are_constant)
-    except (AttributeError, TypeError):  # The blocks of pandas are not public, and may change.
-        made = None
-    return _copy_object(value, memo) if made is None else made
-
-
-def _copy_polars(value: Any, memo: Memo) -> Any:
-    """Steps can share the memory, which polars never modifies. The program can, if it is that of a NumPy array."""
-    if any(dtype.is_object() for dtype in ([value.dtype] if hasattr(value, "dtype") else value.dtypes)):
-        return _copy_object(value, memo)
-    if type(memo) is StepMemo:
-        return value.clone()
-    if type(memo) is not SubmittedMemo or value.estimated_size() < _LARGE:
-        return _copy_object(value, memo)
-    # The key contains the content, and all calls get the same copy of it.
-    key = type(value), digest_of(value.clone().__getstate__())
-    known = _submitted.get(key)
-    if known is None:
-        known = _submitted[key] = _copy_object(value, memo)
-    return known
+    return value if is_shared_ctypes(value) else copy_object(value, memo)
 
 
 # --- whether a value needs no copy --------------------------------------------------------------------------------
@@ -567,11 +459,11 @@ def _owns_parts(value: Any, depth: int = 0) -> bool:
     elif kind is dict:
         if IMMUTABLE.issuperset(map(type, value.values())) and IMMUTABLE.issuperset(map(type, value)):
             return True
-    elif (copier := _copier_of(kind)) is _share:
+    elif (copier := _copier_of(kind)) is share:
         return True
-    elif copier is _copy_array:
-        return _owns_memory(value)
-    elif copier is not _copy_object or not _shows_parts(kind) or getweakrefcount(value):
+    elif (is_sole_owner := rules_of(kind).is_sole_owner) is not None:
+        return is_sole_owner(value)
+    elif copier is not copy_object or not _shows_parts(kind) or getweakrefcount(value):
         return False
     if depth > _DEEPEST:
         return False
@@ -582,8 +474,8 @@ def _owns_parts(value: Any, depth: int = 0) -> bool:
     for i in range(len(parts)):
         if type(parts[i]) in IMMUTABLE:
             continue
-        if sys.getrefcount(parts[i]) > _ONE_PLACE + 1:
-            if _copier_of(type(parts[i])) is not _share:
+        if sys.getrefcount(parts[i]) > ONE_PLACE + 1:
+            if _copier_of(type(parts[i])) is not share:
                 return False
         elif not _owns_parts(parts[i], depth + 1):
             return False
@@ -615,18 +507,6 @@ def _shows_parts(kind: Any) -> bool:
     )
 
 
-def _owns_memory(array: Any) -> bool:
-    numpy = sys.modules["numpy"]
-    if type(array) is not numpy.ndarray or array.dtype.names or not array.flags.writeable:
-        return False
-    if array.dtype.hasobject and not _are_constant(array.ravel("K")):
-        return False
-    if array.base is None:
-        return bool(array.flags.owndata)
-    is_only_view = sys.getrefcount(array.base) <= _ONE_PLACE
-    return is_only_view and type(array.base) is numpy.ndarray and bool(array.base.flags.owndata)
-
-
 _DEEPEST = 50
 
 
@@ -646,5 +526,5 @@ def _of_one_place() -> int:
 
 # Measure this value, because the number of references that a call adds depends on the version of Python.
 _ONE_VARIABLE = _of_one_variable()
-_ONE_PLACE = _of_one_place()
+ONE_PLACE = _of_one_place()
 _MAPPED_ONCE = max(map(sys.getrefcount, [list[Any]()]))

@@ -14,13 +14,9 @@ from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from .copying import IMMUTABLE, StepMemo, are_immutable
-from .reducers import attributes_of, restored_generators
+from .reducers import CopyWarning, attributes_of, restored_generators
 
 _Arguments = tuple[Any, dict[str, Any]]
-
-
-class CopyWarning(UserWarning):
-    """A step has received a copy where plain Python passes the object itself, or the object instead of a copy."""
 
 
 def received(make: Callable[..., _Arguments], *given: Any) -> _Arguments:
@@ -53,12 +49,17 @@ def received(make: Callable[..., _Arguments], *given: Any) -> _Arguments:
 def warn_of_uncopied(memo: StepMemo) -> None:
     """Warn about the values that a step shares with others because they cannot be copied, once for each."""
     for value, reason in memo.uncopied:
-        name = type(value).__qualname__
-        if _is_new(value):
-            _warn(
-                f"a value of type {name} cannot be copied ({reason}), so steps share it with each other and with the "
-                "program. If they modify it, create it in the function instead"
-            )
+        warn_once(
+            value,
+            f"a value of type {type(value).__qualname__} cannot be copied ({reason}), so steps share it with each "
+            "other and with the program. If they modify it, create it in the function instead",
+        )
+
+
+def warn_once(value: Any, text: str) -> None:
+    """Warn about an object that steps share, unless there was a warning about it before."""
+    if _is_new(value):
+        _warn(text)
 
 
 def check_arguments(function: Callable[..., Any], run: str, step: str) -> None:

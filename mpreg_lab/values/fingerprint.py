@@ -462,7 +462,7 @@ def _contents(value: Any, kind: type) -> Iterable[Any]:
         )
     if module_of(kind).startswith(_OUTSIDE):
         raise TypeError("its state is in another process")
-    if _is_live(kind):
+    if _is_live(kind) and not is_container_of_library(kind):
         raise TypeError("it belongs to this process")
     if StandIn in kind.__mro__:
         return tuple(value.code)

@@ -13,8 +13,9 @@ from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 from weakref import WeakMethod, WeakValueDictionary
 
+from .class_rules import package_of, rules_of
 from .handles import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
-from .libraries import is_of_library, module_of
+from .libraries import is_of_library
 from .mappings import Region, place_of
 from .pickling import ValuePickler
 from .unpickling import Packed
@@ -23,7 +24,7 @@ Write = Callable[[Sequence[bytes | memoryview]], Region]
 """Writes parts one after the other, and returns their place. Raises OSError if there is no room."""
 
 _ALIGNMENT = 64
-_RELIABLE = frozenset(("numpy", "pandas", "pyarrow", "polars", "datetime", "decimal", "builtins"))
+_RELIABLE = frozenset(("datetime", "decimal", "builtins"))
 """Packages whose objects can be unpickled if they can be pickled."""
 
 
@@ -165,7 +166,7 @@ class _LocalPickler(ValuePickler):
             return self._keep(obj)
         if _stands_for_something(obj):
             return self._keep(obj)
-        if module_of(kind).partition(".")[0] not in _RELIABLE:
+        if package_of(kind) not in _RELIABLE and not rules_of(kind).is_reliable:
             self.is_reliable = False
         return super().reducer_override(obj)
 
@@ -177,7 +178,7 @@ class _LocalPickler(ValuePickler):
 
 def _stands_for_something(value: Any) -> bool:
     kind = type(value)
-    if hasattr(kind, "__array_interface__") and module_of(kind).startswith("numpy"):
+    if hasattr(kind, "__array_interface__") and rules_of(kind).is_container:
         return is_mapped(value)
     if any(base.__module__ == "_ctypes" for base in kind.__mro__):
         return is_shared_ctypes(value)

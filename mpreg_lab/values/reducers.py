@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import copyreg
 import importlib
-import io
 import os
 import pickle
 import sys
+import warnings
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -20,15 +20,21 @@ from decimal import Decimal
 from enum import Enum
 from functools import partial
 from inspect import getattr_static
-from types import FunctionType, MemberDescriptorType, MethodType
+from types import FunctionType, MemberDescriptorType, MethodType, SimpleNamespace
 from typing import Any
 from weakref import WeakKeyDictionary, finalize
 
-from .handles import is_connection_class, is_resource_class, reduce_mapped, reduce_resource
+from .class_rules import derived, registration_of, rules_of
+from .dropped_attributes import is_unknown_to_base, may_drop_attributes
+from .handles import is_connection_class, is_resource_class, reduce_resource
 from .libraries import is_library, own_variable
 
 Reducer = Callable[[Any], Any]
 """Returns NotImplemented for an object that pickle restores correctly."""
+
+
+class CopyWarning(UserWarning):
+    """A step has received a copy where plain Python passes the object itself, or the object instead of a copy."""
 
 
 def reducer_of(kind: type) -> Reducer | None:
@@ -60,7 +66,7 @@ def library_generators() -> dict[tuple[str, str], Any]:
 
 def loses_attributes(kind: type) -> bool:
     """Whether `__reduce_ex__` omits attributes that a copy has."""
-    return issubclass(kind, (Counter, defaultdict)) or reducer_of(kind) is _reduce_array
+    return issubclass(kind, (Counter, defaultdict)) or rules_of(kind).loses_attributes
 
 
 def lost_attributes(value: Any) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -76,10 +82,11 @@ def _variable(module: str, name: str) -> Any:
 
 
 _reducers: WeakKeyDictionary[type, Reducer | None] = WeakKeyDictionary()
+derived.append(_reducers)
 _GENERATORS = frozenset(
     (("random", "Random"), ("numpy.random.mtrand", "RandomState"), ("numpy.random.bit_generator", "BitGenerator"))
 )
-_PICKLING = ("__reduce_ex__", "__reduce__", "__getnewargs_ex__", "__getnewargs__", "__getstate__", "__setstate__")
+PICKLING = ("__reduce_ex__", "__reduce__", "__getnewargs_ex__", "__getnewargs__", "__getstate__", "__setstate__")
 
 
 def registered_reducer(kind: type) -> Reducer | None:
@@ -89,6 +96,8 @@ def registered_reducer(kind: type) -> Reducer | None:
 
 
 def _find_reducer(kind: type) -> Reducer | None:
+    if registration_of(kind) is not None and (own := rules_of(kind).reduce) is not None:
+        return own
     if registered_reducer(kind) is not None or issubclass(kind, type):
         return None
     if is_connection_class(kind):
@@ -105,26 +114,21 @@ def _find_reducer(kind: type) -> Reducer | None:
         return _reduce_method
     names = {(base.__module__, base.__name__): base for base in kind.__mro__}
     if not _GENERATORS.isdisjoint(names):
-        return _reduce_generator
-    if kind.__name__ in ("DataFrame", "Series") and kind.__module__.startswith("polars."):
-        return _reduce_polars
-    if ("matplotlib.figure", "Figure") in names:
-        return _reduce_figure
-    if ("numpy", "ndarray") in names:
-        masked = next((base for base in kind.__mro__ if base.__name__ == "MaskedArray"), None)
-        return None if _overrides(kind, masked or names["numpy", "ndarray"], _PICKLING) else _reduce_array
+        return partial(_reduce_with_dropped, _reduce_generator) if may_drop_attributes(kind) else _reduce_generator
+    if (of_library := rules_of(kind).reduce) is not None:
+        return of_library
     if native := next((base for base in kind.__mro__ if base in _NATIVE), None):
-        is_changed = native in (Counter, defaultdict) or _overrides(kind, native, _CONSTRUCTION)
-        if kind is not defaultdict and is_changed and not _overrides(kind, native, _PICKLING):
+        is_changed = native in (Counter, defaultdict) or overrides(kind, native, _CONSTRUCTION)
+        if kind is not defaultdict and is_changed and not overrides(kind, native, PICKLING):
             return partial(_reduce_subclass, native)
-    elif is_library(kind.__module__) and kind.__eq__ is object.__eq__ and not _overrides(kind, object, _PICKLING):
+    elif is_library(kind.__module__) and kind.__eq__ is object.__eq__ and not overrides(kind, object, PICKLING):
         variables = getattr(sys.modules.get(kind.__module__), "__dict__", {}).copy().items()
         if markers := [name for name, value in variables if type(value) is kind and is_stateless(value)]:
             return partial(_reduce_marker, markers)
-    return None
+    return partial(_reduce_with_dropped, None) if may_drop_attributes(kind) else None
 
 
-def _overrides(kind: type, base: type, names: tuple[str, ...]) -> bool:
+def overrides(kind: type, base: type, names: tuple[str, ...]) -> bool:
     """Whether a subclass replaces one of these methods. Those that `namedtuple` generates do not count."""
     owners = [owner for owner in kind.__mro__ if owner not in base.__mro__ and "_fields" not in vars(owner)]
     return any(name in vars(owner) for owner in owners for name in names)
@@ -140,11 +144,6 @@ def _reduce_method(method: MethodType) -> Any:
 
 def _bound(function: Any, owner: Any) -> MethodType:
     return MethodType(function, owner)
-
-
-def _reduce_polars(table: Any) -> Any:
-    """Pickle a clone. Polars locks what it pickles, and deadlocks with another thread that reads it meanwhile."""
-    return table.clone().__reduce_ex__(5)
 
 
 def _refuse_connection(_: Any) -> Any:
@@ -303,26 +302,73 @@ def set_attributes(value: Any, attributes: tuple[dict[str, Any], dict[str, Any]]
         getattr(type(value), name).__set__(value, item)
 
 
-# --- arrays -------------------------------------------------------------------------------------------------------
+# --- attributes that a base class does not pickle -----------------------------------------------------------------
 
 
-def _reduce_array(array: Any) -> Any:
-    """Keep the file of a memory map, the byte order, and the attributes of subclasses. The result is writable."""
-    numpy = sys.modules["numpy"]
-    kind = type(array)
-    if array.base is not None and kind in (numpy.ndarray, numpy.memmap) and (mapped := reduce_mapped(array)):
-        return mapped
-    if kind is not numpy.ndarray:
-        attributes = ({}, {}) if kind is numpy.memmap else attributes_of(array)
-        return array_as, (numpy.ndarray.view(array, numpy.ndarray), kind), attributes, None, None, set_attributes
-    if array.dtype.kind in "mM" and not array.dtype.isnative:
-        return array_as, (array.view("i8"), array.dtype)
-    return (array if array.flags.writeable and array.flags.forc else array.copy(order="K")).__reduce_ex__(5)
+def may_have_dropped(kind: type) -> bool:
+    """Whether `dropped_attributes` can find any for objects of a class."""
+    reducer = reducer_of(kind)
+    return type(reducer) is partial and reducer.func is _reduce_with_dropped
 
 
-def array_as(array: Any, kind: Any) -> Any:
-    """Return a view of an array with another class or dtype."""
-    return array.view(kind)
+def dropped_attributes(value: Any, reduced: Any) -> dict[str, Any]:
+    """Return the attributes of an object that are missing in the result of its inherited `__reduce_ex__`."""
+    named, slots = attributes_of(value)
+    state = reduced[2] if len(reduced) > 2 and type(reduced[2]) is dict else {}
+    kind: Any = type(value)
+    return {
+        name: item for name, item in (named | slots).items() if name not in state and is_unknown_to_base(kind, name)
+    }
+
+
+def _reduce_with_dropped(reducer: Reducer | None, value: Any) -> Any:
+    reduced = value.__reduce_ex__(5) if reducer is None else reducer(value)
+    if isinstance(reduced, str) or not (dropped := dropped_attributes(value, reduced)):
+        return reduced
+    make, args, state, items, pairs, set_own_state = (*reduced, None, None, None, None)[:6]
+    lost = [name for name, item in dropped.items() if _cannot_be_pickled(item)]
+    kept = {name: item for name, item in dropped.items() if name not in lost}
+    return make, args, (state, set_own_state, kept, lost), items, pairs, set_with_dropped
+
+
+def _cannot_be_pickled(value: Any) -> bool:
+    try:
+        pickle.Pickler(SimpleNamespace(write=bool), 5, buffer_callback=lambda _: None).dump(value)
+    except (pickle.PicklingError, AttributeError):  # A function or a class has no name, and is sent as code.
+        return False
+    except Exception:  # noqa: BLE001 - runs code of the value's class
+        return True
+    return False
+
+
+def set_with_dropped(value: Any, parts: tuple[Any, Any, dict[str, Any], list[str]]) -> None:
+    """Restore the state of an object, and the attributes that it lacks. Warn about those that could not be pickled."""
+    state, set_own_state, kept, lost = parts
+    if state is not None:
+        (set_own_state or set_state)(value, state)
+    for name, item in kept.items():
+        object.__setattr__(value, name, item)
+    named, slots = attributes_of(value)
+    for name in [name for name in lost if name not in named and name not in slots]:
+        warnings.warn(
+            f"the copy of a {type(value).__qualname__} lacks the attribute {name!r}, which cannot be pickled and which "
+            "its base class leaves out. Define __getstate__ and __setstate__, or create the object in the function",
+            CopyWarning,
+            stacklevel=1,
+        )
+
+
+def set_state(made: Any, state: Any) -> None:
+    """Restore the state of an object as pickle does."""
+    # Not `hasattr(made, ...)`: a `__getattr__` would run before the object has its attributes.
+    if hasattr(type(made), "__setstate__"):
+        made.__setstate__(state)
+        return
+    named, slots = state if isinstance(state, tuple) and len(state) == 2 else (state, None)
+    if named:
+        vars(made).update(named)
+    for name, item in (slots or {}).items():
+        setattr(made, name, item)
 
 
 # --- exceptions ---------------------------------------------------------------------------------------------------
@@ -388,37 +434,3 @@ def _native(cls: type[BaseException]) -> type[BaseException]:
         assert cls.__base__ is not None
         cls = cls.__base__
     return cls
-
-
-# --- figures ------------------------------------------------------------------------------------------------------
-
-
-def _reduce_figure(figure: Any) -> Any:
-    """Omit the registration in pyplot. Otherwise, a notebook would display the figure again at the end of the cell."""
-    state: dict[str, Any] = figure.__getstate__()
-    for name in ("_restore_to_pylab", "_repr_png_"):
-        state.pop(name, None)
-    new = copyreg.__newobj__  # type: ignore[attr-defined]  # typeshed does not have it
-    return new, (type(figure),), state, None, None, restore_figure
-
-
-def restore_figure(figure: Any, state: dict[str, Any]) -> None:
-    """Restore the state of a figure."""
-    figure.__setstate__(state)
-    # IPython only displays figures automatically after pyplot has created one in the same process.
-    figure._repr_png_ = _Png(figure)
-
-
-class _Png:
-    """Draws a figure. It is pickled as None, because files with the figure may be read without this package."""
-
-    def __init__(self, figure: Any) -> None:
-        self._figure = figure
-
-    def __call__(self) -> bytes:
-        file = io.BytesIO()
-        self._figure.savefig(file, format="png", bbox_inches="tight")
-        return file.getvalue()
-
-    def __reduce__(self) -> Any:
-        return type(None), ()

@@ -5,11 +5,12 @@ from __future__ import annotations
 import gc
 import sys
 from collections.abc import Collection
+from functools import partial
 from itertools import islice
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
-from .libraries import imported
+from .class_rules import rules_of
 
 SCALARS = frozenset((type(None), bool, int, float, complex))
 """Types whose values are too small to count."""
@@ -48,19 +49,12 @@ def _size(value: Any, seen: set[int], depth: int) -> int:
         return sys.getsizeof(value) + _of_items(value, seen, depth) + _of_items(value.values(), seen, depth)
     if issubclass(kind, _SHARED):
         return 0
-    package = str(kind.__module__).partition(".")[0]
-    if (numpy := imported("numpy")) is not None and issubclass(kind, numpy.ndarray):
-        items = value.flat[:: max(1, value.size // _SAMPLE)].tolist() if value.dtype.kind == "O" else ()
-        return int(value.nbytes + _of_items(items, seen, depth) * value.size // max(1, len(items)))
-    if package == "pandas" and hasattr(value, "_mgr"):  # `sys.getsizeof` would visit each string.
-        return _of_items([*(block.values for block in value._mgr.blocks), *value.axes], seen, depth)
-    if package == "polars" and hasattr(kind, "estimated_size"):
-        return int(value.estimated_size())
-    if package in ("pandas", "pyarrow", "torch", "jaxlib", "builtins") and hasattr(kind, "nbytes"):
-        inner = getattr(value, "_ndarray", None)
-        return int(value.nbytes) if inner is None else _size(inner, seen, depth)
-    # The size of an object of pandas would visit its strings.
-    return (0 if package == "pandas" else sys.getsizeof(value)) + _of_items(gc.get_referents(value), seen, depth)
+    of_items = partial(_of_items, seen=seen, depth=depth)
+    if (size := rules_of(kind).size) is not None and (size_bytes := size(value, of_items)) is not None:
+        return size_bytes
+    if hasattr(kind, "nbytes") and (kind is memoryview or hasattr(kind, "__dlpack__")):  # an array of any library
+        return int(value.nbytes)
+    return sys.getsizeof(value) + of_items(gc.get_referents(value))
 
 
 def _of_items(items: Collection[Any], seen: set[int], depth: int) -> int:

@@ -30,7 +30,7 @@ def loads(packed: Packed, copy: Callable[[Any], Any] = writable) -> Any:
 
 
 _SAME_NAME = (
-    *("blame", "code_pickling", "differences", "error_pickling", "fingerprint"),
+    *("blame", "code_pickling", "copying", "differences", "error_pickling", "fingerprint"),
     *("module_state", "moved_values", "payload", "reducers", "skeletons"),
 )
 _MOVED = {
@@ -40,10 +40,15 @@ _MOVED = {
     "mpreg_lab.protocol.cached_results": "mpreg_lab.node.cache.cached_results",
 }
 """The modules that the pickles of earlier releases can name, and their current names."""
+_MOVED_FUNCTIONS = {
+    "array_as": "mpreg_lab.values.adapters.numpy",
+    "restore_figure": "mpreg_lab.values.adapters.matplotlib",
+}
+"""The functions that have left these modules, and their current modules."""
 
 
 class _EarlierUnpickler(pickle.Unpickler):
     """Loads pickles that name modules which have moved. It is slower, so only these pickles use it."""
 
     def find_class(self, module: str, name: str) -> Any:
-        return super().find_class(_MOVED.get(module, module), name)
+        return super().find_class(_MOVED_FUNCTIONS.get(name, _MOVED[module]) if module in _MOVED else module, name)

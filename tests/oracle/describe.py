@@ -250,6 +250,14 @@ def _sklearn(value: Any) -> Parts:
         yield from _standard(value)
 
 
+def _torch(value: Any) -> Parts:
+    if isinstance(value, sys.modules["torch"].Tensor):
+        yield " kind", f"{value.dtype} {tuple(value.shape)} {value.requires_grad}"
+        yield from ((" items", value.detach().double().numpy()), (".grad", value.grad))
+    else:
+        yield from ((f".{name}", parameter) for name, parameter in value.named_parameters())
+
+
 _LIBRARIES = {
     "numpy": _numpy,
     "pandas": _pandas,
@@ -257,4 +265,5 @@ _LIBRARIES = {
     "polars": _polars,
     "scipy": _scipy,
     "sklearn": _sklearn,
+    "torch": _torch,
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from importlib.util import find_spec
 
 
 @dataclass(frozen=True)
@@ -384,6 +385,18 @@ _SKLEARN = (
     Value("sparse matrix", "v = scipy.sparse.csr_matrix(np.eye(9))", "v.data[4] = 1 + n"),
 )
 
+_TORCH = (
+    Value("tensor", "import torch; v = torch.zeros(4, 3)", "v[2, 1] = n", derive="v.T"),
+    Value("large tensor", "import torch; v = torch.zeros(300_000, dtype=torch.bfloat16)", "v[200_001] = n"),
+    Value("view of a tensor", "import torch; v = torch.zeros(50, 8)[10:20, ::2]", "v[3] = n", derive="v[1:]"),
+    Value("gradient", "import torch; v = torch.ones(3, requires_grad=True)", "(v * n).sum().backward()"),
+    Value(
+        "model",
+        "import torch; v = torch.nn.Linear(2, 1); v.weight.data.fill_(1); v.bias.data.fill_(0)",
+        "v(v.weight.detach() * n).sum().backward()",
+    ),
+)
+
 _UNPICKLABLE = (
     Value(
         "database connection",
@@ -405,5 +418,6 @@ FAMILIES: dict[str, tuple[int, tuple[Value, ...]]] = {
     "polars": (6, _POLARS),
     "scikit-learn": (5, _SKLEARN),
     "unpicklable": (2, _UNPICKLABLE),
+    **({"torch": (5, _TORCH)} if find_spec("torch") else {}),
 }
-"""The percentage of programs that use each family, and its kinds."""
+"""The share of programs that use each family, and its kinds. PyTorch is only there in the long checks."""

@@ -1,0 +1,147 @@
+"""NumPy. Its pickles lose the file of a memory map, the byte order of dates, and the attributes of subclasses."""
+
+from __future__ import annotations
+
+import copyreg
+import sys
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
+from typing import Any
+from weakref import WeakValueDictionary
+
+from mpreg_lab.values.class_rules import Rules, package_of
+from mpreg_lab.values.copying import (
+    ONE_PLACE,
+    Memo,
+    SubmittedMemo,
+    are_constant,
+    copied,
+    copy_item,
+    copy_object,
+    share,
+)
+from mpreg_lab.values.handles import is_mapped, reduce_mapped
+from mpreg_lab.values.mappings import place_of, writable
+from mpreg_lab.values.reducers import PICKLING, attributes_of, overrides, set_attributes
+from mpreg_lab.values.shared_memory import SHARED_BYTES, written
+
+_SAMPLE = 16
+
+
+def rules_for(kind: type) -> Rules | None:
+    """Return the rules for arrays, their subclasses and scalars."""
+    numpy, is_own = sys.modules["numpy"], package_of(kind) == "numpy"
+    is_flat = _has_no_objects if is_own else Rules().is_flat
+    if not issubclass(kind, numpy.ndarray):
+        is_constant = issubclass(kind, numpy.generic) and not issubclass(kind, numpy.void)
+        copy, is_container = share if is_constant else None, hasattr(kind, "__len__")
+        return Rules(copy=copy, is_flat=is_flat, is_container=is_container, is_reliable=True) if is_own else None
+    masked = next((base for base in kind.__mro__ if base.__name__ == "MaskedArray"), None)
+    has_own_pickling = overrides(kind, masked or numpy.ndarray, PICKLING) or kind in copyreg.dispatch_table
+    return Rules(
+        reduce=None if has_own_pickling else _reduce_array,
+        copy=_copy_array,
+        is_sole_owner=_owns_memory,
+        size=_size,
+        is_flat=is_flat,
+        is_container=is_own,
+        loses_attributes=not has_own_pickling,
+        is_reliable=is_own,
+    )
+
+
+def _has_no_objects(value: Any) -> bool:
+    return not getattr(getattr(value, "dtype", None), "hasobject", True)
+
+
+def _size(array: Any, of_items: Callable[[Collection[Any]], int]) -> int:
+    items = array.flat[:: max(1, array.size // _SAMPLE)].tolist() if array.dtype.kind == "O" else ()
+    return int(array.nbytes + of_items(items) * array.size // max(1, len(items)))
+
+
+def _reduce_array(array: Any) -> Any:
+    """Keep the file of a memory map, the byte order, and the attributes of subclasses. The result is writable."""
+    numpy = sys.modules["numpy"]
+    kind = type(array)
+    if array.base is not None and kind in (numpy.ndarray, numpy.memmap) and (mapped := reduce_mapped(array)):
+        return mapped
+    if kind is not numpy.ndarray:
+        attributes = ({}, {}) if kind is numpy.memmap else attributes_of(array)
+        return array_as, (numpy.ndarray.view(array, numpy.ndarray), kind), attributes, None, None, set_attributes
+    if array.dtype.kind in "mM" and not array.dtype.isnative:
+        return array_as, (array.view("i8"), array.dtype)
+    return (array if array.flags.writeable and array.flags.forc else array.copy(order="K")).__reduce_ex__(5)
+
+
+def array_as(array: Any, kind: Any) -> Any:
+    """Return a view of an array with another class or dtype."""
+    return array.view(kind)
+
+
+def _copy_array(value: Any, memo: Memo) -> Any:
+    if type(value) is not sys.modules["numpy"].ndarray:
+        return value if is_mapped(value) else copy_object(value, memo)
+    if value.base is not None and is_mapped(value):
+        return value
+    dtype = value.dtype
+    if dtype.hasobject or dtype.names:
+        # The names of the fields can be changed, and belong to the dtype.
+        made = memo[id(value)] = value.copy(order="K").view(copied(dtype)) if dtype.names else value.copy(order="K")
+        _copy_objects(made, memo)
+        return made
+    if value.nbytes < _LARGE or not value.flags.forc:
+        return value.copy(order="K")
+    if value.base is not None and place_of(_bytes_of(value)) is not None:  # It is the copy of submitted calls.
+        return value if type(memo) is SubmittedMemo else _like(value, writable([_bytes_of(value)])[0])
+    if type(memo) is not SubmittedMemo:
+        return value.copy(order="K")
+    known = _submitted.get(id(value))
+    if known is None or not _same_content(known, value):
+        known = _submitted[id(value)] = value.copy(order="K")
+    elif known.base is None and known.nbytes >= SHARED_BYTES:
+        with suppress(OSError):  # From the second call on, steps and other processes map the copy.
+            known = _submitted[id(value)] = _like(known, written([_bytes_of(known)]).read())
+    return known
+
+
+def _bytes_of(array: Any) -> memoryview:
+    return memoryview(array.ravel("K").view("u1"))
+
+
+def _like(array: Any, content: bytearray | memoryview) -> Any:
+    return sys.modules["numpy"].ndarray(array.shape, array.dtype, content, strides=array.strides)
+
+
+def _copy_objects(array: Any, memo: Memo) -> None:
+    """Replace the objects in a new array by their copies."""
+    for name in array.dtype.names or ():
+        _copy_objects(array[name], memo)
+    if array.dtype.kind == "O" and not are_constant(array.ravel("K")):
+        # The results of a ufunc for objects are stored as they are, even lists and arrays.
+        sys.modules["numpy"].frompyfunc(partial(copy_item, memo), 1, 1)(array, out=array)
+
+
+_LARGE = 1 << 18
+_submitted: WeakValueDictionary[object, Any] = WeakValueDictionary()
+"""The copies of large arrays in arguments of waiting calls, by the addresses of their originals."""
+
+
+def _same_content(one: Any, other: Any) -> bool:
+    if one.dtype != other.dtype or one.shape != other.shape or one.strides != other.strides:
+        return False
+    left, right = (array.ravel("K").view("u1") for array in (one, other))
+    # In parts, because a comparison allocates memory.
+    return all((left[i : i + _LARGE] == right[i : i + _LARGE]).all() for i in range(0, left.size, _LARGE))
+
+
+def _owns_memory(array: Any) -> bool:
+    numpy = sys.modules["numpy"]
+    if type(array) is not numpy.ndarray or array.dtype.names or not array.flags.writeable:
+        return False
+    if array.dtype.hasobject and not are_constant(array.ravel("K")):
+        return False
+    if array.base is None:
+        return bool(array.flags.owndata)
+    is_only_view = sys.getrefcount(array.base) <= ONE_PLACE
+    return is_only_view and type(array.base) is numpy.ndarray and bool(array.base.flags.owndata)

@@ -1,0 +1,184 @@
+"""pandas. Tables are compared without regard to their blocks, and large columns are copied at their first change."""
+
+from __future__ import annotations
+
+import gc
+import sys
+import weakref
+from collections import Counter
+from collections.abc import Callable, Collection
+from typing import Any
+
+from mpreg_lab.values.class_rules import Rules, package_of
+from mpreg_lab.values.copying import Memo, are_constant, copy_item, copy_object, share
+
+_SMALL_BYTES = 1 << 16
+_BYTES_PER_USER = 1 << 12
+"""Copying this much takes as long as checking one more frame that shares a column."""
+
+
+def rules_for(kind: type) -> Rules | None:
+    """Return the rules for all classes of the library."""
+    if package_of(kind) != "pandas":
+        return None
+    pandas = sys.modules["pandas"]
+    is_table = kind in (pandas.DataFrame, pandas.Series)
+    is_constant = kind in (pandas.Timestamp, pandas.Timedelta, pandas.Period, type(pandas.NA), type(pandas.NaT))
+    return Rules(
+        copy=_copy_frame if is_table else share if is_constant else None,
+        contents=_contents,
+        size=_size,
+        is_flat=lambda _: is_table or kind in (pandas.Index, pandas.Timestamp),
+        has_no_code=lambda value: is_table and _has_no_objects(value),
+        is_container=hasattr(kind, "__len__"),
+        is_reliable=True,
+    )
+
+
+def _has_no_objects(table: Any) -> bool:
+    # The dtypes of the blocks, because `table.dtypes` takes ten times as long.
+    dtypes = [each.dtype for each in (*table._mgr.blocks, *table.axes)]
+    return not table.attrs and all(dtype.kind != "O" or dtype.name != "object" for dtype in dtypes)
+
+
+def _size(value: Any, of_items: Callable[[Collection[Any]], int]) -> int:
+    """Estimate the size. `sys.getsizeof` would visit each string."""
+    if hasattr(value, "_mgr"):
+        return of_items([*(block.values for block in value._mgr.blocks), *value.axes])
+    if not hasattr(type(value), "nbytes"):
+        return of_items(gc.get_referents(value))
+    inner = getattr(value, "_ndarray", None)
+    return int(value.nbytes) if inner is None else of_items([inner])
+
+
+def _contents(value: Any) -> tuple[Any, ...] | None:
+    pandas, kind = sys.modules["pandas"], type(value)
+    if kind is pandas.DataFrame:
+        columns = [_values(column) for _, column in value.items()]
+        return value.columns, value.index, value.attrs, value.flags.allows_duplicate_labels, *columns
+    if kind is pandas.Series:
+        return value.name, value.index, value.attrs, value.flags.allows_duplicate_labels, _values(value)
+    if not issubclass(kind, pandas.api.extensions.ExtensionArray):
+        return None
+    arrays, dtype = pandas.arrays, value.dtype
+    if kind is pandas.Categorical:
+        return value.categories, value.ordered, value.codes
+    if kind in (arrays.DatetimeArray, arrays.TimedeltaArray, arrays.PeriodArray):
+        return str(dtype), getattr(dtype, "tz", None), vars(value).get("_freq"), value.asi8
+    if kind in (arrays.IntegerArray, arrays.FloatingArray, arrays.BooleanArray):
+        return str(dtype), value.isna(), value.to_numpy(dtype.numpy_dtype, na_value=0)
+    if issubclass(kind, arrays.ArrowExtensionArray):
+        return str(dtype), repr(dtype.na_value), value.__arrow_array__()
+    if issubclass(kind, arrays.StringArray):
+        return repr(dtype.na_value), value.to_numpy(object, na_value=None)
+    return None
+
+
+def _values(column: Any) -> Any:
+    return column.to_numpy() if type(column.dtype).__module__.startswith("numpy") else column.array
+
+
+def _copy_frame(value: Any, memo: Memo) -> Any:
+    try:
+        made = _copy_blocks(value, memo)
+    except (AttributeError, TypeError):  # The blocks of pandas are not public, and may change.
+        made = None
+    return copy_object(value, memo) if made is None else made
+
+
+def _copy_blocks(value: Any, memo: Memo) -> Any:
+    """Copy a DataFrame or Series. Return None if its labels or `attrs` contain objects that must be copied too."""
+    if not (are_constant(value.attrs.values()) and all(_has_constant_labels(a) for a in value.axes)):
+        return None
+    pandas = sys.modules["pandas"]
+    is_lazy = int(pandas.__version__.partition(".")[0]) >= 3 or pandas.options.mode.copy_on_write is True
+    blocks = []
+    for block in value._mgr.blocks:
+        # `block.values` is not kept in a variable, which would count as another user of the array.
+        if is_lazy and _can_wait(block):
+            blocks.append(block.copy(deep=False))
+        elif _copies_itself(block.values):
+            blocks.append(block.copy(deep=True))
+        else:
+            blocks.append(block.make_block_same_class(copy_item(memo, block.values)))
+    made = value.copy(deep=False)
+    made._mgr.blocks = tuple(blocks)
+    if not is_lazy:  # Then `frame.columns.values` is writable.
+        made._mgr.axes = [axis.copy(deep=True) for axis in value._mgr.axes]
+    return made
+
+
+def _has_constant_labels(index: Any) -> bool:
+    if hasattr(index, "levels"):
+        return all(_has_constant_labels(level) for level in index.levels)
+    if index.dtype.kind != "O" or _is_text(index.dtype):
+        return True
+    return are_constant(getattr(index.dtype, "categories", index))
+
+
+def _is_text(dtype: Any) -> bool:
+    return bool(dtype.type is str)
+
+
+def _copies_itself(values: Any) -> bool:
+    """Whether the `copy` method of an extension array is sufficient. Large arrays may have an earlier copy."""
+    dtype = values.dtype
+    if not type(values).__module__.startswith("pandas"):
+        return False
+    if _is_text(dtype):
+        return True
+    if dtype.name == "category":
+        return values.codes.nbytes < _SMALL_BYTES and _has_constant_labels(dtype.categories)
+    return dtype.kind != "O" and not hasattr(dtype, "pyarrow_dtype") and values.nbytes < _SMALL_BYTES
+
+
+def _can_wait(block: Any) -> bool:
+    """Whether pandas sees all changes of a block, so that it can copy the block at the first one.
+
+    It does not for nullable and categorical columns, whose `values` are writable, or for an array of the program.
+    """
+    values = block.values
+    array: Any = getattr(values, "_ndarray", None) if values.dtype.kind in "mM" else values
+    if type(array) is not sys.modules["numpy"].ndarray or array.nbytes < _SMALL_BYTES:
+        return False
+    if array.dtype.hasobject and not are_constant(array.ravel("K")):
+        return False
+    size_bytes = array.nbytes
+    del values, array
+    block.refs.has_reference()  # It forgets the blocks that no longer exist.
+    users = tuple(block.refs.referenced_blocks)
+    return len(users) * _BYTES_PER_USER <= size_bytes and _are_sole_users([reference() for reference in users])
+
+
+def _are_sole_users(blocks: list[Any]) -> bool:
+    """Whether only these blocks and indexes refer to their arrays, and to the arrays of which those are views."""
+    arrays, known = _arrays_of(blocks)
+    is_array = sys.modules["numpy"].ndarray.__instancecheck__
+    return all(
+        sys.getrefcount(arrays[key]) == known[key] + _IN_DICT
+        and not weakref.getweakrefcount(arrays[key])
+        and (is_array(arrays[key]) or hasattr(arrays[key], "_ndarray"))
+        for key in arrays
+    )
+
+
+def _arrays_of(blocks: list[Any]) -> tuple[dict[int, Any], Counter[int]]:
+    arrays: dict[int, Any] = {}
+    known = Counter[int]()
+    for block in blocks:
+        array = block._data if hasattr(block, "_data") else getattr(block, "values", None)
+        while array is not None:
+            known[id(array)] += 1
+            if id(array) in arrays:
+                break
+            arrays[id(array)] = array
+            array = array._ndarray if hasattr(array, "_ndarray") else getattr(array, "base", None)
+    return arrays, known
+
+
+def _references_in_dict() -> int:
+    arrays = {0: object()}
+    return sys.getrefcount(arrays[0])
+
+
+_IN_DICT = _references_in_dict()

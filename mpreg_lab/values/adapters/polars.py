@@ -1,0 +1,74 @@
+"""polars. Copies of its tables can share their memory, and they are compared without regard to their chunks."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+from weakref import WeakValueDictionary
+
+from mpreg_lab.values.class_rules import Rules, package_of
+from mpreg_lab.values.copying import (
+    Memo,
+    StepMemo,
+    SubmittedMemo,
+    copy_object,
+)
+from mpreg_lab.values.hashing import digest_of
+
+_LARGE = 1 << 18
+_submitted: WeakValueDictionary[object, Any] = WeakValueDictionary()
+"""The copies of large tables in arguments of waiting calls, by their content."""
+
+
+def rules_for(kind: type) -> Rules | None:
+    """Return the rules for all classes of the library."""
+    if package_of(kind) != "polars":
+        return None
+    is_table = kind.__name__ in ("DataFrame", "Series")
+    return Rules(
+        reduce=_reduce_polars if is_table else None,
+        copy=_copy_polars if is_table else None,
+        contents=_contents,
+        size=(lambda value, _: int(value.estimated_size())) if hasattr(kind, "estimated_size") else None,
+        has_no_code=lambda _: True,
+        is_container=hasattr(kind, "__len__"),
+        is_reliable=True,
+    )
+
+
+def _reduce_polars(table: Any) -> Any:
+    """Pickle a clone. Polars locks what it pickles, and deadlocks with another thread that reads it meanwhile."""
+    return table.clone().__reduce_ex__(5)
+
+
+def _copy_polars(value: Any, memo: Memo) -> Any:
+    """Steps can share the memory, which polars never modifies. The program can, if it is that of a NumPy array."""
+    if any(dtype.is_object() for dtype in ([value.dtype] if hasattr(value, "dtype") else value.dtypes)):
+        return copy_object(value, memo)
+    if type(memo) is StepMemo:
+        return value.clone()
+    if type(memo) is not SubmittedMemo or value.estimated_size() < _LARGE:
+        return copy_object(value, memo)
+    # The key contains the content, and all calls get the same copy of it.
+    key = type(value), digest_of(value.clone().__getstate__())
+    known = _submitted.get(key)
+    if known is None:
+        known = _submitted[key] = copy_object(value, memo)
+    return known
+
+
+def _contents(value: Any) -> tuple[Any, ...] | None:
+    polars, kind = sys.modules["polars"], type(value)
+    if kind is polars.DataFrame:
+        return value.height, *value.get_columns()
+    if kind is not polars.Series:
+        return None
+    dtype = value.dtype
+    if dtype.is_nested():
+        return (value.rechunk().__getstate__(),)
+    items = value.to_physical() if dtype.is_temporal() else value
+    in_place = "numpy" in sys.modules and not items.null_count() and str(items.dtype) in _NUMBERS
+    return value.name, repr(dtype), items.to_numpy() if in_place else items.to_list()
+
+
+_NUMBERS = {"Float32", "Float64", *(f"{sign}Int{bits}" for sign in ("", "U") for bits in (8, 16, 32, 64))}

@@ -1,0 +1,177 @@
+"""PyTorch. The pickle of a tensor has its whole storage and the address of that, but lacks its gradient."""
+
+from __future__ import annotations
+
+import sys
+import warnings
+from collections.abc import Mapping
+from typing import Any
+
+from mpreg_lab.values.class_rules import Rules
+from mpreg_lab.values.copying import Memo, copy_item, copy_object, share
+from mpreg_lab.values.reducers import CopyWarning
+
+
+def rules_for(kind: type) -> Rules | None:
+    """Return the rules for tensors. Models and optimizers consist of these and of ordinary objects."""
+    torch = sys.modules["torch"]
+    if kind in (torch.dtype, torch.device, torch.layout):
+        return Rules(copy=share, is_reliable=True)
+    if not issubclass(kind, torch.Tensor):
+        return None
+    return Rules(
+        reduce=_reduce,
+        copy=_copy,
+        contents=_contents,
+        size=lambda tensor, _: tensor.nbytes if tensor.layout is torch.strided else None,
+        is_flat=_is_bare,
+        has_no_code=_is_bare,
+        is_container=True,
+        is_reliable=kind in (torch.Tensor, torch.nn.Parameter),
+    )
+
+
+def _is_ordinary(tensor: Any) -> bool:
+    """Whether a tensor is a plain array of numbers in the memory of this process."""
+    torch = sys.modules["torch"]
+    is_plain = type(tensor) in (torch.Tensor, torch.nn.Parameter) and "numpy" in sys.modules
+    return is_plain and _is_dense(tensor) and bool(tensor.is_cpu)
+
+
+def _is_dense(tensor: Any) -> bool:
+    return tensor.layout is sys.modules["torch"].strided and not (tensor.is_quantized or tensor.is_nested)
+
+
+def _is_bare(tensor: Any) -> bool:
+    return _is_ordinary(tensor) and not vars(tensor)
+
+
+def _gradient(tensor: Any) -> Any:
+    return tensor.grad if tensor.is_leaf or tensor.retains_grad else None
+
+
+def _is_cut(tensor: Any) -> bool:
+    """Whether gradients would flow from a tensor to others in plain Python."""
+    return not tensor.is_leaf or _warn_of_cut in (tensor._backward_hooks or {}).values()
+
+
+def _bytes_of(tensor: Any) -> Any:
+    """Return the items of a dense tensor as an array of bytes. NumPy lacks some of its dtypes."""
+    items = tensor.detach().cpu().resolve_conj().resolve_neg().contiguous()
+    flat = items.as_strided((items.numel(),), (1,)).view(sys.modules["torch"].uint8)
+    # Not `flat.numpy()`, after which the storage of the original could never be resized.
+    return sys.modules["numpy"].from_dlpack(flat) if flat.numel() else sys.modules["numpy"].empty(0, "u1")
+
+
+# --- sending and copying ------------------------------------------------------------------------------------------
+
+
+def _reduce(tensor: Any) -> Any:
+    state = _gradient(tensor), _is_cut(tensor)
+    if not _is_ordinary(tensor):
+        return _reduce_other(tensor, state)
+    order = sorted(range(tensor.ndim), key=lambda axis: -tensor.stride(axis)) if 0 not in tensor.stride() else None
+    order = list(range(tensor.ndim)) if order is None or tensor.is_contiguous() else order
+    items = tensor.detach().permute(order)
+    args = type(tensor), _bytes_of(items), tensor.dtype, tuple(items.shape), order, tensor.requires_grad
+    return new_tensor, args, (*state, vars(tensor)), None, None, set_tensor_state
+
+
+def _reduce_other(tensor: Any, state: tuple[Any, bool]) -> Any:
+    """Leave sparse tensors, those on other devices and subclasses to PyTorch, but add the gradient."""
+    has_storage = _is_dense(tensor) and type(tensor) is sys.modules["torch"].Tensor and not tensor.is_meta
+    if has_storage and tensor.untyped_storage().nbytes() > tensor.nbytes:
+        view, tensor = tensor, tensor.detach().clone().requires_grad_(tensor.requires_grad)
+        vars(tensor).update(vars(view))
+    reduced = tensor.__reduce_ex__(5)
+    return (*reduced, (*state, {}), None, None, set_tensor_state) if len(reduced) == 2 else reduced
+
+
+def new_tensor(kind: type, content: Any, dtype: Any, shape: Any, order: list[int], requires_grad: bool) -> Any:
+    """Create a tensor with a storage of its own. `order`: its axes as they are in memory."""
+    torch = sys.modules["torch"]
+    with torch.inference_mode(False):
+        items = torch.empty(shape, dtype=dtype, device="cpu")
+        _bytes_of(items)[:] = content
+        axes = sorted(range(len(order)), key=order.__getitem__)
+        return _as(kind, items if order == sorted(order) else items.permute(axes).detach(), requires_grad)
+
+
+def _as(kind: Any, items: Any, requires_grad: bool) -> Any:
+    return items.requires_grad_(requires_grad) if kind is type(items) else kind(items, requires_grad)
+
+
+def set_tensor_state(tensor: Any, state: tuple[Any, bool, Mapping[str, Any]]) -> None:
+    """Restore the gradient and the attributes of a tensor."""
+    gradient, is_cut, attributes = state
+    if gradient is not None:
+        tensor.grad = gradient
+    if is_cut and tensor.requires_grad:
+        tensor.register_hook(_warn_of_cut)
+    vars(tensor).update(attributes)
+
+
+def _warn_of_cut(_: Any) -> None:
+    warnings.warn(
+        "backward() has reached a copy of a tensor that was an argument or a result of a step. Gradients do not flow "
+        "on to the tensors that it was computed from. Call backward() in the step that computes it, or use detach()",
+        CopyWarning,
+        stacklevel=1,
+    )
+
+
+_warn_of_cut.__torch_unserializable__ = True  # type: ignore[attr-defined]  # `torch.save` leaves it out silently
+
+
+def _copy(tensor: Any, memo: Memo) -> Any:
+    if not _is_ordinary(tensor):
+        return copy_object(tensor, memo)
+    with sys.modules["torch"].inference_mode(False):
+        made = memo[id(tensor)] = _as(type(tensor), tensor.detach().clone(), tensor.requires_grad)
+    attributes = {name: copy_item(memo, item) for name, item in vars(tensor).items()}
+    set_tensor_state(made, (copy_item(memo, _gradient(tensor)), _is_cut(tensor), attributes))
+    return made
+
+
+# --- comparing ----------------------------------------------------------------------------------------------------
+
+
+def _contents(tensor: Any) -> tuple[Any, ...] | None:
+    torch = sys.modules["torch"]
+    if (
+        tensor.is_nested
+        or "numpy" not in sys.modules
+        or type(tensor).__torch_dispatch__ != torch.Tensor.__torch_dispatch__
+    ):
+        return None
+    parts: tuple[Any, ...]
+    if tensor.is_meta:
+        parts = ()
+    elif tensor.is_quantized:
+        parts = tensor.int_repr(), tensor.dequantize()
+    elif _is_dense(tensor):
+        parts = (_bytes_of(tensor),)
+    else:
+        items = tensor.detach().to_sparse_coo().coalesce()
+        parts = items.indices(), items.values()
+    described = f"{tensor.dtype} {tensor.layout} {tensor.device} {tuple(tensor.shape)} {tensor.requires_grad}"
+    return described, _gradient(tensor), vars(tensor), *parts
+
+
+# --- settings -----------------------------------------------------------------------------------------------------
+
+
+def settings(torch: Any) -> dict[str, Any]:
+    """Return the settings of the current thread that differ from their defaults."""
+    found: dict[str, Any] = {} if torch.is_grad_enabled() else {"grad": False}
+    if (dtype := torch.get_default_dtype()) is not torch.float32:
+        found["dtype"] = str(dtype).removeprefix("torch.")
+    return found
+
+
+def use_settings(torch: Any, wanted: Mapping[str, Any], *, owns_process: bool) -> None:
+    """Apply the result of `settings` to the current thread. The default dtype is the same for all threads."""
+    if torch.is_grad_enabled() != wanted.get("grad", True):
+        torch.set_grad_enabled(wanted.get("grad", True))
+    if owns_process and torch.get_default_dtype() is not (dtype := getattr(torch, wanted.get("dtype", "float32"))):
+        torch.set_default_dtype(dtype)

@@ -1,0 +1,107 @@
+"""Tensors, models and quantities behave in steps as in plain Python. `make check-long` installs the libraries."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Iterator
+
+import pytest
+
+from mpreg_lab import LocalCluster
+from mpreg_lab.values.differences import CopyWarning
+from mpreg_lab.values.fingerprint import fingerprint
+from mpreg_lab.values.payload import Payload
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def torch():
+    return pytest.importorskip("torch")
+
+
+@pytest.fixture(scope="module", params=[False, True], ids=["threads", "processes"])
+def cluster(request) -> Iterator[LocalCluster]:
+    with LocalCluster(1, processes=request.param, slots=1) as cluster:
+        yield cluster
+
+
+def tensors(torch):
+    numbers = torch.arange(24.0).reshape(2, 3, 4)
+    named = numbers.clone()
+    named.unit = "m"
+    return {
+        "whole": numbers,
+        "view": numbers[1, :, ::2],
+        "transposed": numbers.permute(2, 0, 1),
+        "expanded": torch.ones(1).expand(3, 2),
+        "scalar": numbers[1, 2, 3],
+        "empty": numbers[:0],
+        "bfloat16": numbers.bfloat16(),
+        "bool": numbers > 3,
+        "conjugate": torch.tensor([1 + 2j]).conj(),
+        "parameter": torch.nn.Parameter(numbers.clone()),
+        "attribute": named,
+        "sparse": numbers.to_sparse(),
+    }
+
+
+def test_tensors_arrive_as_they_are(torch, cluster):
+    given = tensors(torch)
+
+    returned = cluster.submit(lambda value: value, given).result()
+
+    for name, tensor in given.items():
+        made = returned[name]
+        assert torch.equal(made.to_dense(), tensor.to_dense()), name
+        assert (type(made), made.dtype, made.layout) == (type(tensor), tensor.dtype, tensor.layout), name
+        assert (made.requires_grad, vars(made)) == (tensor.requires_grad, vars(tensor)), name
+        assert fingerprint(made).digest == fingerprint(tensor).digest, name
+    assert returned["transposed"].stride() == given["transposed"].stride()
+    assert len({fingerprint(tensor).digest for tensor in given.values()}) == len(given)
+    assert (given["bool"].resize_(100).numel(), returned["bool"].resize_(100).numel()) == (100, 100)
+
+
+def test_a_view_travels_without_the_rest_of_its_storage(torch, cluster):
+    whole = torch.ones(1000, 100)
+
+    sizes = list(cluster.map(lambda batch: batch.add_(1).untyped_storage().nbytes(), whole.split(250)))
+
+    assert (sizes, float(whole.max())) == ([100_000] * 4, 1)
+    assert Payload(whole[0]).size_bytes < 1000
+
+
+def test_a_model_arrives_with_its_gradients_and_is_compared_by_content(torch, cluster):
+    def train(model, optimizer):
+        optimizer.step()
+        return model
+
+    model = torch.nn.Sequential(torch.nn.Linear(3, 3), torch.nn.Linear(3, 3))
+    model[1].weight = model[0].weight
+    before = fingerprint(model).digest
+    model(torch.ones(3)).sum().backward()
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+
+    trained = cluster.submit(train, model, optimizer).result()
+
+    assert trained[1].weight is trained[0].weight
+    assert len({before, fingerprint(model).digest, fingerprint(trained).digest}) == 3
+    assert fingerprint(trained).digest == fingerprint(train(model, optimizer)).digest
+
+
+def test_a_gradient_that_cannot_flow_back_through_a_step_is_a_warning(torch, cluster):
+    with warnings.catch_warnings():
+        warnings.simplefilter("error", CopyWarning)
+        loss = cluster.submit(lambda x: (x * x).sum(), torch.ones(2, requires_grad=True)).result()
+        assert loss.item() == 2
+
+    with pytest.warns(CopyWarning, match="Gradients do not flow"):
+        loss.backward()
+
+
+def test_a_quantity_keeps_its_registry(cluster):
+    units = pytest.importorskip("pint").UnitRegistry()
+
+    length, unit = cluster.submit(lambda x: (2 * x, x.units), 2 * units.kilometer).result()
+
+    assert length + 1 * unit == 5000 * units.meter
