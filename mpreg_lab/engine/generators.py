@@ -13,7 +13,7 @@ from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.types import StepName
+from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.fingerprint import Fingerprint, fingerprint
 from mpreg_lab.values.libraries import is_library, module_of
 from mpreg_lab.values.library_names import library_names
@@ -28,17 +28,17 @@ _SEEDS_ALL = re.compile(r".*\.(set_seed|set_random_seed|seed_everything)")
 """The functions of transformers, Keras, Lightning and others that seed all global generators."""
 _MOST_FUNCTIONS = 10_000
 _CURRENT_S = 1.0
-"""How long an answer for a function is used. The functions that it calls can be redefined."""
+"""How long an answer for a function is used for other runs. The functions that it calls can be redefined."""
 
 Seeding = tuple[StepName, frozenset[str]]
 """A step and the generators that it seeds, as keys of _GENERATORS."""
 
-_known: dict[object, tuple[frozenset[str], float]] = {}
+_known: dict[object, tuple[frozenset[str], RunId, float]] = {}
 _running: dict[int, Seeding] = {}
 _warned: set[str] = set()
 
 
-def seeding_of(function: Any, step: StepName) -> Seeding | None:
+def seeding_of(function: Any, run: RunId, step: StepName) -> Seeding | None:
     """Return what to pass to `begin_seeding` and `end_seeding` around a call. None: it seeds no generator."""
     while type(function) in (partial, MethodType):
         function = function.func if type(function) is partial else function.__func__
@@ -51,11 +51,13 @@ def seeding_of(function: Any, step: StepName) -> Seeding | None:
     else:
         function = function if isinstance(function, type) else type(function)
         key = id(function)
-    found, now_s = _known.get(key), runtime.monotonic()
-    if found is None or abs(now_s - found[1]) > _CURRENT_S:
+    found = _known.get(key)
+    if found is None or found[1] != run:
+        now_s = runtime.monotonic()
         if len(_known) > _MOST_FUNCTIONS:
             _known.clear()
-        found = _known[key] = _seeded_by(function), now_s
+        is_current = found is not None and abs(now_s - found[2]) < _CURRENT_S
+        found = _known[key] = (found[0], run, found[2]) if found and is_current else (_seeded_by(function), run, now_s)
     return (step, found[0]) if found[0] else None
 
 

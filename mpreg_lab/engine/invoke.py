@@ -76,7 +76,7 @@ def invoke(  # each step pays for keywords
     """
     args, kwargs = arguments
     observed = None if observe is None else observe(args[0] if is_sent else function)
-    seeding = seeding_of(args[0] if is_sent else function, step)
+    seeding = seeding_of(args[0] if is_sent else function, run, step)
     release = use_connections(args[0] if is_sent else function)
     if kwargs and CHUNK in kwargs:
         function = for_each_call(function, _caught, is_sent)
@@ -121,7 +121,7 @@ async def invoke_async(
     """
     args, kwargs = arguments
     observed = None if observe is None else observe(function)
-    seeding = seeding_of(function, step)
+    seeding = seeding_of(function, run, step)
     try:
         if seeding is not None:
             begin_seeding(seeding)
