@@ -128,7 +128,7 @@ def _copy(tensor: Any, memo: Memo) -> Any:
         return copy_object(tensor, memo)
     with sys.modules["torch"].inference_mode(False):
         made = memo[id(tensor)] = _as(type(tensor), tensor.detach().clone(), tensor.requires_grad)
-    attributes = {name: copy_item(memo, item) for name, item in vars(tensor).items()}
+    attributes = {name: copy_item(memo, item) for name, item in vars(tensor).copy().items()}
     set_tensor_state(made, (copy_item(memo, _gradient(tensor)), _is_cut(tensor), attributes))
     return made
 
