@@ -96,6 +96,10 @@ def enter_step(run: RunId, step: StepName, attempt: int, node: NodeName, reports
     _now.set((run, step, attempt, node, reports))
 
 
+set_step = _now.set
+"""Same as `enter_step`, with its five arguments as a tuple. It runs no Python code."""
+
+
 def place_of_step() -> tuple[tuple[RunId, StepName, int], Any] | None:
     """Return the current attempt, and its `Reports.place`. None if there is no such place."""
     now = _now.get()

@@ -29,7 +29,8 @@ def take_violations() -> list[str]:
 class Checker:
     """Stands between a scheduler and its placer to count slots, and keeps what a check compares with."""
 
-    def __init__(self, placer: Any) -> None:
+    def __init__(self, placer: Any, names: Any) -> None:
+        self._names = names
         self.slots: dict[tuple[str, str], int] = {}
         self._placer = placer
         self._events = 0
@@ -47,6 +48,16 @@ class Checker:
     def ended(self, node: str, step: Any, *more: Any) -> None:
         self._count((node, step.name), -1)
         self._placer.ended(node, step, *more)
+
+    def began_many(self, node: str, step: Any, keys: Any) -> None:
+        for key in keys:
+            self._count((node, self._names[key]), 1)
+        self._placer.began_many(node, step, keys)
+
+    def ended_many(self, node: str, step: Any, keys: Any, total_s: float) -> None:
+        for key in keys:
+            self._count((node, self._names[key]), -1)
+        self._placer.ended_many(node, step, keys, total_s)
 
     def _count(self, slot: tuple[str, str], change: int) -> None:
         if count := self.slots.pop(slot, 0) + change:
@@ -90,7 +101,8 @@ def install() -> None:
 
     @wraps(start)
     def checked_start(self: Any, *args: Any, **kwargs: Any) -> Any:
-        checker = self._placer = Checker(self._placer)
+        checker = self._placer = Checker(self._placer, self.record.table.names)
+        self._batcher = self._batcher and checker
         todo = start(self, *args, **kwargs)
         checker.after_event(self, "start")
         checker.after_call(self, "start")

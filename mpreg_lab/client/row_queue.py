@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import repeat
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from mpreg_lab.protocol.messages import Append, NewSteps, Supply
 from mpreg_lab.types import FunctionName, RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.chunks import shape_of
+from mpreg_lab.workflow.columns import LazyColumn
 from mpreg_lab.workflow.model import Group, ParameterValue, Step
 from mpreg_lab.workflow.parameters import distinguishing
 from mpreg_lab.workflow.plan import EARLIER_RESULT, function_name
@@ -99,7 +101,7 @@ class RowQueue:
         self._route = weakref.proxy(route)  # A cycle would keep the results until the next garbage collection.
         self.lock = runtime.RLock()
         self.keys: dict[StepName, int] = {}
-        self.steps: list[Step] = []
+        self.steps = LazyColumn[Step]()
         self.contexts: dict[int, CallerContext] = {}
         self.not_kept: set[StepName] = set()
         self.cancelled = self.has_begun = self.sends_bytes = False
@@ -229,7 +231,7 @@ class RowQueue:
         self.keys.update(zip(names, keys, strict=True))
         self.unfinished.update(zip(keys, [step.function for step in new.steps], strict=True))
         self.contexts.update(dict.fromkeys(keys, context))
-        self.steps += steps
+        self.steps.extend(steps)
         table.extend(names, list(map(function_name, steps)), new.needs, [step.resources for step in steps])
         self.add_groups(groups)
         if self.cancelled:
@@ -240,6 +242,45 @@ class RowQueue:
         if self.on_steps is not None:
             self.on_steps(dict(zip(keys, steps, strict=True)))
         return True
+
+    def add_each(
+        self, step: Step, new: NewSteps, step_at: Callable[[int], Step], context: CallerContext
+    ) -> range | None:
+        """Add a step for each of `new.each`, and return their keys. None: nothing was added.
+
+        The caller must not be interrupted.
+
+        Args:
+            step_at: Returns the step at a position, with its arguments. It is only called if someone asks for it.
+        """
+        assert new.each is not None
+        names = new.each.steps
+        with self.lock:
+            if not self.record.can_grow or self.cancelled or not self.keys.keys().isdisjoint(names):
+                return None
+            if not self.has_begun:
+                self._begin()
+            self.number()
+            table, count = self.record.table, len(names)
+            keys = range(len(table), len(table) + count)
+            numbers = list(keys)  # The dicts share these objects.
+            self.keys.update(zip(names, numbers, strict=True))
+            self.unfinished.update(zip(numbers, repeat(new.steps[0].function)))
+            self.contexts.update(zip(numbers, repeat(context)))
+            self.steps.extend_lazily(count, step_at)
+            table.extend(names, [function_name(step)] * count, [()] * count, [step.resources] * count)
+            self._added.append(replace(new, settings=context.settings) if self.sends_bytes else new)
+            if self.on_steps is not None:
+                self.on_steps(dict(zip(keys, map(step_at, range(count)), strict=True)))
+            return keys
+
+    def end_many(self, keys: Collection[int]) -> None:
+        """Same as `end`, for steps that have no Row."""
+        for table in (self.unfinished, self.contexts):
+            deque(map(table.pop, keys, repeat(None)), maxlen=0)
+        for key in tuple(self._listeners):
+            if key in keys and (listener := self._listeners.pop(key, None)) is not None:
+                listener(key)
 
     def listen_to_new(self, keys: Iterable[int], listener: Callable[[int], object]) -> None:
         """Same as `listen`, for steps that were just added. The caller has the lock."""
@@ -334,7 +375,7 @@ class RowQueue:
 
     def _keep_steps(self, rows: Sequence[Row]) -> None:
         steps = {row.key: replace(row.step, name=row.name) for row in rows}
-        self.steps += steps.values()
+        self.steps.extend([*steps.values()])
         for row in rows:
             row.arguments = None
         if self.on_steps is not None:

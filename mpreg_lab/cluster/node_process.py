@@ -18,10 +18,12 @@ from mpreg_lab.engine import pools
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.usage import measure_process
 from mpreg_lab.errors import MpregError
+from mpreg_lab.node.execution import journal
 from mpreg_lab.node.execution.module_copies import Differences, modules
 from mpreg_lab.node.execution.process_state import ProcessState
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.system import children, forks, loops
+from mpreg_lab.system.crash_memory import attach
 from mpreg_lab.system.machine import tune_memory_for_steps
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.faulty import Network, NetworkFaults
@@ -81,6 +83,9 @@ async def _live(orders: int, answers: int) -> None:
     handle = await launcher.start(setup.spec)
     handle.node.loading_s = loading_s
     handle.node.calls.executor.caller.process_state = state
+    if setup.journal:
+        with suppress(OSError):  # The launcher sees that no journal is kept.
+            handle.node.calls.executor.journal = journal.Journal(attach(setup.journal, journal.SIZE_BYTES))
     os.write(answers, encode(Answer(handle.member)))
     answering: asyncio.Future[None] | None = None
     while not isinstance(order := await given.get(), Leave):
@@ -162,6 +167,8 @@ class SetUp(msgspec.Struct, frozen=True, tag="set-up"):
     tls: Tls | None
     network_faults: NetworkFaults = NetworkFaults()
     """The faults of its links."""
+    journal: str = ""
+    """The name of the memory for its journal. Empty: it keeps none."""
 
 
 class ImportLibraries(msgspec.Struct, frozen=True, tag="import"):

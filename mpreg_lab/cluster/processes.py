@@ -20,6 +20,7 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.output import MATPLOTLIB_BACKEND
 from mpreg_lab.errors import ClusterError, ClusterSpecError, ConnectError, FunctionError
 from mpreg_lab.node.connections import Dial
+from mpreg_lab.node.execution import journal
 from mpreg_lab.node.execution.module_copies import Differences
 from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import (
@@ -34,6 +35,7 @@ from mpreg_lab.protocol.messages import (
     Unregister,
 )
 from mpreg_lab.system.children import Child, describe_end, start_python
+from mpreg_lab.system.crash_memory import CrashMemory
 from mpreg_lab.system.forks import start_pythons
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
@@ -80,6 +82,7 @@ _PROCESSOR_LIMITS = ("LOKY_MAX_CPU_COUNT", "POLARS_MAX_THREADS")
 _END_S = 0.2
 """The time limit for the system to report that the process of a lost node has ended."""
 _REPORT_S = 0.05
+_SLOW_REPORT_S = 0.5
 _FINISH_S = 10.0
 """How long a node that is restarted may take to finish its steps."""
 _FINISH_CHECK_S = 0.01
@@ -145,6 +148,8 @@ class ProcessHandle(Handle):
         self._log = _Tail(LOG_BYTES)
         self._registering = asyncio.Lock()
         self._is_open = False
+        self._journal: CrashMemory | None = None
+        self._crash: journal.Crash | None = None
         self._popen, self._location = started or _start_alone(spec, hash_seed)
         self.pid = self._popen.pid
         self._waiter = runtime.Thread(target=self._wait, name=f"mpreg-waits-{spec.name}", daemon=True)
@@ -155,7 +160,14 @@ class ProcessHandle(Handle):
         if not self._is_open:
             await self.open()
         self.spec = order.spec
-        self._member = (await self._execute(order)).member
+        try:
+            with contextlib.suppress(OSError):  # A crash then costs all steps that the node has.
+                self._journal = CrashMemory(journal.SIZE_BYTES)
+                order = msgspec.structs.replace(order, journal=self._journal.name)
+            self._member = (await self._execute(order)).member
+        finally:
+            if self._journal is not None:
+                self._journal.hide()
         await self.relocate(Location.here().since(self._location))
 
     async def prepare(self, libraries: tuple[str, ...]) -> None:
@@ -193,11 +205,17 @@ class ProcessHandle(Handle):
         """Call a function on the loop when the process has ended."""
         self._ended.add_done_callback(lambda _: callback())
 
-    def reason(self) -> str:
+    def crash(self) -> journal.Crash | None:
+        """Return what the process had begun and ended. None if it is running."""
+        if self._crash is None and self._journal is not None and not self.alive:
+            self._crash = journal.Crash(self._journal.memory[:])
+        return self._crash
+
+    def reason(self, wait_s: float = _REPORT_S) -> str:
         """Return why the process has ended. Empty if it is running."""
         try:
             # Its connections close shortly before the system can report the end.
-            code = self._popen.wait(_REPORT_S)
+            code = self._popen.wait(wait_s)
         except subprocess.TimeoutExpired:
             return ""
         return f"its process {describe_end(code)}"
@@ -295,6 +313,9 @@ class ProcessHandle(Handle):
         finally:
             # Also do this if the caller has stopped waiting, for example when a launch is interrupted.
             self._popen.close()
+            memory, self._journal = self._journal, None
+            if memory is not None:
+                memory.close()
         await self._disconnect()
 
     # --- the process ---
@@ -476,6 +497,7 @@ class ProcessLauncher(Launcher):
         )
         self.entries, self._coordinator = (entry,), entry.node
         entry.node.sender.restart_to_cancel, entry.node.losing = self._restart_to_cancel, self._losing
+        entry.node.runs.crash_of = self._crash_of
         entry.node.router.has_joined = partial(has_joined, self.handles)
 
     async def prepare(self, specs: Sequence[NodeSpec]) -> None:
@@ -548,7 +570,11 @@ class ProcessLauncher(Launcher):
         held = ExitStack()
         held.enter_context(self._coordinator.without_new_steps(name))
         asyncio.get_running_loop().call_later(_END_S, held.close)
-        return handle.reason()
+        # Without a fault, hardly anything but a crash ends a connection, and a busy system reports that late.
+        return handle.reason(_REPORT_S if handle.paused or self.network.links else _SLOW_REPORT_S)
+
+    def _crash_of(self, name: NodeName) -> journal.Crash | None:
+        return None if (handle := self._named(name)) is None else handle.crash()
 
     def _ended(self, handle: ProcessHandle) -> None:
         if handle.stopping:

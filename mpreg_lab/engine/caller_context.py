@@ -72,6 +72,13 @@ class CallerContext:
             variables.run(_copy_decimal_context)
         return variables
 
+    def renewed(self, entered: Context) -> Context:
+        """Return context variables for a further step, given unused ones from `enter`."""
+        variables = entered.copy()
+        if self._has_decimal:
+            variables.run(_copy_decimal_context)
+        return variables
+
     @property
     def settings(self) -> str:
         """The settings of libraries that differ from their defaults, as JSON. Empty: there are none."""
@@ -93,6 +100,11 @@ def context_of(run: RunId, settings: str, key: int = 0) -> CallerContext:
     """
     found = contexts.get(run)
     return (found.get(key) if isinstance(found, dict) else found) or _received(settings)
+
+
+def contexts_by_key(run: RunId) -> Mapping[int, CallerContext] | None:
+    """Return the contexts of the steps of a run. None: they have the same one."""
+    return found if isinstance(found := contexts.get(run), dict) else None
 
 
 def settings_of(run: RunId, key: int = 0) -> str:

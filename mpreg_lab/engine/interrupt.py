@@ -25,7 +25,11 @@ _interrupted: set[int] = set()
 
 def interruptible(key: object, function: Callable[..., _Result], /, *args: Any, **kwargs: Any) -> _Result:
     """Call a function so that `interrupt` can end it. The exception never reaches the code after this call."""
-    thread = runtime.current_thread().ident or 0
+    return interruptible_on(runtime.current_thread().ident or 0, key, function, args, kwargs)
+
+
+def interruptible_on(thread: int, key: object, function: Callable[..., _Result], args: Any, kwargs: Any) -> _Result:
+    """Same as `interruptible`, for a caller that knows the identifier of its thread."""
     _running[thread] = key
     try:
         return function(*args, **kwargs)
@@ -69,14 +73,15 @@ def interrupt(key: object) -> bool:
 
 
 _NEVER_INTERRUPTED = re.compile(
-    r"<frozen importlib\._bootstrap>|.*mpreg_lab[\\/](client|cluster|engine|node|protocol|transport)[\\/]\w+\.py"
+    r"<frozen importlib\._bootstrap>|"
+    r".*mpreg_lab[\\/](client|cluster|engine|node|protocol|transport|values)([\\/]\w+)+\.py"
 )
 
 
 def _is_in_user_code(thread: int) -> bool:
     """Whether none of the functions that a thread executes is one that must not be interrupted."""
     frame = sys._current_frames().get(thread)
-    while frame is not None and frame.f_code is not interruptible.__code__:
+    while frame is not None and frame.f_code is not interruptible_on.__code__:
         if _NEVER_INTERRUPTED.fullmatch(frame.f_code.co_filename) and frame.f_code.co_name != "_call_sent_function":
             return False
         frame = frame.f_back

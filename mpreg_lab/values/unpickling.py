@@ -13,6 +13,10 @@ Packed = tuple[bytes | memoryview, tuple[bytes | memoryview, ...]]
 """A pickled value: its head and its buffers. A named tuple would take longer to create than most pickles."""
 
 
+load_plain = pickle.loads
+"""Unpickles a small value of a batch, which has no buffers and was not stored."""
+
+
 def loads(packed: Packed, copy: Callable[[Any], Any] = writable) -> Any:
     """Unpickle a value. Its buffers are not modified, and can be used again.
 

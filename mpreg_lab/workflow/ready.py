@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
+from itertools import repeat, starmap
 
 from mpreg_lab.types import FunctionName, NodeName, Resource
 
@@ -63,6 +64,33 @@ class Queue:
             self._sorted.append(priority)
         else:
             heappush(self._heap, priority)
+
+    def add_range(self, keys: range) -> None:
+        """Add new steps that have no rank."""
+        self._waiting.update(zip(keys, keys, strict=True))
+        self._sorted.extend(keys)
+
+    def take(self, most: int) -> list[int]:
+        """Remove the first steps, at most so many, and return their priorities."""
+        ordered, waiting = self._sorted, self._waiting
+        if not self._heap:
+            found = list(starmap(ordered.popleft, repeat((), min(most, len(ordered)))))
+            if list(map(waiting.get, found)) == found:  # They have no ranks, and all of them still wait.
+                deque(map(waiting.pop, found), maxlen=0)
+                return found
+            found = [priority for priority in found if waiting.get(priority & KEY_MASK) == priority]
+            for priority in found:
+                del waiting[priority & KEY_MASK]
+            return found
+        found = []
+        while len(found) < most and (first := self.first()) is not None:
+            del waiting[first & KEY_MASK]
+            found.append(first)
+        return found
+
+    def __len__(self) -> int:
+        """Return the number of steps, or more if some have left without their turn."""
+        return len(self._sorted) + len(self._heap)
 
     def first(self) -> int | None:
         """Return the first priority. None: no step waits."""

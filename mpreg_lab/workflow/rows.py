@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import compress
+from typing import cast
 
 from mpreg_lab.errors import DuplicateStepError, UnknownStepError
 from mpreg_lab.types import StepName
 
+from .columns import LazyColumn, RepeatedStep, names_of
 from .model import Step, Workflow
 from .plan import Plan, plan_of
 
@@ -31,20 +34,29 @@ class Rows:
         self.order: Sequence[int] = plan.order
 
     def __len__(self) -> int:
-        return len(self.steps)
+        return len(self.needs)
+
+    def common_step(self, keys: Sequence[int]) -> Step | None:
+        """Return a step from which these differ only in their names, if they were added as such."""
+        return None
 
 
 class GrowingRows(Rows):
     """The steps of an open run."""
 
-    __slots__ = ()
-    steps: list[Step]
+    __slots__ = ("_steps",)
     needs: list[tuple[int, ...]]
-    dependents: list[list[int]]
+    dependents: list[Sequence[int]]
     order: list[int]
 
     def __init__(self) -> None:
-        self.steps, self.keys, self.needs, self.dependents, self.order = [], {}, [], [], []
+        self._steps = LazyColumn[Step]()
+        self.steps = cast("Sequence[Step]", self._steps)
+        self.keys, self.needs, self.dependents, self.order = {}, [], [], []
+
+    def common_step(self, keys: Sequence[int]) -> Step | None:
+        found = self._steps.maker_of(keys)
+        return found[1].step if found is not None and isinstance(found[1], RepeatedStep) else None
 
     def add(self, steps: Sequence[Step], needs: Sequence[tuple[int, ...]]) -> Sequence[int]:
         """Append steps, which can need earlier ones and each other. Return their keys in topological order.
@@ -53,11 +65,11 @@ class GrowingRows(Rows):
             WorkflowError: If a name is in use, a step needs an unknown one, or steps depend on each other. Nothing was
                 added.
         """
-        first, end = len(self.steps), len(self.steps) + len(steps)
-        keys = {step.name: key for key, step in enumerate(steps, first)}
+        first, end = len(self), len(self) + len(steps)
+        keys = dict(zip(names_of(steps), range(first, end), strict=True))
         if len(keys) != len(steps) or not self.keys.keys().isdisjoint(keys):
             raise DuplicateStepError("a step that is added to a run must have a new name")
-        linked = [(key, wanted) for key, wanted in enumerate(needs, first) if wanted]
+        linked = list(compress(enumerate(needs, first), needs)) if any(needs) else []
         if len(needs) != len(steps) or any(
             min(wanted) < 0 or max(wanted) >= end or len({*wanted}) < len(wanted) for _, wanted in linked
         ):
@@ -67,13 +79,19 @@ class GrowingRows(Rows):
             inner = [[need - first for need in wanted if need >= first] for wanted in needs]
             order = [first + key for key in plan_of(Workflow(steps), keys, inner).order]
         self.keys.update(keys)
-        self.steps += steps
+        if isinstance(steps, RepeatedStep):
+            self._steps.extend_lazily(len(steps), steps)
+        else:
+            self._steps.extend(steps)
         self.needs += needs
         self.order += order
-        self.dependents += [[] for _ in steps]
+        self.dependents += [()] * len(steps)
         for key, wanted in linked:
             for need in wanted:
-                self.dependents[need].append(key)
+                if isinstance(dependents := self.dependents[need], list):
+                    dependents.append(key)
+                else:
+                    self.dependents[need] = [key]
         return order
 
 

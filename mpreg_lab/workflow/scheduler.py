@@ -8,6 +8,9 @@ again if it has retries left.
 A chain is a sequence of steps in which each one waits only for the one before, and is its only dependent. It is sent to
 a node as a whole (`Execute.then`), which runs it on one thread without further messages.
 
+A batch is a number of brief steps with the same demand, which a node receives together (`Execute.beside`). Each of them
+stays a step with an outcome of its own, but plain results arrive together, as ReturnedMany.
+
 A step with a limit or a rate waits in its queue until `throttles.py` allows it, and is never part of a chain. If a step
 with `on_error` fails, its dependents go on with its fallback: see `fallbacks.py`.
 
@@ -19,13 +22,17 @@ from __future__ import annotations
 import heapq
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from itertools import compress
+from operator import not_
 from typing import Any, Protocol
 
 import msgspec
 
 from mpreg_lab.errors import MpregError, NodeLostError, StepTimeoutError
-from mpreg_lab.types import POOL, NodeName, StepName
+from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
 
+from .batch_sizes import can_be_batched
+from .columns import RepeatedStep, compact, fill, read, write
 from .fallbacks import Batches, LeftOutError
 from .model import Step
 from .plan import EARLIER_RESULT, Earlier, Plan, Reuse, reusable
@@ -53,6 +60,11 @@ from .throttles import RunPermits, Throttle, Throttles, throttle_of
 CHAIN_LIMIT = 1000
 """The maximum number of steps that are sent as one chain. It limits the size of frames."""
 
+_MANY = 8
+"""So many steps that become ready together may form a batch. A result with more dependents is a list of items."""
+_ITEM_BYTES = 16 * 1024
+_MOST_IDLE_CRASHES = 3
+"""If nodes crash more often without starting a step of a run, the steps that they receive may be the cause."""
 _EARLY_S = 1e-6
 """Event loops call timers slightly early, by up to the resolution of their clock."""
 BYTES_PER_S = 1e9
@@ -106,6 +118,24 @@ class Placer(Protocol):
 
     def overtaxed(self, node: NodeName) -> None:
         """Note that the node has handed steps back. It receives no further steps until one has ended there."""
+
+
+class BatchPlacer(Protocol):
+    """What a Placer needs in addition if its nodes accept batches."""
+
+    def batch_size(self, step: Step, node: NodeName | None, waiting: int, *, in_chain: bool, given: int) -> int:
+        """Return how many of the waiting steps like this one a node should receive. None: any suitable node.
+
+        Args:
+            in_chain: Whether they would otherwise be sent together with their dependents.
+            given: The size that the user has chosen. 0: none.
+        """
+
+    def began_many(self, node: NodeName, step: Step, keys: Sequence[int]) -> None:
+        """Same as `Placer.began`, for steps like this one."""
+
+    def ended_many(self, node: NodeName, step: Step, keys: Sequence[int], total_s: float) -> None:
+        """Same as `Placer.ended`, for steps like this one."""
 
 
 # --- events -------------------------------------------------------------------------------------------------------
@@ -166,6 +196,16 @@ class Returned(_Event, frozen=True):
     usage: Usage | None = None
 
 
+class ReturnedMany(_Event, frozen=True):
+    """The first attempts of steps in a batch have returned small results, and printed nothing."""
+
+    keys: Sequence[int]
+    started_s: Sequence[float]
+    ended_s: Sequence[float]
+    values: Sequence[Any]
+    total_s: float
+
+
 class Raised(_Event, frozen=True):
     """An attempt failed."""
 
@@ -194,6 +234,8 @@ class Lost(_Event, frozen=True):
     """Steps that have ended, and whose results no other node has."""
     reason: str = ""
     """Why the node was lost, if this is known."""
+    unstarted: frozenset[int] | None = None
+    """If the process of the node has crashed: the steps that it had not started. None: unknown."""
 
 
 class Tick(_Event, frozen=True):
@@ -228,6 +270,8 @@ class Added(_Event, frozen=True):
     """Rows that cannot run, and the reasons."""
     refused: Exception | None = None
     """Why none of the steps may run. They are cancelled, and it becomes the error of the first one."""
+    batch_size: int = 0
+    """The size of the batches of these steps. 0: it follows from their durations."""
 
 
 class Supplied(_Event, frozen=True):
@@ -261,6 +305,7 @@ Event = (
     | Reported
     | HandedBack
     | Returned
+    | ReturnedMany
     | Raised
     | Lost
     | Tick
@@ -285,6 +330,8 @@ class Execute(msgspec.Struct, frozen=True):
     attempt: int = 1
     then: tuple[Execute, ...] = ()
     """The rest of the chain: steps that run afterwards on the same node, one after the other, until one fails."""
+    beside: Sequence[int] = ()
+    """The rest of the batch: the keys of steps with the same demand, whose first attempts are sent with this one."""
 
 
 class Abort(msgspec.Struct, frozen=True, gc=False):
@@ -308,6 +355,7 @@ class RunScheduler:
         is_open: Whether steps are added later. The plan must then have none, and the columns of `record` be lists.
         permits: Counts the attempts with limits and rates, together with those of other runs. None: on their own.
         random: Returns a random number from 0 to 1, for jitter.
+        batcher: The placer, if its nodes accept batches.
 
     Attributes:
         rows: The steps and their dependencies.
@@ -333,6 +381,7 @@ class RunScheduler:
         is_open: bool = False,
         permits: RunPermits | None = None,
         random: Callable[[], float] = lambda: 0.5,
+        batcher: BatchPlacer | None = None,
     ) -> None:
         count = len(plan.needs)
         self.plan = plan
@@ -353,6 +402,12 @@ class RunScheduler:
         self._batches: Batches | None = None
         self._reuse = reuse
         self._placer = placer
+        self._batcher = batcher
+        self._given_sizes: list[tuple[range, int]] = []
+        self._large: set[FunctionName] = set()  # functions that have returned a large result
+        self._room = 0  # how many steps can join the one that was just placed
+        self._suspects: set[int] = set()  # steps that were running together when their node crashed
+        self._idle_crashes = 0
         self._steps = self.rows.steps
         self._table = self.record.table
         self._missing = list(map(len, plan.needs))
@@ -402,6 +457,14 @@ class RunScheduler:
         """Return whether the node has any step of this run."""
         return any(out and other == node for out, other in zip(self._is_sent, self._node, strict=True))
 
+    def sent_to(self, node: NodeName) -> list[int]:
+        """Return the steps that a node has, in topological order."""
+        return [key for key in self.rows.order if self._is_sent[key] and self._node[key] == node]
+
+    def attempt_of(self, key: int) -> int:
+        """Return the number of the latest attempt of a step. 0: it was not sent."""
+        return self._attempt[key]
+
     def node_of(self, key: int) -> NodeName | None:
         """Return the node that has the step or has computed its result. None if it was not sent to a node."""
         return self._node[key]
@@ -443,7 +506,7 @@ class RunScheduler:
             if self._left or self.is_open:
                 _HANDLE[type(event)](self, event)
             else:
-                self.late += isinstance(event, (Returned, Raised))
+                self.late += len(event.keys) if type(event) is ReturnedMany else isinstance(event, (Returned, Raised))
         return self._take_todo(now_s)
 
     def note(self, fault: FaultNote) -> None:
@@ -502,12 +565,16 @@ class RunScheduler:
     def _handed_back(self, event: HandedBack) -> None:
         key, node = event.key, self._node[event.key]
         if node is not None and self.is_current(key, event.attempt):
-            self._withdraw(key)
+            self._take_back(key, event.now_s)
             self._placer.overtaxed(node)
-            if key in self._unwanted:
-                self._drop((key,), event.now_s)
-            else:
-                self._ready(key, event.now_s)
+
+    def _take_back(self, key: int, now_s: float) -> None:
+        """Let a step that has not started wait for a slot again. That is no attempt."""
+        self._withdraw(key)
+        if key in self._unwanted:
+            self._drop((key,), now_s)
+        else:
+            self._ready(key, now_s)
 
     def _withdraw(self, key: int) -> None:
         """Reset a step that has not started, and the rest of its chain, as if they had not been sent."""
@@ -559,7 +626,9 @@ class RunScheduler:
             self.permits.release(key, now_s, None if event.cached else ran_s)
         if results.counts:
             # Otherwise, many quick steps with large results would be sent ahead of those that consume them.
-            ran_s += results.size_bytes(key) / BYTES_PER_S
+            if size_bytes := results.size_bytes(key):
+                ran_s += size_bytes / BYTES_PER_S
+                self._large.add(self._steps[key].function)
             results.ended(key, can_repeat=event.attempt <= self._steps[key].retries)
         self._release_slot(key, ran_s)
         self._is_sent[key] = False
@@ -578,6 +647,37 @@ class RunScheduler:
                     self._follow(dependent, node, event.ended_s)
             elif not missing[dependent] and table.status[dependent] is _WAITING:
                 self._ready(dependent, now_s)
+
+    def _returned_many(self, event: ReturnedMany) -> None:
+        keys, table, results, now_s = event.keys, self._table, self.results, event.now_s
+        node, count = self._node[keys[0]], len(keys)
+        is_expected = all(read(self._is_sent, keys)) and set(read(self._attempt, keys)) == {1}
+        is_special = results.lost or self._lent or table.progress or set(read(self._node, keys)) != {node}
+        if not is_expected or is_special or node is None or self._batcher is None:
+            for key, started_s, ended_s, value in zip(keys, event.started_s, event.ended_s, event.values, strict=True):
+                self._returned(Returned(now_s, key, 1, started_s, ended_s, value, known_s=ended_s))
+            return
+        self.values.update(zip(keys, event.values, strict=True))
+        write(table.started_s, keys, event.started_s)
+        write(table.ended_s, keys, event.ended_s)
+        write(table.known_s, keys, event.ended_s)
+        fill(table.status, keys, _DONE)
+        fill(self._is_sent, keys, False)
+        self.record.changed_many(keys, event.ended_s[-1])
+        self._left -= count
+        if self.ended is not None:
+            self.ended += keys
+        if results.counts:
+            common = self.rows.common_step(keys)
+            for key in keys:
+                results.ended(key, can_repeat=(common or self._steps[key]).retries > 0)
+        self._batcher.ended_many(node, self._steps[keys[0]], keys, event.total_s)
+        missing, status = self._missing, table.status
+        for dependents in filter(None, read(self.rows.dependents, keys)):
+            for dependent in dependents:
+                missing[dependent] -= 1
+                if not missing[dependent] and status[dependent] is _WAITING:
+                    self._ready(dependent, now_s)
 
     def _follow(self, key: int, node: NodeName, now_s: float) -> None:
         """Record that the node continues with this step, as the one before it in its chain has ended."""
@@ -626,12 +726,22 @@ class RunScheduler:
 
     def _lost(self, event: Lost) -> None:
         self.results.lost |= event.results
+        sent, unstarted, reason = self.sent_to(event.node), event.unstarted, event.reason
+        if unstarted is not None:
+            running = [key for key in sent if key not in unstarted and not self._missing[key]]
+            self._idle_crashes = 0 if running else self._idle_crashes + 1
+            if len(running) > 1:
+                self._suspects.update(running)
+                reason += f" while {len(running)} steps were running there, any of which may be the cause"
         # In the order of the plan, so that a failed step releases the rest of its chain before the loop reaches it.
-        for key in self.rows.order:
+        for key in sent:
             if self._is_sent[key] and self._node[key] == event.node:
+                if unstarted and key in unstarted and self._idle_crashes <= _MOST_IDLE_CRASHES:
+                    self._take_back(key, event.now_s)
+                    continue
                 step, attempt = self._steps[key], self._attempt[key]
                 if key not in event.unsent:
-                    error = lost_in_progress(event.node, step.name, attempt, event.reason)
+                    error = lost_in_progress(event.node, step.name, attempt, reason)
                 elif self._redirect(key, event.node, event.now_s):
                     continue
                 else:
@@ -682,6 +792,9 @@ class RunScheduler:
             return
         first = len(rows)
         order = rows.add(event.steps, event.needs)
+        common = event.steps if isinstance(event.steps, RepeatedStep) else None
+        if common is not None and len(table) == first:
+            table.extend(common.names, [common.step.function] * count, event.needs, [common.step.resources] * count)
         for key in range(len(table), first + count):  # A client that shares the record has added them.
             table.append(rows.steps[key].name, rows.steps[key].function, rows.needs[key], rows.steps[key].resources)
         self._left += count
@@ -691,6 +804,11 @@ class RunScheduler:
         self._next += [-1] * count
         self._missing += [0] * count
         self._awaited.update(event.awaited)
+        if event.batch_size:
+            self._given_sizes.append((range(first, first + count), event.batch_size))
+        if common is not None and count and not event.failed and can_be_batched(common.step):
+            self._queue_alike(range(first, first + count), common.step, now_s)
+            return
         if event.chains and count > 1:
             self._ready_steps.add_graph(range(first, first + count))
         doomed = []
@@ -721,6 +839,17 @@ class RunScheduler:
         for key in range(first, first + count):
             if not missing[key] and status[key] is _WAITING and key not in self._awaited:
                 self._ready(key, now_s)
+
+    def _queue_alike(self, keys: range, step: Step, now_s: float) -> None:
+        """Let new steps wait for slots, which have no inputs and differ only in their names."""
+        fill(self._table.status, keys, _QUEUED)
+        fill(self._table.ready_s, keys, now_s)
+        self.record.changed_many(keys, now_s)
+        demand, ready = (step.function, step.resources, step.node, None), self._ready_steps
+        is_new = demand not in ready.queues
+        ready.queues.setdefault(demand, Queue(ready.waiting)).add_range(keys)
+        if is_new:  # Otherwise, they wait for a Freed event.
+            self._place_waiting({demand}, sys.maxsize, now_s)
 
     def _supplied(self, event: Supplied) -> None:
         key, now_s = event.key, event.now_s
@@ -820,10 +949,14 @@ class RunScheduler:
             self.results.near(key, near)
         throttle = None if step.limit is None and step.rate is None else throttle_of(step)
         try:
-            if throttle is None:
-                node = self._placer.choose(step, near, self._failed_on.get(key, ()))
-            else:
+            if throttle is not None:
                 return self._place_throttled(key, throttle, near, now_s)
+            if self._suspects and key in self._suspects:
+                # Apart from each other, so that the next crash shows which of them is the cause.
+                taken = {self._node[other] for other in self._suspects if self._is_sent[other]}
+                node = self._placer.pin(step, near, self._failed_on.get(key, ()), taken.__contains__)
+            else:
+                node = self._placer.choose(step, near, self._failed_on.get(key, ()))
         except MpregError as error:
             if self._waits_for_node(key, now_s):
                 if self._table.status[key] is _QUEUED:
@@ -837,10 +970,58 @@ class RunScheduler:
             return True
         if node is None:
             return False
-        then = self._send_chain(key, node, now_s) if len(self.rows.dependents[key]) == 1 else ()
+        if key in self._ready_steps.waiting:
+            waiting = len(self._ready_steps.queues[step.function, step.resources, step.node, None])
+            self._room = self._batch_size(key, node, waiting) - 1
+        then = self._send_chain(key, node, now_s) if len(self.rows.dependents[key]) == 1 and not self._room else ()
         self._todo.append(self._send(key, node, now_s, then))
         self._record_sent(key, node, now_s)
         return True
+
+    def _batch_size(self, key: int, node: NodeName | None, waiting: int) -> int:
+        """Return the size of a batch that begins with this step, if so many like it are waiting."""
+        if self._batcher is None or waiting < 2 or self.results.lost or not self._can_join_batch(key):
+            return 1
+        step = self._steps[key]
+        given = next((size for keys, size in reversed(self._given_sizes) if key in keys), 0)
+        if step.function in self._large and not given:
+            return 1
+        in_chain = len(self.rows.dependents[key]) == 1 and self._missing[self.rows.dependents[key][0]] == 1
+        return self._batcher.batch_size(step, node, waiting, in_chain=in_chain, given=given)
+
+    def _can_join_batch(self, key: int) -> bool:
+        if self._attempt[key] or key in self._failed_on or not can_be_batched(self._steps[key]):
+            return False
+        for need in self.rows.needs[key] if self.results.counts else ():
+            # A step belongs where its large input is.
+            if size_bytes := self.results.size_bytes(need):
+                users = len(self.rows.dependents[need])
+                if users < _MANY or size_bytes > _ITEM_BYTES * users:
+                    return False
+        return True
+
+    def _fill_batch(self, queue: Queue, now_s: float) -> None:
+        """Send the next steps of a queue together with the one that was just placed."""
+        first, table, room, self._room = self._todo[-1], self._table, self._room, 0
+        assert isinstance(first, Execute)
+        assert self._batcher is not None
+        priorities = queue.take(room)
+        keys = compact(priorities if min(priorities, default=0) >= 0 else [each & KEY_MASK for each in priorities])
+        if self.rows.common_step(keys) is None or any(read(self._attempt, keys)) or self._failed_on:
+            joins = list(map(self._can_join_batch, keys))
+            for priority in compress(priorities, map(not_, joins)):
+                queue.add(priority)
+            keys = compact(list(compress(keys, joins)))
+        if not keys:
+            return
+        for column, value in (
+            *((self._attempt, 1), (self._node, first.node), (self._is_sent, True)),
+            *((table.attempts, 1), (table.node, first.node), (table.sent_s, now_s)),
+        ):
+            fill(column, keys, value)
+        self.record.changed_many(keys, now_s)
+        self._batcher.began_many(first.node, first.step, keys)
+        self._todo[-1] = msgspec.structs.replace(first, beside=keys)
 
     def _place_throttled(self, key: int, throttle: Throttle, near: Mapping[NodeName, int], now_s: float) -> bool:
         """Like `_place`, for a step with a limit or a rate."""
@@ -929,9 +1110,11 @@ class RunScheduler:
         if len(keys) == 1 and not queues and (status[keys[0]] not in _READY or self._place(keys[0], now_s)):
             return
         new_demands = set()
+        # Batches are taken from a queue.
+        are_many = len(keys) >= (2 if self._given_sizes else _MANY) and self._batch_size(keys[0], None, len(keys)) > 1
         for priority in self._ready_steps.priorities(keys):
             key = priority & KEY_MASK
-            if status[key] not in _READY or (not queues and self._place(key, now_s)):
+            if status[key] not in _READY or (not queues and not are_many and self._place(key, now_s)):
                 continue  # A later event has cancelled it, or it was placed.
             step = steps[key]
             throttle = None if step.limit is None and step.rate is None else throttle_of(step)
@@ -939,7 +1122,7 @@ class RunScheduler:
                 self._table.waits_for[key] = str(throttle)
             demand = step.function, step.resources, step.node, throttle
             if (queue := queues.get(demand)) is None:
-                if queues:  # Otherwise, the placer has just refused it.
+                if queues or are_many:  # Otherwise, the placer has just refused it.
                     new_demands.add(demand)
                 queue = queues[demand] = Queue(self._ready_steps.waiting)
             queue.add(priority)
@@ -951,8 +1134,8 @@ class RunScheduler:
         """Place at most so many waiting steps in order, until none with these demands can be placed."""
         ready, dependents = self._ready_steps, self.rows.dependents
         queues, waiting = ready.queues, ready.waiting
-        if len(queues) == 1 and (ordered := next(iter(queues.values())).in_order) is not None:
-            while ordered and most:  # A shortcut for the steps of a fan-out.
+        if len(queues) == 1 and (ordered := (only := next(iter(queues.values()))).in_order) is not None:
+            while ordered and most and only.in_order is not None:  # A shortcut for the steps of a fan-out.
                 key = (priority := ordered[0]) & KEY_MASK
                 if waiting.get(key) != priority or self.results.lost or (priority >= 0 and dependents[key]):
                     break
@@ -960,6 +1143,8 @@ class RunScheduler:
                     return
                 ordered.popleft()
                 del waiting[key]
+                if self._room:
+                    self._fill_batch(only, now_s)
                 self.placed += 1
                 most -= 1
         firsts = ready.firsts(queues)
@@ -976,6 +1161,8 @@ class RunScheduler:
                     demands.discard(demand)
                     continue
                 waiting.pop(key, None)
+                if self._room:
+                    self._fill_batch(queue, now_s)
                 self.placed += 1
                 most -= 1
             if queue is not None and (following := queue.first()) is not None:
@@ -1194,6 +1381,7 @@ _HANDLE: dict[type, Callable[[RunScheduler, Any], None]] = {
     Reported: RunScheduler._reported,
     HandedBack: RunScheduler._handed_back,
     Returned: RunScheduler._returned,
+    ReturnedMany: RunScheduler._returned_many,
     Raised: RunScheduler._raised,
     Lost: RunScheduler._lost,
     Tick: RunScheduler._tick,

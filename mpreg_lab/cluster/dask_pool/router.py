@@ -98,6 +98,10 @@ class PoolRouter(Router):
         info = self._functions.get(function)
         return of_step if info is None or not info.resources else of_step.union(info.resources)
 
+    def batch_size(self, step: Step, node: NodeName | None, waiting: int, *, in_chain: bool, given: int) -> int:
+        """Return 1, because each chain is a task of Dask."""
+        return 1
+
     def began(self, node: NodeName, step: Step) -> None:
         """Do nothing, because Dask counts the slots."""
 

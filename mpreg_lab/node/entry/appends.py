@@ -44,6 +44,15 @@ class AppendQueue:
             yield self._early.pop(self.applied - 1)
 
 
+def check_each(new: NewSteps) -> None:
+    """Raise ProtocolError if a message repeats its step for several items, and its other fields do not match that."""
+    if new.each is None:
+        return
+    is_one = len(new.steps) == 1 and new.needs == ((),) and len(new.shared) <= 1 and new.together
+    if not is_one or len(new.each.steps) != len(new.each.items) or new.earlier or new.results or new.awaited:
+        raise ProtocolError("with `each`, a message must have one step without inputs, and a name for each item")
+
+
 def problems(new: Submit | NewSteps, steps: Sequence[Step], check: Check) -> Iterator[tuple[int, MpregError]]:
     """Yield the position of each step that no node can run, and the reason.
 

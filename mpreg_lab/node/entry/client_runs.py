@@ -23,6 +23,7 @@ from mpreg_lab.errors import (
 from mpreg_lab.node.background import Background
 from mpreg_lab.node.cache.step_history import StepHistory
 from mpreg_lab.node.execution.calls import NodeCalls
+from mpreg_lab.node.execution.journal import Crash
 from mpreg_lab.node.peers.cluster_peers import ClusterPeers
 from mpreg_lab.node.router import Router
 from mpreg_lab.node.state_lock import StateLock
@@ -54,7 +55,7 @@ from mpreg_lab.workflow.record import FaultNote, RunRecord, lasting
 from mpreg_lab.workflow.rows import NO_STEPS
 from mpreg_lab.workflow.scheduler import Demand
 
-from .appends import MOST_EARLY, problems
+from .appends import MOST_EARLY, check_each, problems
 from .entry_run import EntryRun
 from .permits import PermitKeeper
 from .run_report import PastRuns
@@ -119,6 +120,8 @@ class ClientRuns:
         self._history = history
         self._observers = observers
         self._router = router
+        self.crash_of: Callable[[NodeName], Crash | None] = lambda _: None
+        """Returns what the journal of a node says, if its process has crashed."""
         self._lock = lock
         self._life = runtime.token_hex(8)
         self._served: dict[RunId, _Served] = {}
@@ -240,9 +243,10 @@ class ClientRuns:
             unsent: The calls that it never received.
             is_member: Whether only the connection was lost. The node may still have its results.
         """
+        crash = self.crash_of(name) if reason else None
         with self._lock:
             for served in list(self._served.values()):
-                served.run.lost(name, unsent, reason, is_member=is_member)
+                served.run.lost(name, unsent, reason, is_member=is_member, crash=crash)
             self._single.lost(name, unsent, reason)
 
     def lose_results(self, places: Collection[tuple[RunId, StepName]]) -> None:
@@ -481,6 +485,7 @@ class ClientRuns:
         """Apply an Append message whose turn it is."""
         for new in message.added:
             _check_settings(peer, new.settings)
+            check_each(new)
             first = run.count
             failed: dict[int, Exception] = {
                 first + position: error for position, error in problems(new, new.steps, self._router.check)

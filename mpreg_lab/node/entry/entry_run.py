@@ -14,8 +14,12 @@ from mpreg_lab.engine.memory import Memory
 from mpreg_lab.errors import MpregError, NodeLostError, RunTimeoutError
 from mpreg_lab.node.background import Background
 from mpreg_lab.node.cache.step_history import StepHistory
+from mpreg_lab.node.execution.batches import unbatched
+from mpreg_lab.node.execution.journal import Crash
+from mpreg_lab.node.router import Router
 from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.protocol.messages import (
+    BatchReturned,
     CallReturned,
     Calls,
     LocalRun,
@@ -30,7 +34,9 @@ from mpreg_lab.protocol.messages import (
     Supply,
 )
 from mpreg_lab.types import POOL, NodeName, RunId, StepName
+from mpreg_lab.values.items import BRIEF_TYPES, BriefResults
 from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.columns import RepeatedStep
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse
 from mpreg_lab.workflow.record import FaultNote, RunRecord, StepStatus
@@ -44,7 +50,6 @@ from mpreg_lab.workflow.scheduler import (
     Execute,
     Freed,
     Lost,
-    Placer,
     Raised,
     Returned,
     RunScheduler,
@@ -80,7 +85,7 @@ class EntryRun:
         self,
         submit: Submit,
         plan: Plan,
-        placer: Placer,
+        placer: Router,
         sender: Sender,
         send: Callable[[Message], None],
         sources: Mapping[RunId, EntryRun] = MappingProxyType({}),
@@ -104,7 +109,16 @@ class EntryRun:
         _, record, values = submit.local if isinstance(submit.local, LocalRun) else (None, None, None)
         permits = RunPermits(throttles, submit.u)
         self._scheduler = RunScheduler(
-            plan, placer, reuse, nodes, record, values, is_open=submit.open, permits=permits, random=runtime.random
+            plan,
+            placer,
+            reuse,
+            nodes,
+            record,
+            values,
+            is_open=submit.open,
+            permits=permits,
+            random=runtime.random,
+            batcher=placer,
         )
         self._rows, self._results = self._scheduler.rows, self._scheduler.results
         self._results.wanted.update(plan.wanted)
@@ -181,11 +195,17 @@ class EntryRun:
         if not self._scheduler.is_open:
             return
         first = len(self._rows)
+        steps: Sequence[Step] = new.steps
+        needs, wanted, shared = new.needs, new.wanted, new.shared
+        if new.each is not None:
+            steps, needs = RepeatedStep(new.steps[0], new.each.steps), ((),) * len(new.each.steps)
+            wanted = tuple(range(first, first + len(steps)))
+            shared = tuple([msgspec.structs.replace(argument, steps=wanted) for argument in shared])
         self._calls.add(new)
-        self._results.wanted.update(new.wanted)
+        self._results.wanted.update(wanted)
         if new.lazy:
-            self._lazy.update(new.wanted)
-        self.values.share(new.shared)
+            self._lazy.update(wanted)
+        self.values.share(shared)
         reuse = None
         if new.earlier or new.results:
             keys = {step.name: key for key, step in enumerate(new.steps, first)}
@@ -194,7 +214,7 @@ class EntryRun:
         needed = {*new.wanted, *new.needed} if reuse else ()
         now_s = self._driver.now_s
         self._driver.feed(
-            [Added(now_s, new.steps, new.needs, new.together, reuse, needed, new.awaited, failed, refused)]
+            [Added(now_s, steps, needs, new.together, reuse, needed, new.awaited, failed, refused, new.batch_size)]
         )
         self._measure(reuse)
 
@@ -281,13 +301,29 @@ class EntryRun:
         self._driver.abandon()
         self.values.abandon()
 
-    def lost(self, node: NodeName, unsent: Iterable[Calls], reason: str, *, is_member: bool) -> None:
+    def lost(
+        self, node: NodeName, unsent: Iterable[Calls], reason: str, *, is_member: bool, crash: Crash | None = None
+    ) -> None:
         """Handle the loss of a node, or of the connection to it. See `ClientRuns.lost`."""
+        unstarted = None if crash is None else self._recover(node, crash)
         lost = self._results.lose(node, self.id, self._scheduler.can_compute_again if is_member else None)
         if lost or self._scheduler.runs_on(node):
-            chains = (chain for calls in unsent if calls.run == self.id for chain in calls.chains)
+            chains = (chain for calls in unsent if calls.run == self.id for chain in unbatched(calls.chains))
             keys = frozenset(call.key for chain in chains for call in chain.calls)
-            self._driver.feed([Lost(self._driver.now_s, node, keys, frozenset(lost), reason)])
+            self._driver.feed([Lost(self._driver.now_s, node, keys, frozenset(lost), reason, unstarted)])
+
+    def _recover(self, node: NodeName, crash: Crash) -> frozenset[int]:
+        """Take the outcomes that a node has not reported before its crash. Return the steps that it has not started."""
+        scheduler = self._scheduler
+        if sent := scheduler.sent_to(node):
+            outcomes = sorted(crash.outcomes(self.id, set(sent)), key=lambda outcome: outcome.key)
+            self.take_outcomes([(node, outcomes)])
+        began_s, sent_s = runtime.monotonic() - self._driver.now_s, self._calls.sent_s
+        return frozenset(
+            key
+            for key in (scheduler.sent_to(node) if sent else ())
+            if crash.has_not_started(self.id, key, scheduler.attempt_of(key), began_s + sent_s(key))
+        )
 
     def lose_results(self, places: Collection[tuple[RunId, StepName]]) -> None:
         """See `ClientRuns.lose_results`."""
@@ -306,9 +342,11 @@ class EntryRun:
         events: list[Event] = []
         for node, outcomes in reported:
             for outcome in outcomes:
-                if not 0 <= outcome.key < keys:
+                if type(outcome) is BatchReturned:
+                    events += self._calls.returned_many(outcome, now_s)
+                elif not 0 <= outcome.key < keys:
                     continue
-                if isinstance(outcome, CallReturned):
+                elif isinstance(outcome, CallReturned):
                     returned = self._calls.returned(node, outcome, now_s)
                     if outcome.value is None and outcome.key in self._results.wanted and outcome.key not in self._lazy:
                         self._lock.send(partial(self._start_copy, returned, returned.value))
@@ -365,19 +403,23 @@ class EntryRun:
         elif not self._scheduler.done:  # Otherwise, RunDone contains the changes.
             self._send(self.report.update())
 
-    def _with_outcomes(self, update: RunUpdate, ended: Iterable[int]) -> RunUpdate:
+    def _with_outcomes(self, update: RunUpdate, ended: Sequence[int]) -> RunUpdate:
         values, errors = self._scheduler.values, self._scheduler.errors
         outcomes: dict[int, Payload | None] = {}
+        wanted, briefs = self._results.wanted, {}
+        if self.report.shared and isinstance(values, BriefResults) and wanted.issuperset(ended):
+            briefs = dict(zip(ended, values.stored(ended), strict=True))
+            ended = [key for key, value in briefs.items() if type(value) not in BRIEF_TYPES]
+            for key in ended:
+                briefs.pop(key)
         for key in ended:
             if key in errors:
                 outcomes[key] = self._error(key)
-            elif (
-                key in self._results.wanted and key in values and isinstance(here := self.values.at_hand(key), Payload)
-            ):
+            elif key in wanted and key in values and isinstance(here := self.values.at_hand(key), Payload):
                 outcomes[key] = here
             else:
                 outcomes[key] = None
-        return RunUpdate(self.id, update.changes, outcomes, self.appends.applied)
+        return RunUpdate(self.id, update.changes, outcomes, self.appends.applied, briefs=briefs or None)
 
     def _error(self, key: int) -> Payload:
         """Return the exception of a step, in the same payload each time.

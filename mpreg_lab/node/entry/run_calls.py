@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from bisect import bisect
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import repeat
 from typing import Any
 
 import msgspec
@@ -13,8 +15,10 @@ from mpreg_lab.node.cache.step_history import ALWAYS_RUNS, RunNotes, StepHistory
 from mpreg_lab.node.execution.caller import INLINE_BYTES
 from mpreg_lab.node.execution.calls import NOT_SENT
 from mpreg_lab.protocol.messages import (
+    BatchReturned,
     Caching,
     Call,
+    CallBatch,
     CallFailed,
     CallHandedBack,
     CallReported,
@@ -31,9 +35,12 @@ from mpreg_lab.protocol.messages import (
     is_mpreg_server,
 )
 from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
+from mpreg_lab.values.items import BriefResults, Item, pack_items
 from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.columns import LazyColumn, compact, read
 from mpreg_lab.workflow.fallbacks import Shortened, ShortenedLists, fallbacks_for
 from mpreg_lab.workflow.model import Step, references
+from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.scheduler import (
     Abort,
     Began,
@@ -47,6 +54,7 @@ from mpreg_lab.workflow.scheduler import (
     Waiting,
 )
 
+from .run_batches import ItemArguments, item_for, returned_many
 from .run_values import RunValues
 from .sender import Sender
 
@@ -85,7 +93,7 @@ class RunCalls:
         """None: no step has used the cache."""
         self._is_local = is_local
         self._is_open = submit.open
-        self._arguments = list(submit.arguments)
+        self._arguments = LazyColumn(submit.arguments)
         self._late: dict[int, Callable[[], tuple[FunctionName, Payload] | None]] = {}
         """See `NewSteps.late`."""
         self._fresh = set(submit.fresh)
@@ -93,6 +101,8 @@ class RunCalls:
         """The first key of the workflow, and of each group of steps that was appended."""
         self._settings = submit.settings
         self._settings_by_key: dict[int, str] = {}
+        self._with_items: set[int] = set()
+        """The steps that were sent with their inputs in an item. Their nodes do not keep these."""
         self._sent_steps: dict[int, tuple[float, int]] = {}
         """When each step was last sent, and the number of the message. Nodes of this process need no message."""
         if submit.cache_keys:
@@ -101,12 +111,16 @@ class RunCalls:
     def add(self, new: NewSteps) -> None:
         """Take the arguments and options of steps that are appended."""
         first = len(self._arguments)
-        self._arguments += new.arguments
+        if new.each is None:
+            self._arguments.extend(new.arguments)
+        else:
+            shared = new.shared[0].name if new.shared else None
+            self._arguments.extend_lazily(len(new.each.items), ItemArguments(new.each.items, shared))
         self._fresh.update(new.fresh)
         self._batches.append(first)
         self._late.update(new.late or ())
         if new.settings:
-            self._settings_by_key.update(dict.fromkeys(range(first, first + len(new.steps)), new.settings))
+            self._settings_by_key.update(dict.fromkeys(range(first, len(self._arguments)), new.settings))
         if new.cache_keys:
             self._reuse_cached(new.steps, first, new.cache_keys)
 
@@ -121,14 +135,14 @@ class RunCalls:
 
     def drop_arguments(self, ended: Iterable[int]) -> None:
         """Release the arguments of steps that have ended, unless they may run again."""
-        for key in ended:
+        for key in filter(self._arguments.__contains__, ended):  # The others have only an item.
             if self._scheduler.record.table.status[key].ended and not self._scheduler.can_repeat(key):
                 self._arguments[key] = _NO_ARGUMENTS
             self._late.pop(key, None)
 
     def finish(self) -> None:
         """Release all arguments at the end of the run, because its results may be kept for a long time."""
-        self._arguments, self._late = [], {}
+        self._arguments, self._late = LazyColumn(), {}
         notes, self._notes = self._notes, None
         if notes is not None:
             notes.end()
@@ -142,10 +156,14 @@ class RunCalls:
         sent: dict[tuple[NodeName, str], list[Execute]] = {}
         neighbours = {} if self._values.are_remote else self._sender.neighbours(self.id)
         is_brief = self._sender.is_brief
-        for item in map(self._bound, todo) if self._late else todo:
+        for item in map(self._bound, self._singly(todo)) if self._late else todo:
             node = item.node
             if not isinstance(item, Execute):
                 aborted.setdefault((node, item.key in self._sent_steps), []).append(item.key)
+            elif item.beside:
+                for settings, keys in self._by_settings([item.key, *item.beside]).items():
+                    part = Execute(self._rows.steps[keys[0]], keys[0], node, beside=keys[1:])
+                    sent.setdefault((node, settings), []).append(part)
             elif (
                 node in neighbours
                 and is_brief(item.step.function)
@@ -164,6 +182,23 @@ class RunCalls:
         for (node, settings), items in sent.items():
             self._send_calls(node, items, settings, now_s)
 
+    def _singly(self, todo: list[Execute | Abort]) -> Iterator[Execute | Abort]:
+        """Take apart the batches in which a call may need another version of its function."""
+        for item in todo:
+            if isinstance(item, Execute) and item.beside and not self._late.keys().isdisjoint((item.key, *item.beside)):
+                yield from (Execute(self._rows.steps[key], key, item.node) for key in (item.key, *item.beside))
+            else:
+                yield item
+
+    def _by_settings(self, keys: list[int]) -> Mapping[str, Sequence[int]]:
+        """Group steps by their settings, because a message has one."""
+        alike = self._settings or self._rows.common_step(keys) is not None
+        groups: dict[str, list[int]] = {}
+        for key in keys[:1] if alike else keys:
+            settings = self._settings or self._settings_by_key.get(key) or settings_of(self.id, key)
+            groups.setdefault(settings, []).append(key)
+        return dict.fromkeys(groups, keys) if alike else groups
+
     def _bound(self, item: Execute | Abort) -> Execute | Abort:
         """Let a call that has waited use the function as it was submitted, if the nodes no longer have this version."""
         late = self._late.get(item.key)
@@ -177,6 +212,11 @@ class RunCalls:
         message, chains = Calls(self.id, (), number=next(self._values.numbers), settings=settings), []
         sent = now_s, message.number
         for item in items:
+            if item.beside:
+                keys = [item.key, *item.beside]
+                self._sent_steps.update(zip(keys, repeat(sent)))
+                chains.append(self._batch(message, item, keys))
+                continue
             calls, made = [], {item.key}
             for piece in (item, *item.then):
                 self._sent_steps[piece.key] = sent
@@ -185,6 +225,32 @@ class RunCalls:
                 made.add(piece.key)
             chains.append(self._chain_for_pool(item.step, calls) if node == POOL else Chain(tuple(calls)))
         self._values.send(node, message, tuple(chains))
+
+    def _batch(self, message: Calls, item: Execute, keys: list[int]) -> Chain:
+        """Return a batch, and add the values that it needs to its message."""
+        node, rows, results, rows_at = item.node, self._rows, self._results, compact(keys)
+        first = self._call(item, self._add_values(message, item.key, node, ()))
+        names = list(read(self._scheduler.record.table.names, rows_at))
+        if (found := self._arguments.maker_of(rows_at)) is not None and type(of_map := found[1]) is ItemArguments:
+            own_items = read(of_map.items, compact([key - found[0] for key in keys]) if found[0] else rows_at)
+            return Chain((first,), batch=CallBatch(keys, names, pack_items(own_items), {0: first}, of_map.shared))
+        # Calls of a function that is sent have it as their first argument.
+        shared = results.shared_by.get(item.key, [])[:1] if item.step.function == SENT_FUNCTION else []
+        name, calls = shared[0].name if shared else None, {0: first}
+        items: list[Item] = [b""]
+        for position, key in enumerate(keys[1:], 1):
+            needs, own = rows.needs[key], None
+            if results.shared_by.get(key, []) == shared and not (needs and self._fallbacks):
+                own = item_for(self._arguments[key], needs, self._value_of, name)
+            items.append(own or b"")
+            if own is None:
+                step = Execute(rows.steps[key], key, node)
+                calls[position] = self._call(step, self._add_values(message, key, node, ()))
+        self._with_items.update([key for key, own in zip(keys, items, strict=True) if own])
+        return Chain((first,), batch=CallBatch(keys, names, pack_items(items), calls, name))
+
+    def _value_of(self, step: StepName) -> object:
+        return self._results.values.get(self._rows.keys.get(step, -1))
 
     def _chain_for_pool(self, first: Step, calls: list[Call]) -> Chain:
         """Return a chain with all that a pool needs to choose its worker."""
@@ -332,7 +398,9 @@ class RunCalls:
         if (was_sent or may_be_large) and self._scheduler.is_current(key, outcome.attempt):
             if usage is not None:
                 usage.in_bytes = self._received_bytes(key, node)
-            if was_sent:
+            if key in self._with_items or (was_sent and self._rows.common_step((key,)) is not None):
+                self._results.fetches(key, node)  # It has the result, but no inputs.
+            elif was_sent:
                 self._results.computed(key, node)
             if outcome.is_handed_over:
                 self._results.handed_over.add(key)
@@ -342,6 +410,19 @@ class RunCalls:
                 self._arguments[key] = _NO_ARGUMENTS
         started_s, printed = ended_s - outcome.ran_s, outcome.printed
         return Returned(now_s, key, outcome.attempt, started_s, ended_s, value, printed, known_s, outcome.cached, usage)
+
+    def returned_many(self, outcome: BatchReturned, now_s: float) -> list[Event]:
+        """Return the event for results of a batch. None of them stays on the node."""
+        as_payloads = not isinstance(self._results.values, BriefResults)
+        if (event := returned_many(outcome, len(self._rows), now_s, as_payloads=as_payloads)) is None:
+            return []
+        if self._with_items:
+            self._with_items.difference_update(outcome.keys)
+        return [event]
+
+    def sent_s(self, key: int) -> float:
+        """Return when a step was last sent in a message."""
+        return self._sent_steps.get(key, (-math.inf,))[0]
 
     def event(self, node: NodeName, outcome: Outcome, now_s: float) -> Event | None:
         """Convert any other outcome to an event for the scheduler. None: it is outdated."""

@@ -18,6 +18,7 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.node.background import Background
 from mpreg_lab.node.connections import FIRST_PAUSE_S, LONGEST_PAUSE_S
+from mpreg_lab.node.execution.batches import unbatched
 from mpreg_lab.node.execution.calls import NOT_SENT, NodeCalls, Origin, Report, failed_calls
 from mpreg_lab.node.execution.dispatcher import Dispatcher
 from mpreg_lab.node.execution.jobs import Job
@@ -294,9 +295,10 @@ class Sender:
 
     def refuse_calls(self, name: NodeName, calls: Calls, error: MpregError) -> None:
         """Handle calls that cannot be sent to a node, because a value in them cannot be encoded."""
-        has_culprit = any(map(_obstacle, calls.chains))
+        chains = list(unbatched(calls.chains))
+        has_culprit = any(map(_obstacle, chains))
         outcomes: list[Outcome] = []
-        for chain in calls.chains:
+        for chain in chains:
             first = chain.calls[0]
             if has_culprit and _obstacle(chain) is None:  # Unrelated futures can share a message.
                 outcomes.insert(0, CallHandedBack(first.key, first.attempt, calls.number))

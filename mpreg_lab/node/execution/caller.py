@@ -100,12 +100,12 @@ class Caller:
         self.process_state: ProcessState | None = None
         self._process = os.getpid()  # A function can fork it.
         self._changed_variables = ChangedVariables()
-        self._node = node
+        self.node = node
         self._lock = lock
         self._was_alone = was_alone
         self._cache = cache
-        self._memory = memory
-        self._share_values = share_values
+        self.memory = memory
+        self.shares_values = share_values
         self._captures = memory.owns_process and not share_values
 
     def call(
@@ -118,8 +118,8 @@ class Caller:
         try:
             if function is None:
                 raise _missing_function(call)
-            enter_step(job.run, call.step, call.attempt, self._node, printed)
-            variables = self._enter(job, call, printed)
+            enter_step(job.run, call.step, call.attempt, self.node, printed)
+            variables = self.enter(job, call, printed)
             if call.fallbacks or call.shortened:
                 function, call = _with_fallbacks(function, call, printed)
             cached = None if call.caching is None else self._cached_call(job, call, function)
@@ -134,19 +134,19 @@ class Caller:
                 call.step,
                 variables,
                 call.function == SENT_FUNCTION,
-                self._share_values,
+                self.shares_values,
                 None if self.process_state is None else self._changed_variables.before,
                 attempt_of(job.run, call) if self.interrupts else None,
                 partial(capture, job, call) if self._captures and job.pack and cached is None else None,
             )
-            return self._returned(job, call, value, began_s, printed, cached)
+            return self.returned(job, call, value, began_s, printed, cached)
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
-            return self._raised(job, call, error, began_s, printed, cached)
+            return self.raised(job, call, error, began_s, printed, cached)
         finally:
             if cached is not None:
                 cached.end()
             if self.process_state is not None:
-                self._leave(job, call)
+                self.leave(job, call)
 
     async def call_async(
         self, job: Job, call: Call, function: Function, began_s: float, printed: Printed
@@ -156,7 +156,7 @@ class Caller:
             return job.unfetched
         cached = None
         try:
-            variables = self._enter(job, call, printed)
+            variables = self.enter(job, call, printed)
             if call.fallbacks or call.shortened:
                 function, call = _with_fallbacks(function, call, printed)
             cached = None if call.caching is None else self._cached_call(job, call, function)
@@ -170,23 +170,23 @@ class Caller:
                 job.run,
                 call.step,
                 variables=variables,
-                share=self._share_values,
+                share=self.shares_values,
                 observe=None if self.process_state is None else self._changed_variables.before,
                 capture=partial(capture, job, call) if self._captures and job.pack and cached is None else None,
             )
-            return self._returned(job, call, value, began_s, printed, cached)
+            return self.returned(job, call, value, began_s, printed, cached)
         except asyncio.CancelledError as error:
             if call.key in job.dropped:
                 raise
-            return self._raised(job, call, error, began_s, printed, cached)  # the function cancelled itself
+            return self.raised(job, call, error, began_s, printed, cached)  # the function cancelled itself
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the loop
-            return self._raised(job, call, error, began_s, printed, cached)
+            return self.raised(job, call, error, began_s, printed, cached)
         finally:
             if cached is not None:
                 cached.end()
-            self._leave(job, call)
+            self.leave(job, call)
 
-    def _enter(self, job: Job, call: Call, printed: Printed) -> Context:
+    def enter(self, job: Job, call: Call, printed: Printed) -> Context:
         """Give a step the settings of its caller. Return its context variables, which no other step has."""
         context = context_of(job.run, job.settings, call.key)
         if self.process_state is not None:
@@ -195,11 +195,12 @@ class Caller:
         variables = context.enter()
         for variable, value in self.variables:
             variables.run(variable.set, value)
-        variables.run(enter_step, job.run, call.step, call.attempt, self._node, printed)
+        variables.run(enter_step, job.run, call.step, call.attempt, self.node, printed)
         variables.run(capture_with, printed)
         return variables
 
-    def _leave(self, job: Job, call: Call) -> None:
+    def leave(self, job: Job, call: Call) -> None:
+        """Undo what a step has changed in the process."""
         step = job.run, call.step, call.attempt
         if self.process_state is not None:
             self.process_state.end(step)
@@ -208,9 +209,9 @@ class Caller:
         """Return a call that uses the cache. None if this node has none."""
         if self._cache is not None:
             settings = context_of(job.run, job.settings, call.key).settings
-            return CachedCall(self._cache, job, call, function, settings, shared=self._share_values)
+            return CachedCall(self._cache, job, call, function, settings, shared=self.shares_values)
         if call.caching is not None and call.caching.only:
-            raise NotCachedError(f"step {call.step!r} is not cached: node {self._node!r} has no cache", step=call.step)
+            raise NotCachedError(f"step {call.step!r} is not cached: node {self.node!r} has no cache", step=call.step)
         return None
 
     def _cached(
@@ -219,7 +220,7 @@ class Caller:
         self._discard_inputs(job, call)
         job.handed = None
         job.values[call.step] = found
-        self._memory.add(found, job.run)
+        self.memory.add(found, job.run)
         large = job.pack and found.size_bytes > INLINE_BYTES
         value, usage = (None, Usage(out_bytes=found.size_bytes)) if large else (found, None)
         waited_s, found_s = began_s - job.arrived_s, runtime.monotonic() - began_s
@@ -238,12 +239,12 @@ class Caller:
 
     def _arguments(self, job: Job, call: Call, printed: Printed) -> Arguments:
         results: Mapping[StepName, Payload] | None = job.values if call.refers else None
-        if (self._memory.has_large or job.handed is not None) and results is not None:
+        if (self.memory.has_large or job.handed is not None) and results is not None:
             previous = job.calls[job.position - 1].step if job.position else None
-            results = inputs = Inputs(results, self._memory, previous, stay=not job.pack)
+            results = inputs = Inputs(results, self.memory, previous, stay=not job.pack)
             if previous is not None and job.handed is not None:
                 inputs[previous], job.handed = job.handed, None
-        arguments = call.arguments.arguments(results, self._share_values)
+        arguments = call.arguments.arguments(results, self.shares_values)
         if call.discards:
             self._discard_inputs(job, call)
         if call.shortened:
@@ -256,14 +257,15 @@ class Caller:
                 if call.key not in job.dropped:  # Otherwise, the next attempt may have arrived, and needs the result.
                     job.values.pop(step, None)
 
-    def _returned(
+    def returned(
         self, job: Job, call: Call, value: Any, began_s: float, printed: Printed, cached: CachedCall | None
     ) -> CallReturned:
+        """Keep the result of a call, which the function can no longer modify, and return the outcome."""
         if os.getpid() != self._process:
             end_child(None)
         ran_s = runtime.monotonic() - began_s
         usage = None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s)
-        if usage is not None and self._memory.owns_process:
+        if usage is not None and self.memory.owns_process:
             gc.collect(0)  # It runs rarely by itself in such a process, and a few objects can hold much memory.
         if type(value) is Captured:
             return self._captured(job, call, value, began_s, ran_s, usage or Usage(), printed)
@@ -279,7 +281,7 @@ class Caller:
                 payload.fingerprint()  # Now, so that it travels with the result.
             if job.pack:
                 payload.pack()
-                if call.refers and self._memory.has_large:
+                if call.refers and self.memory.has_large:
                     payload = result = payload.detached()
         except CannotTravelError as exc:
             raise _unserialisable(call, exc) from None
@@ -297,7 +299,7 @@ class Caller:
                 result.release_buffers()
                 payload = None
         if ran_s > _TOO_BRIEF_S and type(value) not in SCALARS:
-            self._memory.add(result, job.run)
+            self.memory.add(result, job.run)
         waited_s = began_s - job.arrived_s
         return CallReturned(call.key, call.attempt, waited_s, ran_s, 0.0, payload, printed.take(), False, usage, lookup)
 
@@ -307,7 +309,7 @@ class Caller:
         kept, usage.out_bytes = result.kept, result.size_bytes
         if kept is not None:
             job.values[call.step] = kept
-            self._memory.add(kept, job.run)
+            self.memory.add(kept, job.run)
         else:
             try:
                 check_serialisable(result.value, "its result")
@@ -320,13 +322,21 @@ class Caller:
             call.key, call.attempt, waited_s, ran_s, 0.0, sent, printed.take(), usage=usage, is_handed_over=kept is None
         )
 
-    def _raised(
-        self, job: Job, call: Call, error: BaseException, began_s: float, printed: Printed, cached: CachedCall | None
+    def raised(
+        self,
+        job: Job,
+        call: Call,
+        error: BaseException,
+        began_s: float,
+        printed: Printed,
+        cached: CachedCall | None,
+        *files: str,
     ) -> CallFailed:
+        """Return the outcome of a call that has raised. Its traceback leaves out the first frames in these files."""
         if os.getpid() != self._process:
             end_child(error)
         ran_s = runtime.monotonic() - began_s
-        exception, description = reportable(error, (__file__,))
+        exception, description = reportable(error, (__file__, *files))
         return CallFailed(
             call.key,
             call.attempt,

@@ -45,6 +45,7 @@ from mpreg_lab.types import NodeName, RunId, StepName
 from mpreg_lab.values.payload import Payload
 
 from . import executor
+from .batches import calls_of, unbatched
 from .dispatcher import Dispatcher
 from .executor import Executor
 from .jobs import Job
@@ -176,7 +177,7 @@ class NodeCalls:
                 return
             run, name, number, direct = calls.run, origin.name, calls.number, origin.is_direct
             jobs = [
-                Job(run, chain.calls, values, pack, name, number, direct, None, calls.settings)
+                Job(run, calls_of(chain), values, pack, name, number, direct, None, calls.settings)
                 for chain in calls.chains
             ]
             self.submit(calls, jobs, self.executor)
@@ -282,6 +283,9 @@ class NodeCalls:
             raise ProtocolError(f"run {run!r} is coordinated by this node, so another node cannot send its steps")
         if not all(chain.calls for chain in calls.chains):
             raise ProtocolError("a chain must contain at least one call")
+        for batch in filter(None, [chain.batch for chain in calls.chains]):
+            if not len(batch.keys) == len(batch.steps) > 0:
+                raise ProtocolError("a batch must have a key and a step for each of its calls")
         with self._lock:
             # Orders about values can arrive after their run was forgotten.
             if (calls.chains or run in self.values) and not self._is_duplicate(calls):
@@ -386,7 +390,7 @@ class NodeCalls:
 
 def failed_calls(calls: Calls, error: MpregError) -> list[Outcome]:
     """Return the outcomes of calls that cannot begin. The first call of each chain fails."""
-    return [_failed(chain.calls[0], error) for chain in calls.chains]
+    return [_failed(chain.calls[0], error) for chain in unbatched(calls.chains)]
 
 
 def _ignore(_: list[Outcome]) -> None:

@@ -70,12 +70,13 @@ class Dispatcher:
         # A single call can be delayed by other programs or by garbage collection.
         return self._long.get(function, 1.0) < _OFTEN
 
-    def has_run(self, function: FunctionName, ran_s: float) -> None:
-        """Record how long a call took. Can be called without the lock."""
+    def has_run(self, function: FunctionName, ran_s: float, count: int = 1) -> None:
+        """Record how long a call took, or several on average. Can be called without the lock."""
         is_long = ran_s >= BRIEF_S
         share = self._long.get(function, is_long)
         if share or is_long:
-            self._long[function] = 0.9 * share + 0.1 * is_long
+            kept = 0.9**count
+            self._long[function] = kept * share + (1 - kept) * is_long
         elif function not in self._long:
             self._long[function] = 0.0
 
@@ -212,6 +213,8 @@ class Batch:
             return
         if (running := job.current) is not None and now_s - running[1] >= TICK_S:
             self._dispatcher.takes_long(running[0].function)
+        elif type(job.calls) is not tuple:
+            return  # A batch of brief calls. Another thread would only compete for the GIL.
         self.free_slots(job.executor)
 
     def _lend_slots(self) -> Callable[[], None]:

@@ -1,18 +1,19 @@
 """Executes the calls of a node: sync functions in worker threads, async functions on the loop.
 
 The calls of a chain run in sequence on one thread, and each result is available to the next call. Outcomes are reported
-in batches, at the end of a chain and every 20 ms while calls are running. `caller.py` makes each single call.
+in batches, at the end of a chain and every 20 ms while calls are running. `caller.py` makes each single call, and
+`batches.py` those of a batch. If a call of a batch takes longer than expected, the others become jobs of their own.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from weakref import WeakSet
 
-from msgspec.structs import force_setattr
+from msgspec.structs import force_setattr, replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.interrupt import interrupt
@@ -24,6 +25,7 @@ from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.functions import Function
 from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.protocol.messages import (
+    BatchReturned,
     Call,
     CallFailed,
     CallHandedBack,
@@ -36,9 +38,11 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.step_context import cancel_started, enter_step
 from mpreg_lab.types import FunctionName, NodeName, RunId
 
+from .batches import BatchCalls, make_batch
 from .caller import Caller, attempt_of
 from .dispatcher import TICK_S, Dispatcher
 from .jobs import Job, JobsByRun, Report
+from .journal import Journal, tag_of
 
 MAX_CHAINS = 100_000
 """The maximum number of chains on a node. It suffices for the largest workflows, and takes some hundred megabytes."""
@@ -46,6 +50,8 @@ _IDLE_TICKS = 2
 """If no call ends during this many reports, the waiting jobs are handed back."""
 _REPORT_TICKS = 5
 """The output and progress of running calls is part of every fifth report."""
+_LONG_BATCH_S = 0.1
+"""The results of a batch are reported at its end, or after this time."""
 _INTERRUPT_AGAIN_S = 0.01
 _ENDS = (CallReturned, CallFailed)
 
@@ -81,6 +87,7 @@ class Executor:
         ended: The number of calls that have ended, successfully or not.
         late: The number of ended calls whose result was discarded, because they had been cancelled.
         find: See FindFunction.
+        journal: Notes the starts and the outcomes of calls. None: no other process could read them.
     """
 
     def __init__(
@@ -101,6 +108,7 @@ class Executor:
         self._busy = busy
         self._node = node
         self.find = find
+        self.journal: Journal | None = None
         self._slots = slots
         self._report = report
         self._loop = asyncio.get_running_loop()
@@ -157,7 +165,7 @@ class Executor:
         with self._lock:
             for job in jobs:
                 self._without_slot.remove(job)
-            self.submit(*[job for job in jobs if job.calls[0].key not in job.dropped])
+            self.submit(*[job for job in jobs if job.calls[0].key not in job.dropped or _is_batch(job)])
 
     def cancel(self, run: RunId, keys: Iterable[int]) -> None:
         """Cancel calls of a run. Calls that have not started are skipped, and async calls are cancelled.
@@ -168,7 +176,7 @@ class Executor:
         cancelled = frozenset(keys)
         with self._lock:
             for job in self._jobs_of(run):
-                if own := [call.key for call in job.calls if call.key in cancelled]:
+                if own := cancelled.intersection(_keys_of(job)):
                     self._cancel(job, own)
 
     def cancel_jobs(self, matches: Callable[[Job], bool]) -> None:
@@ -176,7 +184,7 @@ class Executor:
         with self._lock:
             for job in self._all_jobs():
                 if matches(job):
-                    self._cancel(job, [call.key for call in job.calls])
+                    self._cancel(job, _keys_of(job))
 
     def _cancel(self, job: Job, keys: Iterable[int]) -> None:
         job.dropped = job.dropped.union(keys)
@@ -232,7 +240,7 @@ class Executor:
             uninstall(self)
             self._lock.send(self.node_values.close)
             for job in self._all_jobs():
-                job.dropped = frozenset(call.key for call in job.calls)
+                job.dropped = frozenset(_keys_of(job))
                 if job.task is not None:
                     self._lock.send(job.task.cancel)
             self._dispatcher.forget(self)
@@ -249,8 +257,10 @@ class Executor:
         found = self.find(call.function)
         if found is not None and found[1]:
             self._jobs.pop(job, None)  # The job is in `_jobs` if its chain began with a sync function.
-            self._without_slot.add(job)
-            self._lock.send(partial(self._start_task, job))
+            # The function of a batch may have been replaced by an async one.
+            for each in [_with_calls(job, (call,)) for call in job.calls] if _is_batch(job) else (job,):
+                self._without_slot.add(each)
+                self._lock.send(partial(self._start_task, each))
         elif self._used < self._slots and not self._dispatcher.is_brief(call.function):
             self._start(job)
         else:
@@ -327,26 +337,50 @@ class Executor:
 
     def make_calls(self, job: Job) -> bool:
         """Make the calls of a chain on this thread. Return whether it continues with an async function."""
-        meter, printed = job.meter, job.printed
-        assert meter is not None
         is_async = False
-        while job.position < len(job.calls):
-            call = job.calls[job.position]
-            function, is_async = self.find(call.function) or (None, False)
-            if self._memory.is_tight and not is_async:
-                self._memory.wait(partial(self._can_yield, job, call))
-            if is_async or (began_s := self._begin(job, call)) is None:
-                break
-            if began_s >= meter.due_s:
-                meter.read(began_s, alone=self._used == 1)
-            printed.place = self.node_values, call.key, call.submitted
-            # Not in a variable: an exception refers to this frame, and would keep itself and all arguments alive.
-            if not self._put(job, self.caller.call(job, call, function, began_s, printed)):
-                break
+        if type(calls := job.calls) is BatchCalls:
+            function, is_async = self.find(calls.function) or (None, False)
+            if not is_async:
+                make_batch(job, calls, function, self.caller, self.journal, self._make_call, self._put)
+                with self._lock:
+                    self._take_done(job, calls)
+        else:
+            while job.position < len(calls):
+                call = calls[job.position]
+                function, is_async = self.find(call.function) or (None, False)
+                if is_async or not self._make_call(job, call, function):
+                    break
         job.meter = None
         if not is_async:
             self._jobs.pop(job, None)
         return is_async
+
+    def _make_call(self, job: Job, call: Call, function: Function | None) -> bool:
+        """Make one call. Return whether its chain continues."""
+        meter, printed = job.meter, job.printed
+        assert meter is not None
+        if self._memory.is_tight:
+            self._memory.wait(partial(self._can_yield, job, call))
+        if (began_s := self._begin(job, call)) is None:
+            return False
+        if began_s >= meter.due_s:
+            meter.read(began_s, alone=self._used == 1)
+        printed.place = self.node_values, call.key, call.submitted
+        # Not in a variable: an exception refers to this frame, and would keep itself and all arguments alive.
+        return self._put(job, self.caller.call(job, call, function, began_s, printed))
+
+    def _take_done(self, job: Job, calls: BatchCalls) -> None:
+        """Store the plain results of a batch for the next report. The caller has the lock."""
+        if (done := calls.take_done()) is not None:
+            self._dispatcher.has_run(calls.function, sum(done.ran_s) / len(done.keys), len(done.keys))
+            self._outbox.append((job, done, done.now_s))
+
+    def _split(self, job: Job, calls: BatchCalls) -> None:
+        """Let other slots or nodes make the remaining calls of a batch."""
+        if parts := calls.take_rest(self._slots):
+            self._dispatcher.takes_long(calls.function)
+            self._waiting.extendleft([_with_calls(job, part) for part in reversed(parts)])
+            self.start_waiting()
 
     def report_waiting(self, job: Job, *, waiting: bool) -> None:
         """Report that the function releases its slot while it waits for other steps, or that it resumes."""
@@ -371,7 +405,15 @@ class Executor:
             self._memory.check()
         now_s = runtime.monotonic()
         for job in self._started_jobs():
-            if (running := job.current) is None:
+            running = job.current
+            if type(calls := job.calls) is BatchCalls:
+                is_slow = running is not None and now_s - running[1] >= TICK_S
+                if is_slow or now_s - calls.unreported_s >= _LONG_BATCH_S:
+                    self._take_done(job, calls)
+                if not is_slow:
+                    continue  # A report of each tick would cost a tenth of the time of a batch.
+                self._split(job, calls)
+            if running is None:
                 continue
             if not job.told:
                 job.told = True
@@ -389,14 +431,15 @@ class Executor:
 
     # --- calls ---
 
-    @staticmethod
-    def _begin(job: Job, call: Call) -> float | None:
+    def _begin(self, job: Job, call: Call) -> float | None:
         """Note that a call begins. Return the time, or None if the call was cancelled."""
         # In this order, because `cancel` does the opposite: it marks the call and then looks whether it is running.
         job.since_s = began_s = runtime.monotonic()
         if call.key in job.dropped:
             job.since_s = None
             return None
+        if self.journal is not None:
+            self.journal.begin(next(self.journal.places), tag_of(job.run), call.key, call.attempt, began_s)
         return began_s
 
     def _flush_on_loop(self) -> None:
@@ -458,6 +501,8 @@ class Executor:
             function = job.calls[job.position].function
             self._typical_s[function] = outcome.ran_s
             self._dispatcher.has_run(function, outcome.ran_s)
+        if self.journal is not None and job.pack:
+            self.journal.ended(job.run, outcome)
         job.told = False
         job.since_s = None
         self._outbox.append((job, outcome, runtime.monotonic()))
@@ -479,6 +524,12 @@ class Executor:
         found: dict[tuple[RunId, Report | None], list[Outcome]] = {}
         while outbox:
             job, outcome, since_s = outbox.popleft()
+            if type(outcome) is BatchReturned:
+                # The entry node ignores those that were cancelled.
+                self.ended += len(outcome.keys)
+                self.late += len(job.dropped.intersection(outcome.keys)) if job.dropped else 0
+                found.setdefault((job.run, job.report), []).append(replace(outcome, now_s=now_s))
+                continue
             if type(outcome) in _ENDS:
                 self.ended += 1
                 if outcome.key in job.dropped:
@@ -498,10 +549,24 @@ class Executor:
             if job.position or job.origin is None or job.origin not in busy:
                 kept.append(job)
                 continue
-            first = job.calls[0]
-            self._outbox.append((job, CallHandedBack(first.key, first.attempt, job.number), runtime.monotonic()))
+            first, now_s = job.calls[0], runtime.monotonic()
+            for key in _keys_of(job) if _is_batch(job) else (first.key,):
+                self._outbox.append((job, CallHandedBack(key, first.attempt, job.number), now_s))
         self._waiting.extend(kept)
         self._flush()
+
+
+def _is_batch(job: Job) -> bool:
+    return type(job.calls) is BatchCalls
+
+
+def _keys_of(job: Job) -> Sequence[int]:
+    return job.calls.batch.keys if type(job.calls) is BatchCalls else [call.key for call in job.calls]
+
+
+def _with_calls(job: Job, calls: Sequence[Call]) -> Job:
+    """Return a job for some calls of a batch that have not begun."""
+    return replace(job, calls=calls, position=0, since_s=None, told=False, meter=None, handed=None)
 
 
 def _started(job: Job, call: Call, at_s: float) -> CallStarted:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Protocol
 
 import msgspec
@@ -47,7 +47,7 @@ class SlotUser(Protocol):
 
 
 class Job(msgspec.Struct, eq=False):
-    """A chain that this node executes.
+    """A chain or a batch that this node executes.
 
     Attributes:
         values: The results of the run that are on this node, by step. All chains of a run share this dictionary.
@@ -60,7 +60,7 @@ class Job(msgspec.Struct, eq=False):
     """
 
     run: RunId
-    calls: tuple[Call, ...]
+    calls: Sequence[Call]
     values: dict[StepName, Payload]
     pack: bool
     origin: NodeName | None = None

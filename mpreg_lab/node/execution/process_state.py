@@ -104,6 +104,11 @@ class ProcessState:
         for part, by in changes:
             self._warn(part, by, step)
 
+    @property
+    def has_changes(self) -> bool:
+        """Whether running steps have changed the process."""
+        return bool(self._changed)
+
     def end(self, step: Attempt) -> None:
         """Undo the changes of a step."""
         with self._lock:

@@ -1,0 +1,120 @@
+"""What a node process has begun and ended, in memory that its launcher can read after a crash.
+
+Outcomes are reported some milliseconds late, and many steps wait on a node. With the journal, a crash costs only the
+calls that were running: the outcomes of earlier ones are recovered, and later ones run elsewhere.
+
+The memory has a marker, a ring of starts of a fixed size, and a ring of outcomes. Each outcome is an array of msgpack
+that begins and ends with the marker, so that it is found wherever it is. Pickles have a checksum too.
+"""
+
+from __future__ import annotations
+
+import math
+import mmap
+import os
+import struct
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache, partial
+from itertools import chain, repeat
+from zlib import crc32
+
+import msgspec
+
+from mpreg_lab.errors import MpregError
+from mpreg_lab.protocol import codec
+from mpreg_lab.protocol.messages import CallFailed, CallReturned, CallsDone, Outcome
+from mpreg_lab.types import RunId
+from mpreg_lab.values.hashing import digest_of
+from mpreg_lab.values.items import Brief, payload_of
+
+_MARKER_BYTES = 8
+_START = struct.Struct("<QIId")
+"""The tag of the run, the key, the attempt, and the time."""
+_MESSAGE = -1.0
+"""As the duration of an outcome: its value is a CallsDone message. Otherwise, it is the Brief of a first attempt."""
+_STARTS = 1 << 15
+_OUTCOMES_AT = _MARKER_BYTES + _STARTS * _START.size
+SIZE_BYTES = _OUTCOMES_AT + (2 << 20)
+_encode = msgspec.msgpack.encode
+
+
+@lru_cache(maxsize=256)
+def tag_of(run: RunId) -> int:
+    """Return the number that stands for a run."""
+    return int.from_bytes(digest_of(run.encode(errors="surrogatepass"))[:8])
+
+
+class Journal:
+    """Writes the journal. Each write is one operation of Python, so threads need no lock.
+
+    Attributes:
+        begin: Call `begin(next(places), tag, key, attempt, now_s)` before each call. It runs no Python code.
+    """
+
+    def __init__(self, memory: mmap.mmap) -> None:
+        self._memory = memory
+        self._marker = memory[:_MARKER_BYTES] = os.urandom(_MARKER_BYTES)
+        self.begin = partial(_START.pack_into, memory)
+        self.places = chain.from_iterable(repeat(range(_MARKER_BYTES, _OUTCOMES_AT, _START.size)))
+        memory.seek(_OUTCOMES_AT)
+
+    def returned(self, tag: int, key: int, ran_s: float, value: Brief) -> None:
+        """Note the result of a call in a batch."""
+        checksum = crc32(value) if type(value) is bytes else 0
+        record = _encode((self._marker, tag, key, ran_s, checksum, value, self._marker))
+        try:
+            self._memory.write(record)
+        except ValueError:
+            self._memory.seek(_OUTCOMES_AT)
+            self._memory.write(record)
+
+    def ended(self, run: RunId, outcome: CallReturned | CallFailed) -> None:
+        """Note any other outcome, unless its result stays on the node."""
+        if type(outcome) is CallReturned and outcome.value is None:
+            return
+        with suppress(MpregError):  # It cannot be sent either, and the step fails with the reason.
+            parts = codec.parts(CallsDone(run, (outcome,)))
+            if sum(map(len, parts)) < SIZE_BYTES // 16:
+                self.returned(tag_of(run), outcome.key, _MESSAGE, b"".join(parts))
+
+
+class Crash:
+    """What the journal of a process says after its end.
+
+    Attributes:
+        since_s: From this time on, all starts are known. Infinite if the process has kept no journal.
+    """
+
+    def __init__(self, journal: bytes) -> None:
+        self._journal, self._marker = journal, journal[:_MARKER_BYTES]
+        starts = [start for start in _START.iter_unpack(journal[_MARKER_BYTES:_OUTCOMES_AT]) if start[2]]
+        self._started: defaultdict[int, set[tuple[int, int]]] = defaultdict(set)
+        for tag, key, attempt, _ in starts:
+            self._started[tag].add((key, attempt))
+        self.since_s = -math.inf if any(self._marker) else math.inf
+        if len(starts) == _STARTS:  # Threads write slightly out of order, so the oldest ones do not count.
+            self.since_s = sorted([start[3] for start in starts])[_STARTS // 8]
+
+    def has_not_started(self, run: RunId, key: int, attempt: int, sent_s: float) -> bool:
+        """Whether it is certain that a call was not made, given when it was sent."""
+        return sent_s > self.since_s and (key, attempt) not in self._started[tag_of(run)]
+
+    def outcomes(self, run: RunId, keys: set[int]) -> Iterator[Outcome]:
+        """Yield the outcomes of these steps, as far as they are in the journal."""
+        journal, marker, end = self._journal, self._marker, _OUTCOMES_AT
+        prefix = _encode((marker, tag_of(run), *[None] * 5))[:-5]
+        while (start := journal.find(prefix, end)) >= 0:
+            end = start + len(prefix)
+            try:
+                record = journal[start : journal.index(marker, end) + _MARKER_BYTES]
+                _, _, key, ran_s, checksum, value, _ = msgspec.msgpack.decode(record)
+            except (ValueError, msgspec.DecodeError):
+                continue  # The process has ended while it was written.
+            if key not in keys or (type(value) is bytes and crc32(value) != checksum):
+                continue
+            if ran_s != _MESSAGE:
+                yield CallReturned(key, 1, 0.0, ran_s, 0.0, payload_of(value))
+            elif type(message := codec.decode(value)) is CallsDone:
+                yield from message.outcomes

@@ -1,0 +1,52 @@
+"""How many brief steps a node receives as one batch. The size follows from the measured time of earlier steps."""
+
+from __future__ import annotations
+
+from mpreg_lab.types import FunctionName
+
+from .model import Step
+
+BATCH_S = 0.04
+"""The duration of a batch. Sending it and its results takes about a millisecond."""
+MOST_STEPS = 2048
+_LONGEST_STEP_S = 0.01
+_LONGEST_IN_CHAIN_S = 0.0005
+"""Longer steps gain more from a chain, in which their results do not travel."""
+_WINDOW_S = 0.1
+
+
+def can_be_batched(step: Step) -> bool:
+    """Whether a step has no option that concerns its single call."""
+    if step.cache or step.always_run or step.timeout_s is not None:
+        return False
+    return step.limit is None and step.rate is None and step.max_failures is None
+
+
+class BatchSizes:
+    """The mean duration of the latest calls of each function, and the sizes of its batches."""
+
+    def __init__(self) -> None:
+        self._measured: dict[FunctionName, tuple[float, float]] = {}
+        """The total duration of the latest calls, and their number."""
+
+    def measured(self, function: FunctionName, total_s: float, count: int) -> float:
+        """Note how long calls have taken. Return the mean duration of the latest ones."""
+        sum_s, calls = self._measured.get(function, (0.0, 0.0))
+        if sum_s > _WINDOW_S:
+            sum_s, calls = _WINDOW_S, calls * _WINDOW_S / sum_s
+        sum_s, calls = self._measured[function] = sum_s + total_s, calls + count
+        return sum_s / calls
+
+    def size(self, function: FunctionName, share: int, *, in_chain: bool = False) -> int:
+        """Return the size of the next batch. 1: the steps are sent singly.
+
+        Args:
+            share: The number of waiting steps for each slot. Batches shrink at the end, so that all slots end together.
+            in_chain: Whether the steps would otherwise be sent together with their dependents.
+        """
+        sum_s, calls = self._measured.get(function, (1.0, 1.0))
+        mean_s = sum_s / calls
+        if mean_s > (_LONGEST_IN_CHAIN_S if in_chain else _LONGEST_STEP_S):
+            return 1
+        # They grow with the number of calls that were measured, because a few brief ones prove little.
+        return max(1, int(min(BATCH_S / (mean_s or 1e-9), MOST_STEPS, calls, share / 2)))
