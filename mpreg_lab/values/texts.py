@@ -32,6 +32,10 @@ def names_in(text: str) -> tuple[str, ...]:
 
 def texts_in(value: Any) -> list[str]:
     """Return the strings in a value, also in the first items of lists, tuples, sets and dicts."""
+    if type(value) in (list, tuple, dict):  # A shortcut for flat ones, because this is done for each call.
+        items = list(islice(value.values() if type(value) is dict else value, _MOST_ITEMS - 1))
+        if (kinds := set(map(type, items))).isdisjoint((list, tuple, dict, set, frozenset)):
+            return [item for item in items if type(item) is str and len(item) < _LONGEST] if str in kinds else []
     todo, found = [value], []
     for item in islice(todo, _MOST_ITEMS):
         kind = type(item)
