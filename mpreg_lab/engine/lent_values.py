@@ -12,7 +12,6 @@ import sys
 import weakref
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from pickle import PickleBuffer
 from typing import Any
 
 from mpreg_lab import runtime
@@ -20,6 +19,7 @@ from mpreg_lab.values.fingerprint import LARGE, Fingerprint, ReadOnce
 from mpreg_lab.values.parts import CODE, Parts, State
 from mpreg_lab.values.reducers import restored_generators
 from mpreg_lab.values.snapshots import Snapshots
+from mpreg_lab.values.stand_in import as_buffers
 from mpreg_lab.values.unpickling import Packed, loads
 
 from .program import program
@@ -101,7 +101,7 @@ def parts_of_values(values: Sequence[Any], read: ReadOnce) -> Parts:
 
 def reduced(token: bytes, packed: Packed) -> tuple[Any, ...]:
     """Return how to pickle a list of values that is packed, so that unpickling calls `take`."""
-    return take, (token, PYTHON, *map(PickleBuffer, (packed[0], *packed[1])))
+    return take, (token, PYTHON, *as_buffers(packed))
 
 
 def take(token: bytes, python: str, head: Any, *buffers: Any) -> Copy:

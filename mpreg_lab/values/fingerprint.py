@@ -17,7 +17,7 @@ import operator
 import pickle
 import sys
 import weakref
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum
 from itertools import chain, compress, count, repeat
 from types import (
@@ -34,6 +34,7 @@ from types import (
 from typing import Any, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
 
 from .hashing import digest_of, new_hash
+from .lazy_attributes import without_derived
 from .libraries import is_library, is_of_library, module_of
 from .reducers import exception_parts, library_generators, loses_attributes, lost_attributes, registered_reducer
 from .snapshots import CONSTANTS as CONSTANTS
@@ -318,7 +319,7 @@ class _Reader:
         if not self._reads_data and is_table_of_data(value, kind):
             return b""
         try:
-            contents = _contents(value, kind)
+            contents = _contents(value, kind, with_lazy=not self._reads_data or self._snapshots is not None)
         except RecursionError:
             raise
         except Exception:  # noqa: BLE001 - runs code of the value's class; the step then counts as changed
@@ -450,8 +451,12 @@ def _reduced_items(items: list[Any], kind: type) -> list[Any] | None:
     return list(map(operator.itemgetter(slice(3)), reduced))
 
 
-def _contents(value: Any, kind: type) -> Iterable[Any]:
-    """Return the values that determine an object, apart from its type. Raises any exception if it has none."""
+def _contents(value: Any, kind: type, *, with_lazy: bool) -> Iterable[Any]:
+    """Return the values that determine an object, apart from its type. Raises any exception if it has none.
+
+    Args:
+        with_lazy: Whether attributes count that were only filled because they were read.
+    """
     if (contents := _CONTENTS.get(kind)) is not None:
         return contents(value)
     if issubclass(kind, Enum):
@@ -481,10 +486,20 @@ def _contents(value: Any, kind: type) -> Iterable[Any]:
     make, args, state, items, pairs = (*reduced, None, None, None)[:5]
     if type(state) is dict and "_stop_words_id" in state:  # The vectorizers of scikit-learn keep an address there.
         state = {key: item for key, item in state.items() if key != "_stop_words_id"}
+    if type(state) is dict and not with_lazy:
+        state = without_derived(value, state, _apart_from)
     state = None if type(state) is dict and not state else state
     if loses_attributes(kind):
         state = state, lost_attributes(value)
     return make, args, state, items and list(items), pairs and list(pairs)
+
+
+def _apart_from(value: Any, names: Mapping[str, Any]) -> Fingerprint:
+    """Return the fingerprint of a value in which some objects count only by their names."""
+    reader = _Reader(reads_data=True)
+    named = {id(item): (combined("named", name), item) for name, item in names.items()}
+    reader._seen.update(named)
+    return reader.read(value)
 
 
 def _of_method(method: MethodType) -> Iterable[Any]:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from pickle import PickleBuffer
 from typing import Any
+
+from .unpickling import Packed
 
 
 class StandIn:
@@ -17,3 +20,8 @@ class StandIn:
     def load(self) -> Any:
         """Return a copy of the value."""
         raise NotImplementedError
+
+
+def as_buffers(packed: Packed) -> list[PickleBuffer]:
+    """Return the head and the buffers of a packed value so that another pickle refers to them without copies."""
+    return list(map(PickleBuffer, (packed[0], *packed[1])))

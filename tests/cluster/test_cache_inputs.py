@@ -272,3 +272,14 @@ def test_a_step_runs_again_with_other_settings_of_its_caller(cluster, cell):
             results.append(cluster.run(ANSWER)["a"])
 
     assert results == ["0.33", "0.3333"]
+
+
+def test_a_map_says_once_that_a_variable_cannot_be_compared(capsys: pytest.CaptureFixture[str]):
+    numbers = (number for number in [1])
+    with LocalCluster(2, cache=True) as cluster:
+        assert list(cluster.map(lambda row: numbers and row, range(5))) == [*range(5)]
+        notes = [step.cache for step in cluster.runs[-1].record.steps.values()]
+
+    printed = capsys.readouterr().out
+    assert printed.count("not cached: 'numbers' cannot be compared") == printed.count("per_node") == 1
+    assert ["'numbers'" in note.problem for note in notes] == [True] * 5

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import warnings
 import weakref
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from types import CodeType, FunctionType, MethodType
 from typing import Any, NamedTuple
 
@@ -73,7 +73,7 @@ def _forget(owner: weakref.ref[LateVariables], code: CodeType, function: weakref
         submitted.pop(code, None)
 
 
-def _mark(value: Any) -> Hashable:
+def _mark(value: Any) -> tuple[Any, Any] | int:
     # In a tuple, NaN is equal to itself.
     return (type(value), value) if type(value) in CONSTANTS else id(value)
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import json
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from contextvars import Context
 from types import FunctionType
 from typing import Any
@@ -24,6 +25,8 @@ from mpreg_lab.protocol.file_states import FileState, Observed, unescaped
 from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
 from mpreg_lab.step_context import release_slot
+from mpreg_lab.types import RunId
+from mpreg_lab.values.lazy_attributes import keeping_lazy_attributes, were_left_out
 from mpreg_lab.values.libraries import version_of
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
@@ -66,7 +69,8 @@ class CachedCall:
         shared: See `key_of`.
 
     Attributes:
-        problem: Why the result is not cached. Empty: there is no reason so far.
+        problem: Why the result is not cached. Empty: there is no reason so far, or another step of its fan-out has
+            given the same one.
     """
 
     def __init__(
@@ -84,11 +88,13 @@ class CachedCall:
         self._key: CallKey | None = None
         self._cache_key = ""
         """The key of the call, or of its draw if a fan-out has several equal calls."""
+        self._key_in = functools.partial(key_of, call=call, function=function, settings=settings, shared=shared)
+        self._incomparable = ""
         try:
-            self._key = key_of(job.run, call, function, job.values, settings, shared=shared)
+            self._key = self._key_in(job.run, results=job.values)
             self._cache_key = self._key.key
         except NotComparableError as error:
-            self.problem, self._reasons = str(error), (Reason(ReasonKind.INCOMPARABLE, error.reason),)
+            self._incomparable, self._reasons = str(error), (Reason(ReasonKind.INCOMPARABLE, error.reason),)
 
     # --- before the function is called ---
 
@@ -108,7 +114,11 @@ class CachedCall:
         if self._key is None or self._caching.fresh:
             return self._missing()
         key, cache, ttl_s = self._cache_key, self._cache, self._caching.ttl_s
-        if (found := self._current(cache.find_now(key, ttl_s))) is not None or self._caching.only:
+        found = self._current(cache.find_now(key, ttl_s))
+        if found is None and (earlier := self._earlier_key()):
+            found = self._current(cache.find_now(earlier, ttl_s))
+            self._cache_key = key if found is None else earlier
+        if found is not None or self._caching.only:
             return found or self._missing()
         first = claimed = cache.claim_now(self._job.origin, self._claim(key))
         with ExitStack() as waiting:
@@ -134,7 +144,11 @@ class CachedCall:
         if self._key is None or self._caching.fresh:
             return self._missing()
         key, cache, ttl_s = self._cache_key, self._cache, self._caching.ttl_s
-        if (found := self._current(await cache.find(key, ttl_s))) is not None or self._caching.only:
+        found = self._current(await cache.find(key, ttl_s))
+        if found is None and (earlier := self._earlier_key()):
+            found = self._current(await cache.find(earlier, ttl_s))
+            self._cache_key = key if found is None else earlier
+        if found is not None or self._caching.only:
             return found or self._missing()
         first = claimed = await cache.claim(self._job.origin, self._claim(key))
         for pause_s in _pauses():
@@ -146,6 +160,15 @@ class CachedCall:
             await asyncio.sleep(_KEEP_S)
             found = self._current(await cache.find(key, ttl_s))
         return found or self._missing()
+
+    def _earlier_key(self) -> str:
+        """Return the key that 0.2.0 gave the call, in which lazy attributes count. Empty: it is the same."""
+        if not were_left_out() or self._key is None or self._key.key != self._cache_key:
+            return ""
+        with keeping_lazy_attributes(), suppress(NotComparableError):
+            key = self._key_in(RunId(f"{self._job.run}/0.2.0"), results=self._job.values).key
+            return "" if key == self._cache_key else key
+        return ""
 
     def _draws(self) -> bool:
         key = self._key
@@ -223,6 +246,9 @@ class CachedCall:
 
     def keep(self, result: Payload) -> None:
         """Cache the result of the function, or set `problem`. It is encoded in the calling thread."""
+        if self._incomparable:
+            said = self._job.run, self._caching.batch, line_of(self._call.step), self._incomparable
+            self.problem = self._incomparable if _first_to_say(*said).pop("first", False) else ""
         if self._key is None or self._watch is None or self._began_s is None:
             return
         ran_s = runtime.monotonic() - self._began_s
@@ -254,7 +280,7 @@ class CachedCall:
     def lookup(self) -> Lookup:
         """Return what the entry node needs for the record."""
         key, about = self._key, self._about
-        note = CacheNote(reasons=self._reasons, key=self._cache_key, problem=whole(self.problem))
+        note = CacheNote(reasons=self._reasons, key=self._cache_key, problem=whole(self._incomparable or self.problem))
         if about is not None:
             seen = Observed(about.files)
             read, written = seen.read, seen.written
@@ -271,6 +297,12 @@ class CachedCall:
         if key is None:
             return Lookup(note)
         return Lookup(note, key.arguments, key.described(line_of(self._call.step), again=not self._is_hit))
+
+
+@functools.lru_cache(256)
+def _first_to_say(*_message: object) -> dict[str, bool]:
+    """Return a dict from which only one step can take an item."""
+    return {"first": True}
 
 
 def _only_lists(function: Any) -> bool:
