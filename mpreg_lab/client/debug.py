@@ -34,7 +34,7 @@ from mpreg_lab.values.handles import packing_for
 from mpreg_lab.values.parts import variables_of
 from mpreg_lab.values.payload import CannotTravelError, Payload, message_of
 from mpreg_lab.values.stand_in import StandIn
-from mpreg_lab.view.state import library_of
+from mpreg_lab.view.tracebacks import library_of
 from mpreg_lab.view.values import encodable
 from mpreg_lab.workflow.chunks import CHUNK, for_each_call
 from mpreg_lab.workflow.model import Ref, Step, follow, substitute

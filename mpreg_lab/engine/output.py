@@ -50,7 +50,7 @@ class Printed:
         self._seen = 0  # the number of writes at the last call of `news`
 
     def report(self, share: float | None, text: str) -> None:
-        self._progress = Progress(share, whole(text))
+        self._progress = Progress(share, whole(text)) if text or share is not None else None
         self._writes += 1
 
     @property

@@ -13,9 +13,10 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import FunctionError
-from mpreg_lab.step_context import place_of_step
+from mpreg_lab.step_context import current_step, is_in_step, place_of_step
 from mpreg_lab.values.copying import copied
 from mpreg_lab.values.payload import add_note
+from mpreg_lab.view.row_texts import SET_UP
 from mpreg_lab.workflow.record import SetUp
 from mpreg_lab.workflow.text import whole
 
@@ -151,11 +152,16 @@ class _Request:
         self._arguments = ArgumentsKey(self._function, self._args, self._kwargs)
         entry, builds = self._values.claim(self._function, self._arguments, self._use, self._loop)
         takes_time = builds or not entry.ready.is_set()
+        is_reported = takes_time and is_in_step() and not _building.get()
         try:
             if entry in _building.get():
                 raise FunctionError(f"the set-up of {self._name}() needs its own value")
+            if is_reported:
+                current_step().progress(text=f"{SET_UP}{self._name}()")
             yield entry, builds
         finally:
+            if is_reported:
+                current_step().progress()
             set_up = SetUp(self._name, began_s, runtime.monotonic() - began_s, not builds) if takes_time else None
             self._values.hold(self._call, entry, self._use, set_up)
         if entry.files is not None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
 from mpreg_lab.client.run import Run
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import (
@@ -20,9 +22,12 @@ from mpreg_lab.errors import (
 from mpreg_lab.types import StepName
 from mpreg_lab.view.failures import failure_groups
 from mpreg_lab.view.style import listed
+from mpreg_lab.view.tracebacks import Frame, folded_trace, own_frame, trace_parts
 from mpreg_lab.workflow.notation import format_error
 from mpreg_lab.workflow.record import StepRecord
 from mpreg_lab.workflow.text import plain
+
+from .shell import notebook_shell
 
 _RED, _BOLD, _END = "\x1b[31m", "\x1b[1m", "\x1b[0m"
 _SHOWN = 5
@@ -100,10 +105,27 @@ def _failed_step(run: Run, step: StepRecord, cell: str, lines: Mapping[StepName,
     attempts = f", attempt {step.attempts}" if step.attempts > 1 else ""
     name = f"{_BOLD}{plain(run.record.title(step.name))}{_END}"
     title = f"{_RED}{plain(step.failure.type_name)}{_END} in step {name}{where}{attempts}"
-    frames = plain(step.failure.traceback).rstrip("\n").split("\n") if step.failure.traceback else []
+    trace = plain(step.failure.traceback)
+    parts = trace_parts(trace)
+    frames = folded_trace(parts).rstrip("\n").split("\n") if trace else []
     if len(frames) < 3:
         frames = [f"{plain(step.failure.type_name)}: {plain(step.failure.message)}"]
-    return [title, *_mark(cell, lines, step.name), "", *frames]
+    lead = []
+    if (own := own_frame(trace)) is not None and ((number := _cell_of(own)) or len(parts) > 1):
+        lead = [f"  {replace(own, file=f'Cell In[{number}]') if number else own}"]
+    return [title, *lead, *_mark(cell, lines, step.name), "", *frames]
+
+
+def _cell_of(frame: Frame) -> int | None:
+    """Return the number of the latest cell that has the line of a frame. Nodes do not know these numbers."""
+    shell = notebook_shell()
+    if shell is None or shell.history_manager is None or frame.file != "notebook cell" or not frame.code:
+        return None
+    for number, text in reversed([*enumerate(shell.history_manager.input_hist_raw)]):
+        # IPython removes empty lines at the beginning of a cell.
+        if [line.strip() for line in text.lstrip("\n").split("\n")[frame.number - 1 : frame.number]] == [frame.code]:
+            return int(number)
+    return None
 
 
 def _mark(cell: str, lines: Mapping[StepName, int], step: str) -> list[str]:
@@ -132,4 +154,5 @@ def _kept(run: Run | None) -> str:
     if run is None:
         return "Nothing was started."
     ended = [plain(step.name) for step in run.record.steps.values() if step.status.succeeded]
+    ended = [name for name in ended if not name.startswith("for ")]  # These only list the items of a fan-out.
     return f"Available results: {listed(ended, 6)}" if ended else "No step has succeeded."

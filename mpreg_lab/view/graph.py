@@ -393,10 +393,27 @@ def _content(record: RunRecord, box: Fold) -> _Content:
         name, below = differs, both if is_short and not name.startswith(below.lstrip("_")) else name
     elif name.startswith(below):  # A call without a name of its own: `load`, `load 2`.
         below = ""
+    if not _Content(line(name, 500), ()).fits(_WIDTHS[-1]) and box.name == name and _is_code(name):
+        name = _brief(name)
+    if text_width(below, SUBLABEL_PX) > _room(_WIDTHS[-1]) and any(map(_is_code, functions[:3])):
+        below = "expression" if count == 1 else f"{count:,} \N{MULTIPLICATION SIGN} expression"
     lines = below, "@ " + ", ".join(resources[:3]) if resources else ""
     least_px = _MEMBER_PX if count == 1 and box.name.endswith("]") else 0.0
     grid = _grid(record, box) if count > 1 else (0, 0)
     return _Content(line(name, 500), tuple(line(text, 500) for text in lines if text), *grid, least_px)
+
+
+def _is_code(text: str) -> bool:
+    """Return whether the name of a step or function is source code. A part of it would mislead."""
+    return text.startswith("for ") or "(" in text or any(f" {sign} " in text for sign in (*"+-*/<>%@|&", "if", "for"))
+
+
+def _brief(code: str) -> str:
+    """Return a label for source code that does not fit: the variables of a loop, or its kind."""
+    if not code.startswith("for "):
+        return "expression"
+    variables = code.partition(" in ")[0]
+    return variables if _Content(variables, ()).fits(_WIDTHS[-1]) else "for loop"
 
 
 def _grid(record: RunRecord, box: Fold) -> tuple[int, int]:

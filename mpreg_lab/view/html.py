@@ -23,6 +23,7 @@ from .reasons import reason_of, reasons_line
 from .state import headline, partial_line, planned, took
 from .style import MARK, clip, counted, duration, line, listed
 from .tables import data_frame, event_rows, labelled_results
+from .tracebacks import folded_trace, own_frame, trace_parts
 from .values import PICTURES, POLICY, Preview, data_uri, is_picture, rendered, result_preview
 
 if TYPE_CHECKING:
@@ -175,9 +176,15 @@ def _reasons(record: RunRecord, reasons: Sequence[str]) -> str:
     return "".join(shown) + _more(len(rows) - _REASONS, "reason")
 
 
+_NAME = re.compile(r"(?:^|(?<=[;:] )|(?<=argument ))`([^`]+)`(?= changed| was | is | cannot )")
+"""Matches a name in a reason. Other backticks are text of the user, as in the name of a file. Also in dom.js."""
+
+
 def _with_code(text: str) -> str:
-    """Escape a text, and show the names in backticks as code."""
-    return re.sub(r"`([^`]+)`", r"<code>\1</code>", escape(text))
+    """Escape the text of reasons, and show the names in backticks as code."""
+    return "".join(
+        f"<code>{escape(part)}</code>" if i % 2 else escape(part) for i, part in enumerate(_NAME.split(text))
+    )
 
 
 def _error(record: RunRecord, group: FailureGroup) -> str:
@@ -185,7 +192,9 @@ def _error(record: RunRecord, group: FailureGroup) -> str:
     head = f"{MARK[StepStatus.FAILED]} {escape(line(record.title(name)))}</b> {escape(line(failure.type_name))}: "
     text = f'<div style="margin-top:8px"><b>{head}{escape(clip(plain(failure.message), _TEXT))}</div>'
     text += f'<div style="white-space:pre-wrap">{escape(chr(10).join(group.others))}</div>' if group.others else ""
-    return text + (_folded("Traceback", _pre(plain(failure.traceback)[-_TEXT:])) if failure.traceback else "")
+    if len(parts := trace_parts(trace := plain(failure.traceback))) > 1:
+        text += _pre(str(own_frame(trace) or ""))
+    return text + (_folded("Traceback", _pre(folded_trace(parts)[-_TEXT:])) if trace else "")
 
 
 def _titled(name: str, preview: Preview, body: str) -> str:
@@ -333,16 +342,25 @@ def _times(record: RunRecord) -> str:
     )
 
 
-_RULE = (
-    ".jp-OutputArea-child:not(:has(.jp-OutputArea-output *))"
-    ":has(+.jp-OutputArea-child :is(.mpreg-run-static,.mpreg-cluster-static)){display:none}"
-)
-HIDE_WIDGET_ERRORS = f'<link rel="stylesheet" href="data:text/css,{quote(_RULE)}">'
+def _hiding(static: str) -> str:
+    rule = (
+        ".jp-OutputArea-child:not(:has(.jp-OutputArea-output *))"
+        f":has(+.jp-OutputArea-child :is({static})){{display:none}}"
+    )
+    return f'<link rel="stylesheet" href="data:text/css,{quote(rule)}">'
+
+
+HIDE_WIDGET_ERRORS = _hiding(".mpreg-run-static,.mpreg-cluster-static")
 """Hides the messages "Loading widget..." and "Error displaying widget" of JupyterLab if there is no live view.
 
 These messages are plain text, unlike all other outputs. Untrusted notebooks and GitHub remove this element. They would
 display a `<style>` element as text.
 """
+
+
+def note_html(text: str) -> str:
+    """Return a line that stands for the live view above it in a saved notebook. It may be empty."""
+    return f'<div class="mpreg-saved-note">{without_math(escape(text))}{_hiding(".mpreg-saved-note")}</div>'
 
 
 _MATH = re.compile(r"\$|\\(\(|\[|begin|(eq)?ref)")

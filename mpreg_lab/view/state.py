@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from heapq import nlargest
-from itertools import groupby, islice
+from itertools import islice
 from statistics import fmean
 from typing import Any
 
@@ -18,12 +17,14 @@ from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.record import (
     Attempt,
     Fallback,
+    FaultKind,
     Progress,
     RunRecord,
     RunStatus,
     StepRecord,
     StepStatus,
     StepTable,
+    lasting,
 )
 from mpreg_lab.workflow.text import plain
 
@@ -33,10 +34,11 @@ from .graph import box_tally, group_status
 from .layout import neighbours, topological
 from .legend import outdated_results
 from .reasons import cache_texts, changed_lines, reason_of, reasons_line
-from .row_texts import alignment_warnings, spacing_s
+from .row_texts import SET_UP, alignment_warnings, spacing_s
 from .step_states import StepColumns, step_columns
 from .style import clip, counted, duration, line, listed
 from .tables import EventRow, attempts, event_rows, labelled_results, results_of_steps, usage_texts
+from .tracebacks import TracePart, own_frame, trace_parts
 from .values import PICTURES, Argument, Preview, arguments, is_picture, result_preview
 
 _TEXT_LIMIT = 400_000
@@ -61,8 +63,17 @@ def headline(record: RunRecord, counts: Counter[StepStatus] | None = None) -> st
     rest = "".join(f", {counts[status]:,} {status}" for status in shown if counts[status])
     for reason, count in Counter(record.table.waits_for.copy().values()).most_common(2):
         rest += f", {count:,} waiting for {line(reason, 60)}"
+    rest += "".join(f", {text}" for text in _delays(record))
     done = sum(n for status, n in counts.items() if status.succeeded)
     return f"{name}{done:,} of {len(record.table):,} done{rest}" + ", waiting for workers" * record.waits_for_workers
+
+
+def _delays(record: RunRecord) -> list[str]:
+    """Return the set-ups and restarts that a run in progress waits for."""
+    texts = (progress.text for progress in record.table.progress.copy().values())
+    set_ups = sorted({text for text in texts if text.startswith(SET_UP)})
+    restarts = [fault.nodes[0] for fault in lasting(record.faults) if fault.kind is FaultKind.RENEW]
+    return [f"waiting for the {line(text, 60)}" for text in (*set_ups[:2], *(f"restart of {n}" for n in restarts[:2]))]
 
 
 def took(record: RunRecord) -> str:
@@ -144,6 +155,8 @@ class FailureDetail(msgspec.Struct, frozen=True):
     type_name: str
     message: str
     trace: tuple[TracePart, ...]
+    origin: str
+    """The last line of the user's own code, with its place. May be empty."""
 
 
 class StepDetail(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -345,7 +358,7 @@ def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, obje
         trace = plain(step.failure.traceback)
         kept = trace if len(trace) <= limit else "…" + trace[-limit:]
         message = clip(plain(step.failure.message), limit)
-        failure = FailureDetail(line(step.failure.type_name), message, trace_parts(kept))
+        failure = FailureDetail(line(step.failure.type_name), message, trace_parts(kept), str(own_frame(trace) or ""))
     return StepDetail(
         failure=failure,
         because=None if step.because is None else line(step.because),
@@ -479,56 +492,3 @@ def _longest_chain_s(needs: Sequence[Sequence[int]], rest: Sequence[int], left_s
     for i in topological(len(rest), links):
         end_s[i] = max((end_s[u] for u in up[i]), default=0.0) + left_s.get(rest[i], 0.0)
     return max(end_s, default=0.0)
-
-
-_FRAME = re.compile(r'^  File "([^"\n]*)", line \d+.*\n?(?:    .*\n?)*', re.MULTILINE)
-_LIBRARY = re.compile(
-    r"[\\/](?:site|dist)-packages[\\/](\w+)"
-    r"|[\\/]lib(?:64)?[\\/]python3[.\d]*[\\/](?!(?:site|dist)-packages)(\w+)"
-    r"|^<frozen ([\w.]+)"
-)
-_OF_USERS = re.compile(r"[\\/]mpreg_lab[\\/]examples[\\/]")
-
-
-class TracePart(msgspec.Struct, frozen=True):
-    """Some lines of a traceback.
-
-    Attributes:
-        library: A summary that replaces library frames, such as `3 frames in pandas`. None if the lines are shown.
-    """
-
-    text: str
-    library: str | None = None
-
-
-def trace_parts(traceback: str) -> tuple[TracePart, ...]:
-    """Split a traceback into parts, which together contain the whole text.
-
-    Frames are not collapsed in exception groups, where tracebacks are nested, or if all frames belong to libraries.
-    """
-    if "\n  | " in traceback or all(library_of(frame[1]) for frame in _FRAME.finditer(traceback)):
-        return (TracePart(traceback),)
-    parts = []
-    for is_library, run in groupby(_blocks(traceback), key=lambda block: block[1] is not None):
-        texts, libraries = zip(*run, strict=True)
-        summary = f"{counted(len(texts), 'frame')} in {', '.join(dict.fromkeys(libraries))}" if is_library else None
-        parts.append(TracePart("".join(texts), summary))
-    return tuple(parts)
-
-
-def _blocks(traceback: str) -> Iterator[tuple[str, str | None]]:
-    """Yield each frame with the library it belongs to, and the text between the frames."""
-    end = 0
-    for frame in _FRAME.finditer(traceback):
-        if between := traceback[end : frame.start()]:
-            yield between, None
-        yield frame[0], library_of(frame[1])
-        end = frame.end()
-    if rest := traceback[end:]:
-        yield rest, None
-
-
-def library_of(path: str) -> str | None:
-    """Return the name of the library that a source file belongs to. None if the file belongs to the user."""
-    found = None if _OF_USERS.search(path) else _LIBRARY.search(path)
-    return next((name for name in found.groups() if name), None) if found else None

@@ -32,6 +32,7 @@ RICH_METHODS = {
 _CELL = 80
 _COLUMNS = 12
 _ROWS = 10
+_FEW_ITEMS = 6
 SWEEP_ROWS = 200
 PICTURES = 12
 """The most figures that are shown of one fan-out."""
@@ -154,6 +155,11 @@ def _preview(value: object, limit: int) -> Preview:
         note = counted(len(value), "byte")
     elif isinstance(value, (list, tuple, set, frozenset, Mapping)):
         note = counted(len(value), "item")
+        if isinstance(value, (list, tuple)) and value and (layout := _layout(value[0])):
+            alike = all(type(item) is type(value[0]) and _layout(item) == layout for item in value)
+            if alike and len(value) > 1:
+                text = f"{len(value):,} \N{MULTIPLICATION SIGN} {line(type(value[0]).__name__)} of {layout}"
+                return Preview("text", line(name), note, text=text)
     # numpy abbreviates arrays of more than 1,000 numbers, but an array of objects can still be long.
     text = _short_repr(value, limit)
     return Preview("text", line(name), note, text=clip(plain(text), limit), cut=len(text) > limit)
@@ -233,6 +239,8 @@ class _Repr(reprlib.Repr):
 
     def repr1(self, x: Any, level: int) -> str:
         special = self._special.get(type(x))
+        if special is None and level < self.maxlevel and (layout := _layout(x)):
+            return f"<{line(type(x).__name__)}: {layout}>"
         return super().repr1(x, level) if special is None else special(x)
 
     def repr_instance(self, x: Any, level: int) -> str:
@@ -241,6 +249,17 @@ class _Repr(reprlib.Repr):
         except Exception as exc:  # noqa: BLE001 - a user's function
             return _unreadable(x, exc)
         return clip(_ADDRESS.sub("", text), self.maxother)
+
+
+def _layout(value: Any) -> str:
+    """Return the shape and type of an array or a table. Empty for other values, and if its items fit into a line."""
+    shape = getattr(value, "shape", None) if hasattr(type(value), "shape") else None
+    if not isinstance(shape, tuple) or not all(type(n) is int for n in shape):
+        return ""
+    if len(shape) < 2 and sum(shape) <= _FEW_ITEMS and not hasattr(value, "index"):
+        return ""
+    kind = getattr(value, "dtype", None) if hasattr(type(value), "dtype") else None
+    return f"shape {tuple(shape)}" + ("" if kind is None else f", {line(str(kind), 40)}")
 
 
 def _unreadable(value: object, exc: Exception) -> str:

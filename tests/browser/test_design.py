@@ -122,3 +122,32 @@ def test_an_error_comes_first_and_turns_grey_after_a_successful_run(lab: Lab):
     expect(view.locator(".mpreg-headline")).to_contain_text("3 steps: 2 done, 1 reused")
     expect(traceback).to_have_css("opacity", "0.5")
     lab.screenshot("design_error", lab.output(1))
+
+
+def test_a_graph_with_eight_groups_is_shown_whole(lab: Lab):
+    setup = """
+%load_ext mpreg_lab
+%mpreg start 1
+import json, numpy as np
+def read(): return {f"Airline number {i} Incorporated": [i] * 9 for i in range(8)}
+def fit(rows): return np.zeros((len(rows), 384), "float32")
+def report(fits): return json.loads("{")
+"""
+    cell = """%%mpreg_workflow
+table = read()
+fits = [fit(rows) for name, rows in sorted(table.items(), reverse=True) if len(rows) >= 3]
+summary = report(fits)"""
+    lab.open("eight.ipynb", notebook_of([setup, cell]))
+    assert not lab.run_all()
+    view = lab.output(1).locator(".mpreg-run")
+
+    expect(view.locator(".mpreg-node")).to_have_count(11)
+    assert view.locator(".mpreg-pane").evaluate("pane => pane.scrollHeight <= pane.clientHeight")
+    expect(lab.output(1)).to_contain_text("Cell In[1], line 6, in report: def report(fits): return json.loads")
+    view.locator(".mpreg-failure").click()
+    expect(view.locator(".mpreg-origin")).to_contain_text("line 6, in report")
+    lab.page.keyboard.press("Escape")
+    for theme in ("Dark", "Light"):
+        lab.use_theme(theme)
+        expect(view).to_have_attribute("data-theme", theme.lower())
+        lab.screenshot(f"design_eight_{theme.lower()}", lab.cell(1))

@@ -13,6 +13,7 @@ import pytest
 from mpreg_lab import DaskCluster, LocalCluster, Step, Workflow, parse_workflow, per_node
 from mpreg_lab.errors import FunctionError
 from mpreg_lab.view.charts import timeline, timeline_svg
+from mpreg_lab.view.state import headline
 from mpreg_lab.view.tables import usage_texts
 from tests.cluster.sending.test_definitions import Notebook
 
@@ -295,3 +296,18 @@ def test_functools_cache_holds_behind_lambdas_and_partial_functions(tmp_path):
             assert notebook.taken() == ["load"]
 
         assert list(cluster.map(notebook["Prepared"](), range(4))) == [0, 3, 6, 9]
+
+
+def test_a_run_names_the_set_up_that_it_waits_for():
+    named = threading.Event()
+
+    @per_node
+    def model() -> bool:
+        return named.wait(30)
+
+    with LocalCluster(1) as cluster:
+        cluster.register(lambda: model(), name="predict")
+        run = cluster.submit(Workflow([Step("a", "predict")]))
+        run.on_change(lambda run: headline(run.record).endswith("waiting for the set-up of model()") and named.set())
+
+        assert run.wait(60)["a"] is True

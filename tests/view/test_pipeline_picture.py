@@ -7,14 +7,16 @@ from xml.etree import ElementTree
 import pytest
 
 from mpreg_lab.notebook.widgets.run_view import RunView
+from mpreg_lab.types import NodeName
 from mpreg_lab.view.graph import page_scene, svg
 from mpreg_lab.view.html import run_html
 from mpreg_lab.view.legend import LOOKS, tally
 from mpreg_lab.view.outlook import Freshness, Outlook
+from mpreg_lab.view.state import headline
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.model import Group
-from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
+from mpreg_lab.workflow.record import FaultKind, FaultNote, Progress, RunRecord, RunStatus, StepStatus
 from tests.view.runs import plan
 
 SVG = "{http://www.w3.org/2000/svg}"
@@ -60,7 +62,7 @@ def test_a_graph_that_has_grown_too_wide_is_laid_out_again_when_the_run_ends():
     view.close()
 
 
-def test_names_are_not_broken_within_words_and_expressions_keep_their_beginning():
+def test_names_are_not_broken_within_words_and_source_code_is_whole_or_left_out():
     expression = "sum(predictions) / len(predictions) * weight_of_the_sample"
     plans = plan("hyperparameters", "f"), plan("share", "sum(preds) / len(preds)"), plan("more", expression)
 
@@ -68,7 +70,26 @@ def test_names_are_not_broken_within_words_and_expressions_keep_their_beginning(
 
     assert first.label == ("hyperparameters",)
     assert second.below == ("sum(preds) / len(preds)",)
-    assert expression.startswith(third.below[0].removesuffix("…"))
+    assert third.below == ("expression",)
+    loop = "for name, g in table.groupby('name') if len(g) >= MIN_ROWS"
+    (node,) = page_scene(record_of([Opened(0.0, (plan(loop, loop),))])).nodes
+    assert (node.label, node.below, node.name) == (("for name, g",), (), loop)
+
+
+def test_backticks_in_the_name_of_a_file_stay_text():
+    record = pipeline(2, lines=3)
+    reasons = Reason(ReasonKind.FILE, "Tom`s and Ann`s `x`.csv changed"), Reason(ReasonKind.CODE, "`load` changed")
+    record.table.cache[0] = CacheNote(reasons=reasons)
+
+    assert "Tom`s and Ann`s `x`.csv changed; <code>load</code> changed" in run_html(record, {})
+
+
+def test_the_headline_names_the_set_up_and_the_restart_that_a_run_waits_for():
+    record = pipeline(2, lines=3)
+    record.table.progress |= {0: Progress(text="set-up of model()"), 1: Progress(text="fold 3")}
+    record.add_fault(FaultNote(0.0, FaultKind.RENEW, "b restarts", (NodeName("b"),)))
+
+    assert headline(record).endswith(" done, waiting for the set-up of model(), waiting for the restart of b")
 
 
 def test_parameters_are_broken_between_each_other():

@@ -88,3 +88,11 @@ def test_a_list_that_contains_itself_has_a_finite_preview():
     loop.append(loop)
 
     assert "..." in result_preview(loop).text
+
+
+def test_arrays_in_containers_show_their_shape_and_type():
+    vectors = [np.zeros((8, 384), "float32")] * 40
+
+    assert result_preview(vectors).text == "40 \N{MULTIPLICATION SIGN} ndarray of shape (8, 384), float32"
+    assert result_preview([vectors[0], np.arange(2)]).text == "[<ndarray: shape (8, 384), float32>, array([0, 1])]"
+    assert result_preview([pd.DataFrame({"a": [1]}), 2]).text == "[<DataFrame: shape (1, 1)>, 2]"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mpreg_lab.view.state import trace_parts
+from mpreg_lab.view.tracebacks import folded_trace, own_frame, trace_parts
 
 OWN = '  File "notebook cell", line 3, in clean\n    return frame.loc[key]\n           ~~~~~~^^^^^\n'
 PANDAS = (
@@ -47,3 +47,11 @@ def test_the_parts_add_up_to_the_complete_traceback():
         "2 frames in json, pandas",
         None,
     ]
+
+
+def test_the_last_own_line_is_found_and_text_has_one_line_for_library_frames():
+    whole = HEAD + OWN.replace("3, in clean", "9, in outer") + OWN + PANDAS + JSON + END
+
+    assert str(own_frame(whole)) == "notebook cell, line 3, in clean: return frame.loc[key]"
+    assert folded_trace(trace_parts(whole)).endswith(OWN + "  [2 frames in pandas, json]\n" + END)
+    assert own_frame(HEAD + PANDAS + END) is None

@@ -22,7 +22,8 @@ from mpreg_lab.workflow.text import whole
 
 _MOST_SOURCE_CHARACTERS = 100_000
 """The functions of one call. Changes of further ones are shown without their lines."""
-_UNNAMED = ("*", "for ")
+_LOOP = "for "
+_UNNAMED = ("*", _LOOP)
 """How the names of shared arguments begin, and those of the steps that list the items of a fan-out."""
 _LABELS = (str, int, float, PathLike, date, type(None))
 
@@ -73,6 +74,8 @@ def key_argument(
         return KeyArgument(whole(name), "")
     results = tuple([(step, found.hex()) for step, found in inputs if not step.startswith(_UNNAMED)])
     reference = whole(str(given)) if type(given) is Ref and not given.step.startswith(_UNNAMED) else ""
+    if type(given) is Ref and given.step.startswith(_LOOP):
+        reference = whole(name).removeprefix("argument ").strip("`")  # An item changes because its source has.
     is_label = isinstance(value, _LABELS) or (type(value) is tuple and all(isinstance(v, _LABELS) for v in value))
     is_label &= type(given) is not Ref or bool(given.path)
     return KeyArgument(whole(name), digest.hex(), _number(value), is_label, reference, results)

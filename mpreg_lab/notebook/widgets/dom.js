@@ -2,6 +2,8 @@
 // Creates elements from plain values. Text from users becomes textContent, never markup.
 
 const SVG = "http://www.w3.org/2000/svg";
+// A name in a reason. Other backticks are text of the user, as in the name of a file. Also in view/html.py.
+const NAME = /(?<=^|[;:] |argument )`([^`]+)`(?= changed| was | is | cannot )/m;
 
 /**
  * Attributes by name; functions are event listeners. An attribute that is null, undefined or false is left out.
@@ -35,12 +37,21 @@ export function createButton(className, text, onclick, attributes = {}) {
 }
 
 /**
- * A text in which names in backticks are code.
+ * The text of reasons, in which names are code.
  *
  * @param {string} text
  */
 export function withCode(text) {
-  return element("span", {}, ...text.split(/`([^`]+)`/).map((part, i) => (i % 2 ? element("code", {}, part) : part)));
+  return element("span", {}, ...text.split(NAME).map((part, i) => (i % 2 ? element("code", {}, part) : part)));
+}
+
+/**
+ * The text of reasons, without the backticks around names.
+ *
+ * @param {string} text
+ */
+export function withoutMarks(text) {
+  return text.split(NAME).join("");
 }
 
 /**

@@ -15,7 +15,10 @@ const [MIN_SCALE, MAX_SCALE] = [0.02, 3];
 const ZOOM_STEP = 1.25;
 // A graph that fits into the view at this scale is shown whole.
 const SMALL_SCALE = 0.7;
-const MAX_HEIGHT = 440; // As in run_view.css.
+const TALL_SCALE = 0.85;
+const MAX_HEIGHT = 440;
+// The pane grows up to this height if the whole graph is then readable.
+const TALL_HEIGHT = 760;
 // The critical path of shorter runs is only shown on request.
 const CRITICAL_FROM_S = 1;
 // So is one that took a smaller part of the run: the number of slots has determined the duration.
@@ -428,7 +431,9 @@ export class GraphTab {
   readableScale() {
     const width = Math.min(this.greatestScale, ((this.pane.clientWidth || this.run.width) - 2) / this.width);
     const whole = Math.min(width, MAX_HEIGHT / this.height);
-    return whole >= SMALL_SCALE ? whole : Math.max(0.6, width);
+    if (whole >= SMALL_SCALE) return whole;
+    const tall = TALL_HEIGHT / this.height;
+    return Math.max(0.6, tall >= SMALL_SCALE ? Math.min(width, tall, TALL_SCALE) : width);
   }
 
   fitAll() {
@@ -466,6 +471,8 @@ export class GraphTab {
   resize() {
     this.svg.style.width = `${this.width * this.currentScale}px`;
     this.svg.style.height = `${this.height * this.currentScale}px`;
+    const isTall = this.height * this.readableScale() <= TALL_HEIGHT + 1;
+    this.pane.style.maxHeight = `${Math.max(MAX_HEIGHT, isTall ? this.height * this.readableScale() : 0) + 4}px`;
   }
 
   /** @param {number} box */

@@ -75,7 +75,7 @@ function createTablePreview({ columns, rows, numeric }) {
  * @param {FailureDetail} failure
  * @param {string[]} others Lines about other steps with this error.
  */
-export function createError({ type_name, message, trace }, others) {
+export function createError({ type_name, message, trace, origin }, others) {
   const note = others.length ? element("div", { class: "mpreg-muted mpreg-others" }, others.join("\n")) : null;
   const title = element("div", { class: "mpreg-error" }, element("b", {}, type_name), `: ${message}`);
   const parts = trace.filter((part) => part.text.trim());
@@ -83,7 +83,8 @@ export function createError({ type_name, message, trace }, others) {
   const lines = parts.map(({ library, text }) =>
     library ? element("details", {}, element("summary", {}, library), text) : element("span", {}, text),
   );
-  return [title, element("pre", { class: "mpreg-text mpreg-trace" }, ...lines), note];
+  const lead = origin ? element("div", { class: "mpreg-origin" }, origin) : null;
+  return [title, lead, element("pre", { class: "mpreg-text mpreg-trace" }, ...lines), note];
 }
 
 /**

@@ -1,7 +1,7 @@
 // @ts-check
 // The tabs with tables: the steps of a run and its events.
 
-import { createButton, createTable, element, setText, statusMark } from "./dom.js";
+import { createButton, createTable, element, setText, statusMark, withoutMarks } from "./dom.js";
 import { matcher } from "./steps.js";
 import { failureText, formatClock, formatDuration, formatKnownDuration } from "./text.js";
 
@@ -28,7 +28,7 @@ const STEP_COLUMNS = [
   { name: "Attempts", kind: "mpreg-number", text: (run, step) => attemptsText(run.state.steps.attempts[step]) },
   { name: "Waited", kind: "mpreg-number", text: (run, step) => formatKnownDuration(run.state.steps.queued_s[step]) },
   { name: "Ran", kind: "mpreg-number", text: ranText },
-  { name: "Why", kind: "mpreg-long", text: (run, step) => run.detail.steps[step]?.why?.replaceAll("`", "") ?? "" },
+  { name: "Why", kind: "mpreg-long", text: (run, step) => withoutMarks(run.detail.steps[step]?.why ?? "") },
   { name: "Error", kind: "mpreg-long", text: errorText },
 ];
 
