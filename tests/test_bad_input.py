@@ -106,10 +106,6 @@ CELLS: dict[str, tuple[str, str]] = {
             "loops are not allowed here. To call a function repeatedly, write name = [function(x) for x in xs]",
         ),
     ),
-    "a call without a name": (
-        "echo(1)",
-        unreadable(2, "echo(1)", "^^^^^^^", "this step has no name. Write name = echo(1)"),
-    ),
     "a value that is no call": (
         "a = 1 + 2",
         unreadable(

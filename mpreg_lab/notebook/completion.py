@@ -504,7 +504,7 @@ def _sections(sections: Mapping[str, str]) -> str:
 
 _PRIORITY = 1000.0
 _MAGIC_LINE = re.compile(r"(%%\w+|\s*(?:[^\W\d]\w*\s*=\s*)?%mpreg) (.*)")
-_CELLS = {magic.magic: magic for magic in (WORKFLOW, FUNCTIONS)}
+_CELLS = {magic.magic: magic for magic in (WORKFLOW, FUNCTIONS)} | {"%%mpreg": WORKFLOW}
 
 
 class _Exclusive(list[SimpleCompletion]):
@@ -550,7 +550,7 @@ class Hints:
         first, _, body = text.partition("\n")
         magic = first.partition(" ")[0]
         if magic in _CELLS and cursor > len(first):
-            if magic != WORKFLOW.magic:
+            if _CELLS[magic] is not WORKFLOW:
                 return None
             return complete_cell(body, cursor - len(first) - 1, self._known_names(first))
         line = _MAGIC_LINE.match(text[:cursor].rpartition("\n")[2])
@@ -563,7 +563,7 @@ class Hints:
 
     def _do_inspect(self, code: str, cursor_pos: int, detail_level: int = 0, omit_sections: Any = ()) -> dict[str, Any]:
         first, _, body = code.partition("\n")
-        if first.partition(" ")[0] == WORKFLOW.magic and cursor_pos > len(first):
+        if _CELLS.get(first.partition(" ")[0]) is WORKFLOW and cursor_pos > len(first):
             text = described(body, cursor_pos - len(first) - 1, self._known_names(first).members)
             if text is not None:
                 return {"status": "ok", "found": True, "data": {"text/plain": text}, "metadata": {}}

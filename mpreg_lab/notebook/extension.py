@@ -22,7 +22,7 @@ from .run_display import release_views, release_with_cell
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionInfo, ExecutionResult, InteractiveShell
 
-_MAGICS = (("cell", "mpreg_workflow"), ("cell", "mpreg_functions"), ("line", "mpreg"))
+_MAGICS = (("cell", "mpreg_workflow"), ("cell", "mpreg"), ("cell", "mpreg_functions"), ("line", "mpreg"))
 _CELLS = tuple(f"%%{name}" for kind, name in _MAGICS if kind == "cell")
 
 _installed: dict[InteractiveShell, ExitStack] = {}

@@ -308,7 +308,7 @@ def _notation_help() -> str:
     return _NOTATION.replace("OPTIONS", "\n".join(chain.from_iterable(options)))
 
 
-_NOTATION = """A workflow cell has one line for each step:
+_NOTATION = """A workflow cell, also written %%mpreg, has one line for each step:
 
   rows    = parse_csv(text)                 @ "csv-parser"
   clean   = clean_rows(rows, drop=["note"]) @ "cleaner" | retry(3, backoff=0.2)
@@ -329,6 +329,9 @@ OPTIONS
   [f(x) for x in xs]      One step for each x: scores[0], scores[1], ...
                           `scores` is the list of their results
                           If xs is a result, the graph grows when it is known
+  {x: f(x) for x in xs}   The same, and the result is a dict
+  a, b = function(...)    A step, and a step for each part of its result
+  function(...)           A step that is named after its source code
   scores["svc", 10]       The result for these values of the loop variables
   merge(*scores)          Each result is an argument
   report, scores          The last line names the results to return. Default:
@@ -366,6 +369,7 @@ class MpregMagics(Magics):
     """The magics of the extension."""
 
     @_can_be_silenced
+    @cell_magic("mpreg")
     @cell_magic
     def mpreg_workflow(self, line: str, cell: str) -> Any:
         with _without_traceback():

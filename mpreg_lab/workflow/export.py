@@ -33,7 +33,7 @@ from .model import (
 )
 from .plan import expression_of
 from .step_options import STEP_OPTIONS
-from .syntax import free_names
+from .syntax import UNPACKS, free_names
 
 
 def to_notation(workflow: Workflow) -> str:
@@ -50,11 +50,13 @@ def to_notation(workflow: Workflow) -> str:
     steps = _all_steps(workflow)
     names: set[str] = {*steps} | {group.name for group in workflow.groups}
     group_of = {name: group for group in workflow.groups for name in group.steps}
+    used = {ref.step for step in steps.values() for ref in references(step)}
+    used |= {fan_out.items for fan_out in fan_outs.values()} | {group_of[name].name for name in used & group_of.keys()}
 
     def is_inner(name: str) -> bool:
         """Whether a step is a part of an argument. Its name is the source code of this part."""
         step = steps.get(StepName(name))
-        if step is None or name in group_of or _is_name(name):
+        if step is None or name in group_of or _is_name(name) or name not in used:
             return False
         return expression_of(step) is not None or name.startswith(f"{step.function}(")
 
@@ -88,6 +90,9 @@ def to_notation(workflow: Workflow) -> str:
             if not (variables := fan_outs[name].variables):
                 raise WorkflowError("a fan-out over a result can only be exported if it was written in the notation")
             lines[name] = f"[{call(step, variables)} {fan_outs[name].loops}]"
+        elif (unpacked := _unpacked(step)) is not None:
+            targets, whole = unpacked
+            lines[targets] = call(steps[whole]) if is_inner(whole) else _plain(whole)
         elif name not in group_of and not is_inner(name):
             lines[name] = call(step)
         while group_of.get(name) in waiting:  # Includes empty fan-outs before this one, as they have no steps.
@@ -98,10 +103,34 @@ def to_notation(workflow: Workflow) -> str:
     if fan_outs:  # They are listed after all other steps, even after those that use them.
         uses = {name: [used for used in _used(line) if used in lines] for name, line in lines.items()}
         order = TopologicalSorter(uses).static_order()
-    text = [f"{_plain(name)} = {lines[name]}" for name in order]
+    # A line without a name in the text is named after its call.
+    unnamed = {name for name in names - used if not _is_name(name) and _is_source(name, lines.get(name, ""))}
+    returned = unnamed & {*(workflow.returns or ())}
+    text = [
+        lines[name] if name in unnamed else f"{_plain(name) if name in names else name} = {lines[name]}"
+        for name in order
+        if name not in returned
+    ]
     if workflow.returns is not None:
-        text.append(", ".join(workflow.returns) or "()")
+        last = [lines[name] if name in returned else name for name in workflow.returns]
+        text.append(", ".join(last) + "," * (len(last) == len(returned) == 1) or "()")
     return "\n".join(text) + "\n"
+
+
+def _unpacked(step: Step) -> tuple[str, StepName] | None:
+    """For a step of a line such as `a, b = f()`, return the text before the `=`, and the step that is unpacked."""
+    expression = expression_of(step)
+    if expression is None or not expression.__name__.endswith(UNPACKS):
+        return None
+    if type(whole := step.args[1]) is not Ref:
+        raise WorkflowError("a fan-out that is unpacked cannot be exported. Give it a name", step=step.name)
+    return expression.__name__.removesuffix(UNPACKS), whole.step
+
+
+def _is_source(name: str, line: str) -> bool:
+    """Whether the name of a step is the source code of its call or expression, and not one that a user has chosen."""
+    start = name.partition("(")[0] + "(" if "(" in name else name.removesuffix("…")
+    return line.startswith((start, f"[{start}", f"({start}"))
 
 
 def _all_steps(workflow: Workflow) -> dict[StepName, Step]:
@@ -307,7 +336,7 @@ def _variables(expressions: Iterable[Step]) -> str:
     values: dict[str, str] = {}
     for step in expressions:
         for name, value in zip(inspect.signature(step.args[0]).parameters, step.args[1:], strict=True):
-            if not _has_reference(value) and value is not getattr(builtins, name, None):
+            if _is_name(name) and not _has_reference(value) and value is not getattr(builtins, name, None):
                 values[repr(name)] = _literal(value, step, repr(name))
     return _container(dict, [*values, *values.values()])
 

@@ -1,6 +1,6 @@
 """The notation of %%mpreg_workflow cells: `parse` reads a text, and `Draft.build` evaluates it to create the steps.
 
-`syntax.py` parses each line.
+`statements.py` turns the lines into assignments, and `syntax.py` parses each of these.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ from .limits import MAX_STEPS
 from .model import EACH, FanOut, Group, GrowingWorkflow, Ref, ReferenceKeyError, Step, Workflow, substitute
 from .names import normal_name
 from .parameters import parameters_of, step_with
-from .plan import SENT_FUNCTION, did_you_mean, is_expression
+from .plan import SENT_FUNCTION, is_expression
+from .statements import Statements, free_name, items_of
 from .step_options import STEP_OPTIONS, written_fields
 from .syntax import (
     INNER_STEP,
@@ -38,12 +39,10 @@ from .syntax import (
     ONCE,
     PART,
     WITH_ITEMS,
-    Kind,
+    ZIP,
     Line,
     Source,
     free_names,
-    loops_over_result,
-    only_selects,
     root_of,
     show_source,
 )
@@ -56,8 +55,6 @@ Evaluate = Callable[[CodeType, Mapping[str, object]], object]
 """Evaluates code in the notebook. The names in the mapping take precedence, also in nested functions.
 
 The code also uses the function WITH_ITEMS, which returns the variable itself, or references to its items."""
-
-_LONGEST_NAME = 60
 
 
 class Script(msgspec.Struct, frozen=True):
@@ -152,7 +149,7 @@ def parse(text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> 
     """
     source = Source(text, namespace)
     try:
-        return _draft(source)
+        return _draft(source, namespace)
     except SyntaxError as exc:
         raise source.syntax_error(exc) from exc
     except (RecursionError, MemoryError) as exc:
@@ -186,119 +183,11 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
     return draft.build(evaluate)
 
 
-def _draft(source: Source) -> Draft:
-    statements = source.tree().body
-    last = statements[-1] if statements else None
-    returned = last if isinstance(last, ast.Expr) and not _is_call(last.value) else None
-    if returned is not None:
-        statements.pop()
-    assigned = _assignments(source, statements)
-    kinds = _kinds(assigned)
-    free_names: set[str] = set()
-    lines = {name: Line(source, kinds, free_names).read(name, node) for name, node in assigned.items()}
-    last_line = None if returned is None else _last_line(source, returned, kinds, free_names)
-    return Draft(source, lines, last_line, free_names)
-
-
-def _kinds(assigned: Mapping[StepName, ast.Assign]) -> dict[str, Kind]:
-    """Return the kind of each step and fan-out."""
-    fan_outs = {
-        name: line.value
-        for name, line in assigned.items()
-        if isinstance(line.value, ast.ListComp) and not only_selects(line.value, assigned)
-    }
-    kinds: dict[str, Kind] = {name: "group" if name in fan_outs else "step" for name in assigned}
-    changed = True
-    while changed:
-        found = [name for name, value in fan_outs.items() if kinds[name] == "group" and loops_over_result(value, kinds)]
-        kinds.update(dict.fromkeys(found, "list"))
-        changed = bool(found)
-    return kinds
-
-
-# --- statements ---
-
-_INSTEAD: dict[type[ast.stmt], str] = {
-    ast.Import: "imports are not allowed here. Use a separate cell",
-    ast.ImportFrom: "imports are not allowed here. Use a separate cell",
-    ast.FunctionDef: "functions cannot be defined here. Use a separate cell",
-    ast.AsyncFunctionDef: "functions cannot be defined here. Use a separate cell",
-    ast.ClassDef: "classes cannot be defined here. Use a separate cell",
-    ast.For: "loops are not allowed here. To call a function repeatedly, write name = [function(x) for x in xs]",
-    ast.AsyncFor: "loops are not allowed here. To call a function repeatedly, write name = [function(x) for x in xs]",
-    ast.AugAssign: "a step is assigned once, with =. Write name = function(...)",
-    ast.AnnAssign: "steps have no annotations. Write name = function(...)",
-}
-
-_FORBIDDEN: dict[type[ast.AST], str] = {
-    ast.NamedExpr: ":= is not allowed here. Assign the value in a separate cell",
-    ast.Await: "await is not allowed here. Use a separate cell",
-    ast.Yield: "yield is not allowed here",
-    ast.YieldFrom: "yield is not allowed here",
-}
-
-
-def _assignments(source: Source, statements: Sequence[ast.stmt]) -> dict[StepName, ast.Assign]:
-    """Return the assignment of each name, in order."""
-    assigned: dict[StepName, ast.Assign] = {}
-    for statement in statements:
-        if isinstance(statement, ast.Expr):
-            raise source.error(statement, _bare_message(source, statement.value))
-        if not isinstance(statement, ast.Assign):
-            message = _INSTEAD.get(type(statement), "expected a step. Write name = function(...)")
-            raise source.error(statement, message)
-        name = _target(source, statement)
-        if name in assigned:
-            message = f"the step {name!r} is already defined on line {assigned[name].lineno}. Rename one of them"
-            raise source.error(statement.targets[0], message, step=name)
-        for node in ast.walk(statement.value):
-            if isinstance(node, ast.expr) and type(node) in _FORBIDDEN:
-                raise source.error(node, _FORBIDDEN[type(node)], step=name)
-            if isinstance(node, ast.comprehension) and node.is_async:
-                raise source.error(node.iter, _FORBIDDEN[ast.Await], step=name)
-        assigned[name] = statement
-    return assigned
-
-
-def _target(source: Source, statement: ast.Assign) -> StepName:
-    target = statement.targets[0]
-    if len(statement.targets) > 1:
-        raise source.error(statement.targets[1], "a step has one name. Write name = function(...)")
-    if isinstance(target, (ast.Tuple, ast.List)):
-        raise source.error(target, "a step has one name. Refer to parts of its result with name[0], name[1]")
-    if not isinstance(target, ast.Name):
-        raise source.error(target, "a step needs a plain name. Write name = function(...)")
-    return StepName(target.id)
-
-
-def _bare_message(source: Source, value: ast.expr) -> str:
-    if _is_call(value):
-        return f"this step has no name. Write name = {source.segment(value)}"
-    return "only the last line can name the results to return. Write name = function(...)"
-
-
-def _is_call(value: ast.expr) -> bool:
-    while isinstance(value, ast.BinOp):
-        value = value.left
-    return isinstance(value, (ast.Call, ast.ListComp))
-
-
-def _last_line(source: Source, statement: ast.Expr, kinds: Mapping[str, Kind], free_names: set[str]) -> Line:
-    """Parse the last line, which names the results to return."""
-    value = statement.value
-    nodes = value.elts if isinstance(value, (ast.Tuple, ast.List)) else [value]
-    for node in nodes:
-        match node:
-            case ast.Name(id=name) if name not in kinds:
-                raise source.error(node, f"{name!r} is not a step. {did_you_mean(name, kinds, 'Steps: ')}")
-            case ast.Name():
-                continue
-            case ast.Subscript(value=ast.Name(id=name)) if kinds.get(name) == "group":
-                continue
-            case ast.Subscript() | ast.Attribute():
-                raise source.error(node, "only whole results can be returned. Write the name of a step")
-        raise source.error(node, "expected the names of steps whose results to return, such as report, summary")
-    return Line(source, kinds, free_names).read_returned(statement, nodes)
+def _draft(source: Source, namespace: Mapping[str, object]) -> Draft:
+    read, free_names = Statements(source, namespace), set[str]()
+    lines = {name: Line(source, read.kinds, free_names).read(name, each) for name, each in read.assigned.items()}
+    last = None if read.last is None else Line(source, read.kinds, free_names).read_returned(read.last, read.returned)
+    return Draft(source, lines, last, free_names - {ZIP})
 
 
 def _evaluation_order(source: Source, lines: Mapping[StepName, Line]) -> list[Line]:
@@ -409,7 +298,7 @@ class _Evaluation:
         self, source: Source, lines: Mapping[StepName, Line], evaluate: Evaluate, defaults: Mapping[str, Any]
     ) -> None:
         self._source, self._evaluate, self._defaults = source, evaluate, defaults
-        self._known: dict[StepName, Ref | _Members] = {name: Ref(name) for name in lines}
+        self._known: dict[StepName, object] = {name: Ref(name) for name in lines}
         self._groups: dict[StepName, Group] = {}
         self._calls = 0
         self._names: set[str] = set(lines)
@@ -422,7 +311,7 @@ class _Evaluation:
             NotationError: If an expression raises an exception, or its value is invalid.
         """
         made = self._made[line.name]
-        local: dict[str, object] = {INNER_STEP: _inner_step, PART: _part, KNOWN: _known_value, ONCE: _once()}
+        local: dict[str, object] = {INNER_STEP: _inner_step, PART: _part, KNOWN: _known_value, ONCE: _once(), ZIP: zip}
         local |= {name: self._known[name] for name in line.uses}
         with self._blaming(line.statement, line.options):
             if line.items is not None:
@@ -455,6 +344,9 @@ class _Evaluation:
             for name, steps in made.groups.items():
                 self._groups[name] = Group(name, steps, parameters if len(steps) == len(calls) else {})
             self._known[line.name] = _Members(self._groups[line.name])
+        if line.key_variables is not None:
+            items = Ref(made.items) if made.items is not None else [_item(line, values) for values, _ in calls]
+            self._known[items_of(line.name)] = items
 
     def script(self, returned: Line | None) -> Script:
         """Return the workflow with the steps of all lines, in the order of the text."""
@@ -501,11 +393,9 @@ class _Evaluation:
         show_source(function)
 
     def _free_name(self, text: str) -> StepName:
-        """Return the name for a step that the text does not name: its source code, shortened and made unique."""
-        short = text if len(text) <= _LONGEST_NAME else text[: _LONGEST_NAME - 1] + "…"
-        name = next(name for n in count(1) if (name := short if n == 1 else f"{short} ({n})") not in self._names)
+        name = free_name(text, self._names)
         self._names.add(name)
-        return StepName(name)
+        return name
 
     def _merged(self, line: Line, mappings: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
         kwargs: dict[str, Any] = {}
@@ -612,6 +502,13 @@ class _LineSteps:
         self.inner: dict[tuple[str, int], StepName] = {}
         self.position: int | None = None
         self.seen = Counter[str]()
+
+
+def _item(line: Line, values: Sequence[object]) -> object:
+    """Return the values of the loop variables for one entry of a dict. Those that its key does not use are None."""
+    used = line.key_variables or ()
+    item = tuple([value if name in used else None for name, value in zip(line.variables, values, strict=True)])
+    return item[0] if len(item) == 1 else item
 
 
 def _quotes(name: str, options: Mapping[str, ast.expr]) -> str:

@@ -16,7 +16,7 @@ from collections import ChainMap
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from types import CodeType, MappingProxyType
-from typing import Any, Literal, NoReturn, Self, cast
+from typing import Any, Literal, NamedTuple, NoReturn, Self, cast
 
 from mpreg_lab.errors import NotationError
 from mpreg_lab.types import FunctionName, StepName
@@ -89,6 +89,11 @@ class Source:
         """Return an error at a position. Lines count from 1, and columns from 0, in characters."""
         text = self.lines[line - 1] if line <= len(self.lines) else ""
         return NotationError(message, line=line, column=column, end_column=end_column, text=text, step=step)
+
+    def refers_to_itself(self, node: ast.Name) -> NotationError:
+        """Return an error at a name that is used in its own assignment."""
+        message = f"step {node.id!r} refers to itself: here {node.id!r} is this step, not a variable of the notebook"
+        return self.error(node, f"{message}. Rename one of them", step=node.id)
 
     def syntax_error(self, exc: SyntaxError) -> NotationError:
         """Convert a SyntaxError of Python."""
@@ -214,7 +219,27 @@ ONCE = "__once__"
 ITEM = "__item__"
 """The name of the loop variables of a fan-out over a result, as a tuple of references."""
 
+UNPACKS = " = …"
+"""Follows the names in the text of a step of a line such as `a, b = f()`."""
+ZIP = "<zip>"
+"""A name of `zip` that the notebook cannot redefine."""
+
 _COMPREHENSIONS = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
+
+
+class Assignment(NamedTuple):
+    """A line of the form `name = value`, or a part of another line in this form.
+
+    Attributes:
+        text: What to show in place of the source code of the value.
+        is_plain: Whether it is a fan-out whose loops and values are all evaluated on nodes, as plain Python.
+        key_variables: For the fan-out that computes the values of a dict: the names that the keys use.
+    """
+
+    statement: ast.Assign
+    text: str = ""
+    is_plain: bool = False
+    key_variables: frozenset[str] | None = None
 
 
 class Line:
@@ -237,6 +262,7 @@ class Line:
             arguments. The name of another fan-out if this is the list. Then `code` evaluates to the call for one item.
         loops: The loops and conditions of a fan-out over a result.
         variables: The loop variables of a fan-out.
+        key_variables: See `Assignment`.
         options: The expression of each option, by the field of Step.
         uses: The steps and fan-outs that it refers to.
         has_inner_steps: Whether an argument contains an expression with results.
@@ -253,19 +279,21 @@ class Line:
         self._file = FILENAME
         self.name = StepName("")
         self.text = self.loops = ""
-        self.is_group = self.has_inner_steps = False
+        self.is_group = self.has_inner_steps = self._is_plain = False
+        self.key_variables: frozenset[str] | None = None
         self.items: CodeType | StepName | None = None
         self.variables: dict[str, None] = {}
         self.options: dict[str, ast.expr] = {}
         self.uses: set[StepName] = set()
         self.local_calls: list[ast.Call] = []
 
-    def read(self, name: StepName, statement: ast.Assign) -> Self:
+    def read(self, name: StepName, assignment: Assignment) -> Self:
         """Parse an assignment.
 
         Raises:
             NotationError: If it is not valid in the notation.
         """
+        statement, text, self._is_plain, self.key_variables = assignment
         self.name, self.statement = name, statement
         self._file = _LINE_FILE % zlib.crc32(self._source.only(statement).encode())
         value = statement.value
@@ -277,7 +305,7 @@ class Line:
             self.function, expression = self._fan_out(value)
         else:
             self.function, expression = self._fan_out_over_result(value)
-        self.code = self._compiled(expression)
+        self.code, self.text = self._compiled(expression), text or self.text
         return self
 
     def read_returned(self, statement: ast.Expr, nodes: list[ast.expr]) -> Self:
@@ -293,10 +321,10 @@ class Line:
     # --- calls, resources and options ---
 
     def _call(self, value: ast.expr) -> tuple[FunctionName, ast.expr]:
-        call, followers = self._split(value)
+        call, followers = (value, []) if self._is_plain else self._split(value)
         self.text = self._source.segment(call)
         kwargs: list[ast.expr] = []
-        if isinstance(call, ast.Call) and not self._is_method(call):
+        if isinstance(call, ast.Call) and not self._is_plain and not self._is_method(call):
             function = self._function_name(call.func)
             args = [self._argument(arg) for arg in call.args]
             for i, keyword in enumerate(call.keywords):
@@ -476,7 +504,7 @@ class Line:
         self.loops = " ".join(ast.unparse(loop).strip() for loop in fan_out.generators)
         variables = dict.fromkeys(name for loop in fan_out.generators for name in self._loop_variables(loop.target))
         whole = len(fan_out.generators) == 1 and isinstance(first.target, ast.Name) and not first.ifs
-        if whole and isinstance(first.iter, ast.Name) and self._kinds[first.iter.id] == "list":
+        if whole and isinstance(first.iter, ast.Name) and self._kinds.get(first.iter.id) == "list":
             self._use(first.iter)
             self.items = StepName(first.iter.id)
         else:
@@ -658,7 +686,7 @@ class Line:
         if self._kinds[node.id] in ("member", "mixed"):
             return
         if node.id == self.name:
-            self._refuse_itself(node)
+            raise self._source.refers_to_itself(node)
         self.uses.add(StepName(node.id))
 
     def _known_before(self, node: ast.expr) -> ast.expr:
@@ -676,18 +704,11 @@ class Line:
             if kind is None:
                 self._free_names.add(name.id)
             elif kind != "value" and name.id == self.name:
-                self._refuse_itself(name)
+                raise self._source.refers_to_itself(name)
             elif kind != "value":
                 self._refuse(node, message.format(name=name.id))
 
     # --- errors ---
-
-    def _refuse_itself(self, node: ast.Name) -> NoReturn:
-        self._refuse(
-            node,
-            f"step {node.id!r} refers to itself: here {node.id!r} is this step, not a variable of the notebook. "
-            "Rename one of them",
-        )
 
     def _refuse_value(self, value: ast.expr) -> NoReturn:
         """Report a right side that is not a call."""
@@ -724,6 +745,15 @@ def _option_call(value: ast.BinOp) -> ast.Call | None:
         case ast.BinOp(op=ast.BitOr(), right=ast.Call(func=ast.Name(id=name)) as call) if name in STEP_OPTIONS:
             return call
     return None
+
+
+def without_options(value: ast.expr) -> ast.expr:
+    """Return a call or expression without what looks like its resources and options."""
+    while isinstance(value, ast.BinOp) and _option_call(value) is not None:
+        value = value.left
+    if isinstance(value, ast.BinOp) and isinstance(value.op, ast.MatMult) and _are_strings(value.right):
+        return value.left
+    return value
 
 
 def _fits(option: StepOption, call: ast.Call) -> bool:
