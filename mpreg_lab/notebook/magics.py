@@ -14,7 +14,8 @@ import msgspec
 from IPython.core import magic as ipython
 from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 
-from mpreg_lab import terminal
+from mpreg_lab import runtime, terminal
+from mpreg_lab.client.advice import advise
 from mpreg_lab.client.outdated import mark_outdated
 from mpreg_lab.client.prediction import Prediction
 from mpreg_lab.client.run import Run
@@ -25,7 +26,7 @@ from mpreg_lab.types import StepName
 from mpreg_lab.values.bytecode import mentions
 from mpreg_lab.values.fingerprint import fingerprint
 from mpreg_lab.values.libraries import is_library
-from mpreg_lab.view.style import line
+from mpreg_lab.view.style import duration, line
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.cache_options import every_step, with_cache
 from mpreg_lab.workflow.model import Keep, Workflow
@@ -48,6 +49,8 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+_SLOW_S = 0.5
+"""If the arguments of a cell take longer than this, the calls in them are reported."""
 _ADVISED = 160
 """The maximum length of a suggested line, which can contain long literals."""
 
@@ -62,6 +65,7 @@ class WorkflowCell:
         self._lines: Mapping[StepName, int] = {}
         self._cluster: AnyCluster | None = None
         self._used = UsedResults()
+        self._build_s = 0.0
         self._evaluated: list[tuple[CodeType, dict[str, object]]] = []
 
     def run(
@@ -93,6 +97,8 @@ class WorkflowCell:
                 notebook.say(doubt)
             if dry_run:
                 checked = self._dry_run(draft, name, keep, cluster, cache=cache)
+                if not notebook.silent and self._cluster is not None:
+                    self._say_what_ran_here(draft, self._cluster, caches=isinstance(checked, Prediction))
                 if out:
                     notebook.names[out] = checked
                 return checked
@@ -105,7 +111,7 @@ class WorkflowCell:
             preview = WorkflowPreview(workflow)
             outdated = self._outdated_inputs(workflow, target)
             if not notebook.silent:
-                self._say_what_ran_here(draft, target)
+                self._say_what_ran_here(draft, target, caches=cache or client_of(target).caches)
             out = out or settings.current.variable
         run = None
         with program:
@@ -117,7 +123,10 @@ class WorkflowCell:
                 if run is not None:
                     run.cancel()
                 raise
-            return watch(notebook, run, out, detach=detach, cell=(self._text, self._lines), shown=shown)
+            watched = watch(notebook, run, out, detach=detach, cell=(self._text, self._lines), shown=shown)
+        if not notebook.silent:
+            advise(run.record)
+        return watched
 
     def _dry_run(
         self, draft: Draft, name: str, keep: Keep, cluster: str | None, *, cache: bool
@@ -151,7 +160,7 @@ class WorkflowCell:
             raise displayed_as(error, error_lines(error, self._text, self._lines)) from None
 
     def _build(self, draft: Draft, name: str, keep: Keep) -> Workflow:
-        self._lines = dict(draft.names)
+        self._lines, begun_s = dict(draft.names), runtime.monotonic()
         try:
             script = draft.build(self._evaluate, retries=settings.current.retries, backoff_s=settings.current.backoff)
         except NotationError as error:
@@ -170,7 +179,7 @@ class WorkflowCell:
             for unused in names.keys() - {"__builtins__", "__name__", *mentions(code).names, *mentions(code).in_texts}:
                 del names[unused]
         self._evaluated.clear()
-        self._lines = dict(script.lines)
+        self._lines, self._build_s = dict(script.lines), runtime.monotonic() - begun_s
         return msgspec.structs.replace(script.workflow, name=name, keep=keep)
 
     def _advised(self, error: NotationError, draft: Draft, cluster: AnyCluster) -> NotationError:
@@ -188,12 +197,18 @@ class WorkflowCell:
             error.args = (f"{message}. Call it in a separate step, and use its result here",)
         return error
 
-    def _say_what_ran_here(self, draft: Draft, cluster: AnyCluster) -> None:
-        """Report functions that ran in the notebook although the cluster has them too."""
+    def _say_what_ran_here(self, draft: Draft, cluster: AnyCluster, *, caches: bool) -> None:
+        """Report calls in the notebook that were slow, bypass the cache in a fan-out, or the cluster could make."""
         names = self._notebook.names
-        # `pd.DataFrame(...)` is usually an argument, even if the cluster has the function from an earlier step.
-        nested = [call for call in draft.nested() if call.root in names and not _is_of_library(names[call.root])]
-        first = {call.function: call for call in reversed(_of_cluster(nested, cluster))}
+        nested = [call for call in draft.nested() if call.root in names]
+        if nested and self._build_s > _SLOW_S:
+            self._notebook.say(f"The arguments took {duration(self._build_s)} before the run, one after another:")
+        else:
+            # `pd.DataFrame(...)` is usually an argument, even if the cluster has the function from an earlier step.
+            own = [call for call in nested if not _is_of_library(names[call.root])]
+            reported = {*_of_cluster(own, cluster), *(draft.nested(repeated=True) if caches and own else ())}
+            nested = [call for call in own if call in reported]
+        first = {call.function: call for call in reversed(nested)}
         for call in reversed(first.values()):
             advice = " and ".join(line(written, _ADVISED) for written in call.advice)
             ran = f"line {call.line}: {line(call.text)} ran here, in the notebook"

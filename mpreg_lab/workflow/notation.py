@@ -123,10 +123,14 @@ class Draft:
             evaluation.add(line)
         return evaluation.script(self._returned)
 
-    def nested(self) -> Iterator[Nested]:
-        """Yield the calls inside arguments, which run in the notebook, in the order of the lines."""
+    def nested(self, *, repeated: bool = False) -> Iterator[Nested]:
+        """Yield the calls inside arguments, which run in the notebook, in the order of the lines.
+
+        Args:
+            repeated: Whether to yield only those that are made for each step of a fan-out.
+        """
         for line in self._lines.values():
-            for call in line.local_calls:
+            for call in line.local_calls if line.is_group or not repeated else ():
                 function = ast.unparse(call.func)
                 step = next(name for n in count(1) if (name := f"{function.rpartition('.')[2]}_{n}") not in self.names)
                 advice = _advice(self._source, line, call, step)
@@ -216,7 +220,14 @@ def _advice(source: Source, line: Line, call: ast.Call, step: str) -> tuple[str,
     text, value = source.segment(call), line.statement.value
     if isinstance(value, ast.ListComp) and line.variables.keys() & {name.id for name in free_names(call)}:
         loops = " ".join(ast.unparse(loop).strip() for loop in value.generators)
-        return (f"{step} = [{text} {loops}]",)
+        first = f"{step} = [{text} {loops}]"
+        rest = re.sub(rf"(?<![\w.]){re.escape(text)}", "each", source.segment(value.elt), count=1)
+        if not line.name.isidentifier() or {*re.findall(r"\w+", source.segment(value.elt).replace(text, "", 1))} & {
+            *line.variables,
+            "each",
+        }:
+            return (first,)
+        return first, f"{line.name} = [{rest} for each in {step}]"
     replaced = re.sub(rf"(?<![\w.]){re.escape(text)}", step, source.segment(line.statement), count=1)
     return (f"{step} = {text}", replaced)
 

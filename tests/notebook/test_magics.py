@@ -73,6 +73,20 @@ def test_a_cluster_function_that_ran_in_the_notebook_is_reported_once(shell: Int
     assert "ran here" not in printed(shell, "%%mpreg_workflow\na = echo(pd.DataFrame([1]))")
 
 
+def test_calls_in_the_notebook_are_reported_if_they_are_slow_or_bypass_the_cache(shell: InteractiveShell, monkeypatch):
+    run(shell, "%mpreg start 1")
+    run(shell, "def read(path): return path")
+    cell = "\ntables = [echo(read(p)) for p in 'ab']"
+    advice = "read_1 = [read(p) for p in 'ab'] and tables = [echo(each) for each in read_1]"
+
+    monkeypatch.setattr("mpreg_lab.notebook.magics._SLOW_S", 1e9)
+    assert advice not in printed(shell, f"%%mpreg{cell}")
+    assert advice in printed(shell, f"%%mpreg --cache{cell}")
+    assert advice in printed(shell, f"%%mpreg --cache --dry-run{cell}")
+    monkeypatch.setattr("mpreg_lab.notebook.magics._SLOW_S", -1.0)
+    assert advice in printed(shell, f"%%mpreg{cell}")
+
+
 def test_options_select_the_cluster_and_the_variable_for_the_run(shell: InteractiveShell):
     run(shell, "held = %mpreg start one two --name first")
     run(shell, "%mpreg start 1 --name second")
