@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import warnings
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -554,6 +555,9 @@ class Session:
             return  # The message is a duplicate, or the run was already given up.
         active.submit, active.sources = None, ()
         self._reconnected_s = -math.inf
+        if isinstance(message, RunUpdate) and message.notice:
+            # Apart from this message, as a filter can raise it. Without a registry, so that each run shows it.
+            self.loop.call_soon_threadsafe(warnings.warn_explicit, message.notice, RuntimeWarning, "mpreg_lab", 0)
         active.version = max(active.version, message.changes.version)
         is_current = active.shared is not None or active.run.record.apply(message.changes)
         if isinstance(message, RunDone):

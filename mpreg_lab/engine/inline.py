@@ -6,6 +6,7 @@ It is used for tests, for debugging a workflow step by step, and as the baseline
 from __future__ import annotations
 
 import asyncio
+import warnings
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
@@ -22,7 +23,7 @@ from mpreg_lab.workflow.fallbacks import ShortenedLists, fallbacks_for, with_fal
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION, did_you_mean, validate
 from mpreg_lab.workflow.record import RunRecord
-from mpreg_lab.workflow.retries import asked_delay_s, kinds_of
+from mpreg_lab.workflow.retries import asked_delay_s, kinds_of, notice_of_delay
 from mpreg_lab.workflow.scheduler import (
     Abort,
     Began,
@@ -158,6 +159,8 @@ class InlineRun:
                 kinds=kinds_of(type(error)),
                 retry_after_s=asked_delay_s(error, runtime.time()),
             )
+            if text := notice_of_delay(step, piece.attempt, event.failure.type_name, event.kinds, event.retry_after_s):
+                warnings.warn(text, RuntimeWarning, stacklevel=1)
         else:
             ended_s = driver.now_s
             event = Returned(ended_s, piece.key, piece.attempt, started_s, ended_s, value)

@@ -13,6 +13,10 @@ from mpreg_lab import errors
 from .model import Step
 from .step_options import class_name
 
+QUIET_DELAY_S = 60.0
+"""If an exception asks for a longer delay, there is a warning."""
+LONGEST_DELAY_S = 86_400.0
+"""If it asks for more than this, its step is not retried. The header may be a time since 1970."""
 _MOST_CAUSES = 4
 _MOST_DOUBLINGS = 60
 _PLACES: tuple[Callable[[Any], Any], ...] = (
@@ -27,12 +31,15 @@ def kinds_of(kind: type) -> tuple[str, ...]:
     return tuple([class_name(base) for base in kind.__mro__[:-1]])
 
 
-def is_retried(step: Step, type_name: str, kinds: Sequence[str]) -> bool:
-    """Return whether `retry_on` allows a retry after an exception.
+def is_retried(step: Step, type_name: str, kinds: Sequence[str], asked_s: float | None = None) -> bool:
+    """Return whether `retry_on` and the delay allow a retry after an exception.
 
     Args:
         kinds: See `kinds_of`. Empty: it was not raised by the function, but is one of this package.
+        asked_s: The delay that the exception asks for.
     """
+    if asked_s is not None and asked_s > LONGEST_DELAY_S:
+        return False
     if step.retry_on is None:
         return True
     if not kinds and isinstance(ours := getattr(errors, type_name, None), type):
@@ -49,6 +56,16 @@ def delay_s(step: Step, attempt: int, asked_s: float | None, chance: float) -> f
     """
     backoff_s = step.backoff_s * 2.0 ** min(attempt - 1, _MOST_DOUBLINGS)
     return max(backoff_s, asked_s or 0.0) * (1 + step.jitter * chance)
+
+
+def notice_of_delay(step: Step, attempt: int, type_name: str, kinds: Sequence[str], asked_s: float | None) -> str:
+    """Return the warning about a long delay that an exception asks for. Empty if there is none, or no retry anyway."""
+    if asked_s is None or asked_s <= QUIET_DELAY_S or attempt > step.retries or not is_retried(step, type_name, kinds):
+        return ""
+    asks = f"step {step.name!r} has raised {type_name}, whose Retry-After asks for a delay of {asked_s:,.0f} s"
+    if asked_s > LONGEST_DELAY_S:
+        return f"{asks}. That is more than the maximum of one day, so the step is not retried. Run it again later"
+    return f"{asks}. Its retry waits that long. To go on at another time, cancel the run and run it again"
 
 
 def asked_delay_s(error: BaseException, now: float) -> float | None:

@@ -713,7 +713,9 @@ class RunScheduler:
         if is_left_out:
             self._leave_out(key, self.rows.keys[StepName(event.failure.message)], event.now_s)
             return
-        if event.attempt <= step.retries and is_retried(step, event.failure.type_name, event.kinds):
+        if event.attempt <= step.retries and is_retried(
+            step, event.failure.type_name, event.kinds, event.retry_after_s
+        ):
             self._tried[key] = event.error, event.failure
             self._retry(key, event, node)
             return

@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left, bisect_right, insort
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -221,6 +221,14 @@ class Throttles:
                 usage.typical_s = ran_s if usage.typical_s is None else 0.9 * usage.typical_s + 0.1 * ran_s
                 usage.longest_s = max(usage.longest_s, ran_s)
         self._free()
+
+    def is_filled_by(self, throttle: Throttle, permits: Container[Permit]) -> bool:
+        """Return whether these permits alone hold all places of a limit, or of a limit per node on some node."""
+        usage = self._limits.get(throttle.limit_key)
+        if throttle.limit is None or usage is None or not all(permit in permits for permit in usage.permits):
+            return False
+        held = Counter([permit.node if throttle.per_node else POOL for permit in usage.permits])
+        return max(held.values(), default=0) >= throttle.limit
 
     def longest_s(self, permit: Permit) -> float:
         """Return the duration of the longest attempt with the same limit as this one. 0: none has ended."""

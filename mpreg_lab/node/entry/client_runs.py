@@ -140,7 +140,7 @@ class ClientRuns:
         self._waiting: dict[Demand, dict[RunId, EntryRun]] = {}
         """For each demand, the runs with steps that wait for a free slot. The first one gets the next slot."""
         router.on_free = self._slots_are_free
-        self._permits = PermitKeeper(self._slots_are_free, sender.await_end, background, lock)
+        self._permits = PermitKeeper(self._slots_are_free, sender.await_end, background, lock, self._waiting)
         self._offering = False
         self._faults: tuple[FaultNote, ...] = ()
         self._stopped = False

@@ -40,6 +40,7 @@ from mpreg_lab.workflow.columns import RepeatedStep
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse
 from mpreg_lab.workflow.record import FaultNote, RunRecord, StepStatus
+from mpreg_lab.workflow.retries import LONGEST_DELAY_S, notice_of_delay
 from mpreg_lab.workflow.scheduler import (
     Abort,
     Added,
@@ -105,6 +106,8 @@ class EntryRun:
         self._sender = sender
         self._background = background
         self._send = send
+        self._notices: tuple[str, ...] = ()
+        """The subjects of the warnings so far."""
         self._reuse = reuse = _reuse(plan.keys, plan.workflow.steps, 0, plan.wanted, submit, sources)
         _, record, values = submit.local if isinstance(submit.local, LocalRun) else (None, None, None)
         permits = RunPermits(throttles, submit.u)
@@ -354,6 +357,8 @@ class EntryRun:
                         events.append(returned)
                 elif (event := self._calls.event(node, outcome, now_s)) is not None:
                     events.append(event)
+                    if type(event) is Raised and event.retry_after_s:
+                        self._warn_of_delay(event)
         self._driver.feed(events)
 
     def is_of(self, submit: Submit) -> bool:
@@ -395,13 +400,28 @@ class EntryRun:
 
     # --- messages to the client ---
 
-    def _publish(self) -> None:
-        if (ended := self._scheduler.ended) is not None:
+    def warn(self, text: str, subject: str = "") -> None:
+        """Let the client issue a warning, unless it had one with this text or subject."""
+        if (subject or text) not in self._notices:
+            self._notices += (subject or text,)
+            self._publish(text)
+
+    def _warn_of_delay(self, event: Raised) -> None:
+        step, asked_s = self._rows.steps[event.key], event.retry_after_s or 0.0
+        text = notice_of_delay(step, event.attempt, event.failure.type_name, event.kinds, asked_s)
+        if text and self._scheduler.is_current(event.key, event.attempt):
+            self.warn(text, "no retry" if asked_s > LONGEST_DELAY_S else "late retry")
+
+    def _publish(self, notice: str = "") -> None:
+        if (ended := self._scheduler.ended) is None and self._scheduler.done:
+            return  # RunDone contains the changes.
+        update = self.report.update()
+        if ended is not None:
             self._scheduler.ended = []
-            self._send(self._with_outcomes(self.report.update(), ended))
+            update = self._with_outcomes(update, ended)
+        self._send(msgspec.structs.replace(update, notice=notice) if notice else update)
+        if ended is not None:
             self._calls.drop_arguments(ended)
-        elif not self._scheduler.done:  # Otherwise, RunDone contains the changes.
-            self._send(self.report.update())
 
     def _with_outcomes(self, update: RunUpdate, ended: Sequence[int]) -> RunUpdate:
         values, errors = self._scheduler.values, self._scheduler.errors
