@@ -62,9 +62,6 @@ ALSO = {
 }
 """Pairs of units. The first may import the second in spite of their levels: `%mpreg demo` runs the examples."""
 
-FOR_DEPRECATED_NAMES = {("workflow.record", "workflow.events")}
-"""Pairs of modules. The first imports the second only to keep deprecated names working, so this is no cycle."""
-
 EVERYWHERE = {"msgspec"}
 """Libraries that everything from level 1 up may import."""
 
@@ -247,8 +244,7 @@ def cycles(tree: Tree) -> list[tuple[str, ...]]:
 
 def _needed(module: Module, tree: Tree) -> set[str]:
     # `mpreg_lab` names all public modules, but loads them only when their names are first used.
-    targets = {each.target for each in imports(module, tree) if each.ours and each.target in tree} - {"__init__"}
-    return {target for target in targets if (module.name, target) not in FOR_DEPRECATED_NAMES}
+    return {each.target for each in imports(module, tree) if each.ours and each.target in tree} - {"__init__"}
 
 
 def _reached(start: str, needs: Mapping[str, set[str]]) -> set[str]:
