@@ -1,4 +1,4 @@
-"""Deprecation warnings that name the replacement and point at the line of the caller."""
+"""Warnings that point at the line of the caller, above all those about deprecated names."""
 
 from __future__ import annotations
 
@@ -12,11 +12,23 @@ from typing import Any
 
 def warn_deprecated(what: str, *, instead: str) -> None:
     """Issue a DeprecationWarning for the innermost caller outside this package."""
-    frame: FrameType | None = sys._getframe()
+    warnings.warn(f"{what} is deprecated. Use {instead} instead", DeprecationWarning, stacklevel=_caller()[1])
+
+
+def warn_caller(text: str) -> None:
+    """Issue a UserWarning for the same caller. Python shows it each time, also for the same line."""
+    frame = _caller()[0] or sys._getframe()
+    module = frame.f_globals.get("__name__", "")
+    warnings.warn_explicit(text, UserWarning, frame.f_code.co_filename, frame.f_lineno, module)
+
+
+def _caller() -> tuple[FrameType | None, int]:
+    """Return the innermost frame outside this package, and its level for the function that has called this one."""
+    frame: FrameType | None = sys._getframe(1)
     level = 1
     while frame is not None and frame.f_globals.get("__name__", "").partition(".")[0] == "mpreg_lab":
         frame, level = frame.f_back, level + 1
-    warnings.warn(f"{what} is deprecated. Use {instead} instead", DeprecationWarning, stacklevel=level)
+    return frame, level
 
 
 def moved(names: Iterable[str], *, old: str, new: str) -> Callable[[str], Any]:

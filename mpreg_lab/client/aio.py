@@ -675,10 +675,17 @@ class RunOwner:
         return None if functions is None else functions.latest(name)
 
     def rerun(self, plan: Plan, timeout: float | None) -> Future[Run]:
+        return self._start(plan, timeout, listed=True)
+
+    def look_up(self, plan: Plan, timeout: float | None) -> Future[Run]:
+        return self._start(plan, timeout, listed=False)
+
+    def _start(self, plan: Plan, timeout: float | None, *, listed: bool) -> Future[Run]:
         plan, results = with_saved_results(plan)
         if self._loop.is_closed():
             raise ConnectionLostError("the cluster was stopped. Run the workflow on another one: run(run.workflow)")
-        return asyncio.run_coroutine_threadsafe(self._client.rerun(plan, timeout, results, CallerContext()), self._loop)
+        starting = self._client.rerun(plan, timeout, results, CallerContext(), listed=listed)
+        return asyncio.run_coroutine_threadsafe(starting, self._loop)
 
     @property
     def here(self) -> bool:

@@ -29,7 +29,7 @@ from mpreg_lab.workflow.record import RunRecord, RunStatus, StepState, StepStatu
 from .kept_arguments import BUDGET_BYTES, COPY_BYTES, KeptCall, has_tiny_arguments
 from .row_queue import Row, RowQueue
 from .rows import RowOwner, RowRun
-from .run import Run, refusal
+from .run import Run, origins_of, refusal
 
 MOST_CALLS = 10_000
 """After this many rows, a client begins a new run of calls, so that the tables stay small."""
@@ -272,6 +272,7 @@ class RunOfRows(Run):
         owner = _OwnerOfRows(whole, own, {name: names[keys[position]] for name, position in plan.keys.items()})
         super().__init__(whole.id, plan, owner, timeout=timeout)
         self.lazy, self.copies_results = True, whole.copies_results
+        self._origins.versions = origins_of(whole).versions
 
     @property
     def record(self) -> RunRecord:
@@ -423,6 +424,9 @@ class _OwnerOfRows:
 
     def rerun(self, plan: Plan, timeout: float | None) -> Future[Run]:
         return self._whole.owner.rerun(plan, timeout)
+
+    def look_up(self, plan: Plan, timeout: float | None) -> Future[Run]:
+        return self._whole.owner.look_up(plan, timeout)
 
     def has_run(self, run: Run) -> bool:
         return self._whole.owner.has_run(run)

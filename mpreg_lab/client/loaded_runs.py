@@ -6,6 +6,7 @@ import logging
 import weakref
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -16,6 +17,7 @@ from mpreg_lab.protocol.messages import RunDone, StepError
 from mpreg_lab.store import (
     ADDED,
     CAUSE,
+    VERSIONS,
     WORKFLOW,
     LoadedRun,
     Store,
@@ -29,7 +31,7 @@ from mpreg_lab.workflow.record import RunRecord
 
 from .aio import RunOwner
 from .growing_run import start_growing
-from .run import Run, refusal
+from .run import Run, origins_of, refusal
 from .session import connection_lost
 from .starter import Starter
 from .stored_runs import INTERRUPTED, SavedArgument, _refuse, _Unavailable, _unavailable
@@ -67,6 +69,8 @@ def _run(loaded: LoadedRun, client: Starter, store: Store) -> Run:
     owner = StoredRunOwner(client, store, plan)
     run = Run(loaded.id, plan, owner, timeout=loaded.timeout_s, record=record)
     run.saved, run.template = partial(owner.results, loaded.id), template
+    with suppress(StoreError, UnserialisableResultError):
+        origins_of(run).restore(_value(store, loaded.id, VERSIONS), record)
     status = record.table.status
     results = store.values(loaded.id, [key for key in sorted(plan.wanted) if status[key].succeeded])
     arrived = {names[key]: payload for key, payload in results.items()}

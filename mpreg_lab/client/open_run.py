@@ -20,7 +20,7 @@ from .frontend import frontend
 from .futures import CallFuture
 from .row_queue import Row
 from .rows import RowRun
-from .run import Run
+from .run import Run, note_functions
 from .submitter import Submitter, Submitting, collecting
 
 _group: ContextVar[tuple[StepName, Mapping[str, ParameterValue]] | None] = ContextVar("mpreg_group", default=None)
@@ -113,6 +113,7 @@ class OpenRun(RowRun):
 
     def add_row(self, row: Row) -> bool:
         with self.queue.lock:
+            note_functions(self, (row.step,))
             is_added = super().add_row(row)
             if (joining := self._joining.pop(row.name, None)) is not None and is_added:
                 self.queue.add_members(joining[0], {row.name: joining[1]})

@@ -75,6 +75,9 @@ class Route(Protocol):
     def begin(self) -> bool:
         """Start the run on the entry node. Return whether that node is in another process."""
 
+    def note_functions(self, steps: Iterable[Step]) -> None:
+        """Note the versions of the functions of new steps, for reruns."""
+
     def send_soon(self) -> None:
         """Call `take_changes` soon, on a thread that is not interrupted, and send the messages."""
 
@@ -255,6 +258,7 @@ class RowQueue:
         """
         assert new.each is not None
         names = new.each.steps
+        self._route.note_functions((step,))
         with self.lock:
             if not self.record.can_grow or self.cancelled or not self.keys.keys().isdisjoint(names):
                 return None

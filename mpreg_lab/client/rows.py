@@ -30,7 +30,7 @@ from mpreg_lab.workflow.rows import NO_STEPS
 from mpreg_lab.workflow.scheduler import failure_of
 
 from .row_queue import Row, RowQueue, when_ended
-from .run import Owner, Run
+from .run import Owner, Run, note_functions
 
 
 class RowOwner(Owner, Protocol):
@@ -189,6 +189,10 @@ class RowRun(Run):
         """See Route."""
         self._record.began_at = runtime.time()
         return self._owner.open(self)
+
+    def note_functions(self, steps: Iterable[Step]) -> None:
+        """See Route."""
+        note_functions(self, steps)
 
     def send_soon(self) -> None:
         """See Route."""

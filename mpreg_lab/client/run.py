@@ -7,6 +7,7 @@ import sys
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from os import PathLike
@@ -16,7 +17,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 from msgspec.structs import replace
 
 from mpreg_lab import files, runtime, terminal
-from mpreg_lab.deprecation import warn_deprecated
+from mpreg_lab.deprecation import warn_caller, warn_deprecated
 from mpreg_lab.engine.driver import LIVE_S
 from mpreg_lab.engine.memory import SMALL_BYTES
 from mpreg_lab.engine.program import program
@@ -65,7 +66,9 @@ from mpreg_lab.workflow.plan import (
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepStatus
 
 from .blocking import hide_internal_frames, in_a_thread, wait, wait_async
+from .code_versions import note_versions
 from .frontend import frontend
+from .reuse import Origins, Reuse
 from .saved_run import SavedRun, Unavailable
 
 if TYPE_CHECKING:
@@ -91,6 +94,9 @@ class Owner(Protocol):
 
     def rerun(self, plan: Plan, timeout: float | None) -> Future[Run]:
         """Run a workflow again, with the results in `plan.earlier`."""
+
+    def look_up(self, plan: Plan, timeout: float | None) -> Future[Run]:
+        """Same as `rerun`, but outside of the history."""
 
     def call_soon(self, function: Callable[[], object]) -> None:
         """Call a function on the event loop of the client."""
@@ -162,6 +168,7 @@ class Run(SavedRun):
         """Waits until the run is in the store, at most for so many seconds. None: it is not saved."""
         self.produced: Mapping[int, Payload | RemoteResult] = {}
         """The results by the key of the step, as far as they are in this process and a store needs them."""
+        self._origins = Origins()
         self._payloads: dict[StepName, Payload] = {}
         self._values: dict[StepName, Any] = {}
         self.taken: dict[str | tuple[Any, ...], bytes] = {}
@@ -513,12 +520,16 @@ class Run(SavedRun):
         timeout: float | None = None,
         check: bool = True,
         wait: bool = True,
+        from_outdated: bool = False,
     ) -> Run:
         """Run the same workflow again, on the same cluster.
 
         Results that are reused stay on the nodes that hold them. If a result is no longer available, because its node
         was lost or the result was discarded, its step runs again if another step or the caller needs the result. The
         record marks such steps: see `StepRecord.gone`.
+
+        An outdated result of a step with `cache` is not reused. For other steps, a warning names the reused results
+        whose function has changed.
 
         Args:
             from_failed: Whether to reuse the results of all steps that succeeded, and run only the others.
@@ -528,6 +539,8 @@ class Run(SavedRun):
             timeout: Seconds after which the new run is cancelled. None: the timeout of this run.
             check: Whether to raise an exception if the new run fails. Otherwise, see its `exception`.
             wait: Whether to wait until the new run has ended. An interrupt then cancels it.
+            from_outdated: Whether steps whose function has changed run again too, with all steps that depend on them.
+                Without `from_step`, it implies `from_failed`.
 
         Returns:
             The new run.
@@ -540,19 +553,9 @@ class Run(SavedRun):
             RoutingError: If no node can run one of the steps. This run then remains the last one in `cluster.runs`.
             Exception: With `check`, the exception of a failed step.
         """
-        keep = self._kept(from_failed, from_step)
-        if self._owner.here:
-            raise WrongThreadError(
-                "rerun() on the event loop of the cluster would deadlock. Use `await run.rerun_async()`"
-            )
         with program:
-            again = self._rerun(keep, from_step, timeout)
-            try:
-                run = again.result()
-            except KeyboardInterrupt:
-                again.add_done_callback(_cancel)
-                raise
-            self._hand_over(run, reuses=from_failed or from_step is not None)
+            run, reuse = start_rerun(self, from_failed, from_step, from_outdated, timeout)
+            _warn_if_outdated(reuse, run)
             if wait:
                 run.join()
         return run.wait() if wait and check else run
@@ -565,15 +568,33 @@ class Run(SavedRun):
         timeout: float | None = None,
         check: bool = True,
         wait: bool = True,
+        from_outdated: bool = False,
     ) -> Run:
         """Async variant of `rerun`. Works on any event loop."""
-        keep = self._kept(from_failed, from_step)
+        reuse = self._reuse(from_failed, from_step, from_outdated)
         with program:
-            run = await started_run(self._rerun(keep, from_step, timeout))
-            self._hand_over(run, reuses=from_failed or from_step is not None)
+            found = None
+            with suppress(MpregError):  # The rerun reports it.
+                if (started := self._look_up(reuse, timeout)) is not None:
+                    found = (await (await started_run(started)).ended()).record
+            reuse.decide(found, runs_outdated=from_outdated)
+            run = await started_run(self._rerun(reuse.keep, from_step, timeout))
+            self._hand_over(run, reuse, reuses=from_failed or from_outdated or from_step is not None)
+            _warn_if_outdated(reuse, run)
             if not wait:
                 return run
             return await (run if check else run.ended())
+
+    def _reuse(self, from_failed: bool, from_step: str | None, from_outdated: bool) -> Reuse:
+        keep = self._kept(from_failed or (from_outdated and from_step is None), from_step)
+        return Reuse(self.plan, self.record, self._origins, keep, self._owner.function)
+
+    def _look_up(self, reuse: Reuse, timeout: float | None) -> Future[Run] | None:
+        """Ask the cache about the results that a rerun would reuse. None: they do not use it."""
+        if (lookups := reuse.lookups()) is None:
+            return None
+        plan = replace(lookups[0], earlier={step: (self, step) for step in lookups[1]})
+        return self._owner.look_up(plan, self.timeout if timeout is None else timeout)
 
     def _rerun(self, keep: tuple[StepName, ...], from_step: str | None, timeout: float | None) -> Future[Run]:
         workflow = with_latest_functions(self.template or self.workflow)
@@ -581,9 +602,12 @@ class Run(SavedRun):
         plan = replace(self.plan, workflow=workflow, earlier=earlier, fresh=self._fresh(from_step))
         return self._owner.rerun(plan, self.timeout if timeout is None else timeout)
 
-    def _hand_over(self, rerun: Run, *, reuses: bool) -> None:
-        """Give a rerun the text of the workflow and, if it reuses results, the time that was spent on them."""
+    def _hand_over(self, rerun: Run, reuse: Reuse, *, reuses: bool) -> None:
+        """Give a rerun the text of the workflow and, if it reuses results, their origins and the time spent on them."""
         rerun.cell, record = self.cell, self.record
+        note_functions(rerun, rerun.workflow.steps)
+        rerun._origins.reused, rerun._origins.outdated = reuse.reused, reuse.outdated
+        rerun._origins.mark(rerun.record)
         if reuses:
             rerun.record.earlier_s = record.earlier_s + (record.duration_s or record.now_s)
 
@@ -759,6 +783,7 @@ class Run(SavedRun):
                 self.record.give_up(None, self.record.now_s)
             else:
                 self.record.end(RunStatus.FAILED, self.record.now_s)
+        self._origins.mark(self.record)  # Changes from another process have replaced the marks.
         with self._lock:
             self._done.set()
             waiters, self._waiters = self._waiters, []
@@ -969,6 +994,53 @@ class _NextChange:
 
     def cancel(self) -> None:
         self._run.cancel()
+
+
+def note_functions(run: Run, steps: Iterable[Step]) -> None:
+    """Note the versions of the functions of steps that were submitted to a run, for its reruns."""
+    note_versions(run._origins.versions, steps, run._owner.function)
+
+
+def origins_of(run: Run) -> Origins:
+    """Return how the results of a run were computed."""
+    return run._origins
+
+
+def start_rerun(
+    old: Run, from_failed: bool, from_step: str | None, from_outdated: bool, timeout: float | None
+) -> tuple[Run, Reuse]:
+    """Same as `old.rerun(wait=False)`, but leave the message about outdated results to the caller."""
+    reuse = old._reuse(from_failed, from_step, from_outdated)
+    if old._owner.here:
+        raise WrongThreadError("rerun() on the event loop of the cluster would deadlock. Use `await run.rerun_async()`")
+    with program:
+        found = None
+        with suppress(MpregError):  # The rerun reports it.
+            if (started := old._look_up(reuse, timeout)) is not None:
+                lookups = _started(started)
+                lookups.join()
+                found = lookups.record
+        reuse.decide(found, runs_outdated=from_outdated)
+        run = _started(old._rerun(reuse.keep, from_step, timeout))
+        old._hand_over(run, reuse, reuses=from_failed or from_outdated or from_step is not None)
+    return run, reuse
+
+
+def _started(started: Future[Run]) -> Run:
+    try:
+        return started.result()
+    except KeyboardInterrupt:
+        started.add_done_callback(_cancel)
+        raise
+
+
+def _warn_if_outdated(reuse: Reuse, rerun: Run) -> None:
+    if text := reuse.message("rerun(from_outdated=True)"):
+        try:
+            warn_caller(text)
+        except Warning:  # The caller does not receive the run.
+            rerun.cancel()
+            raise
 
 
 def refusal(raises: Callable[..., object], *args: object, why: str) -> partial[object]:

@@ -14,18 +14,19 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.transport.single_call import SingleCall
+from mpreg_lab.types import FunctionName
 from mpreg_lab.workflow.cache_options import with_cache
 from mpreg_lab.workflow.model import GrowingWorkflow, Step, Workflow
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import RunRecord
 
-from .aio import check_timeout
+from .aio import RunOwner, check_timeout
 from .blocking import in_a_thread
 from .call_runs import RunOfRows
 from .growing_run import GrowingRun
 from .history import Runs
 from .rows import RowRun
-from .run import Run
+from .run import Run, note_functions
 from .submitter import Placed, Submitter, collecting
 
 T = TypeVar("T")
@@ -42,6 +43,10 @@ class Starter(Submitter):
     def has_run(self, run: Run) -> bool:
         """Whether this client has started the run."""
         return self.aio.has_run(run)
+
+    def latest(self, name: FunctionName) -> Callable[..., Any] | None:
+        """See `Owner.function`."""
+        return RunOwner(self.aio).function(name)
 
     def members(self) -> tuple[Member, ...]:
         """Return the nodes of the cluster."""
@@ -71,6 +76,8 @@ class Starter(Submitter):
                 return added
         if not (self.loop.alive and self.aio.begin_now(workflow, timeout, started, context, **options)):
             self.call(self.aio.begin(workflow, timeout, started, context, **options), doing)
+        if options.get("listed", True):
+            note_functions(started[-1], workflow.steps)
         return started[-1]
 
     def cached(self, workflow: Workflow) -> Workflow:
@@ -79,16 +86,20 @@ class Starter(Submitter):
 
     def look_up(self, workflow: Workflow, timeout: float | None = None) -> RunRecord:
         """Run a workflow outside of the history and of open runs, and return its record."""
+        return self.run_aside(workflow, timeout, "outdated()").record
+
+    def run_aside(self, workflow: Workflow, timeout: float | None, doing: str) -> Run:
+        """Same as `look_up`, but return the run."""
         token = collecting.set(None)
         try:
             with program, CancelledByInterrupt(self.loop) as started:
-                run = self.start(workflow, timeout, started, "outdated()", waits=True, listed=False)
+                run = self.start(workflow, timeout, started, doing, waits=True, listed=False)
                 run.join()
         finally:
             collecting.reset(token)
         if run._refused is not None:
             raise run._refused
-        return run.record
+        return run
 
     def _add_workflow(
         self,
@@ -132,6 +143,8 @@ class Starter(Submitter):
         try:
             if not (self.loop.alive and self.aio.begin_now(workflow, timeout, started, context, **options)):
                 await self._awaited(self.aio.begin(workflow, timeout, started, context, **options))
+            if options.get("listed", True):
+                note_functions(started[0], workflow.steps)
             return started[0]
         except asyncio.CancelledError:
             # The run may have started although its submission was still awaited.

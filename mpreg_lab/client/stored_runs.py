@@ -18,6 +18,7 @@ from mpreg_lab.store import (
     ADDED,
     ARGUMENTS,
     CAUSE,
+    VERSIONS,
     WORKFLOW,
     BusyStoreError,
     KnownSteps,
@@ -39,7 +40,7 @@ from mpreg_lab.workflow.plan import EARLIER_RESULT, map_steps
 from mpreg_lab.workflow.record import Failure, RunRecord, StepTable
 
 from .rows import RowRun
-from .run import Run
+from .run import Run, origins_of
 from .saved_run import SavedRun
 from .session import connection_lost
 
@@ -266,6 +267,7 @@ class _UnsavedRun:
         self._version = -1
         self._saved_steps = (-1, -1)
         """The numbers of steps and fan-outs that were saved."""
+        self._saved_origins = (0, 0)
         self._kept: dict[int, int] = {}
         """The number of attempts of each step whose result was saved."""
         self._reachable = True
@@ -329,6 +331,9 @@ class _UnsavedRun:
             changes = record.changes(max(0, self._version))
             grown = (len(record.table), len(record.groups)) != self._saved_steps
             steps = KnownSteps.of(record) if grown else None
+            origins = origins_of(run)
+            if (counts := (len(origins.versions), len(origins.reused))) != self._saved_origins:
+                self._calls[VERSIONS], self._saved_origins = origins.saved(), counts
             self._saving = self._calls.copy()
         changes = replace(changes, nodes=record.nodes, faults=record.faults)
         new = {

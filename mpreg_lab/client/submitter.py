@@ -40,7 +40,7 @@ from .call_runs import CallsRun
 from .futures import CallFuture, futures_in
 from .row_queue import Row
 from .rows import RowRun
-from .run import Run, place_on_nodes
+from .run import Run, note_functions, place_on_nodes
 from .session import call_soon
 
 T = TypeVar("T")
@@ -288,6 +288,7 @@ class Submitter:
         self.loop.check_not_here(doing, waits=waits)
         check_arguments(plan.workflow.steps)
         objects = self._prepare(plan.workflow.steps, uses_earlier=bool(plan.earlier), doing=doing)
+        note_functions(run, plan.workflow.steps)
         inputs = {
             name: self.row_of(Ref(there, run=source))
             for name, (source, there) in plan.earlier.items()

@@ -6,6 +6,7 @@ A command without a method of its own is described here, the others by the docst
 from __future__ import annotations
 
 import argparse
+import shlex
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -18,7 +19,7 @@ import msgspec
 
 from mpreg_lab import examples, files
 from mpreg_lab.client.history import Runs, SavedRun
-from mpreg_lab.client.run import Run
+from mpreg_lab.client.run import Run, start_rerun
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.faults import Action, Faults, Playing
 from mpreg_lab.cluster.local import Launched, LocalCluster, running_clusters
@@ -366,6 +367,7 @@ def _compare(
     "rerun",
     Run.rerun,
     from_failed=Parameter(text="Run only the steps that did not succeed"),
+    from_outdated=Parameter(text="Run those too whose function has changed, and all that depend on them"),
     examples={
         "%mpreg rerun --from-failed": "after a function was corrected",
         "%mpreg rerun first --from train -o second": "`train`, and the steps that depend on it",
@@ -376,6 +378,7 @@ def _rerun(
     run: str = "-1",
     *,
     from_failed: bool = False,
+    from_outdated: bool = False,
     from_: str | None = None,
     out: str | None = None,
     timeout: float | None = None,
@@ -388,7 +391,10 @@ def _rerun(
     if from_failed and from_ is not None:
         raise MagicError("%mpreg rerun: --from-failed and --from STEP cannot be combined. Use one of them")
     with program:
-        again = old.rerun(from_failed=from_failed, from_step=from_, timeout=timeout, wait=False)
+        again, reuse = start_rerun(old, from_failed, from_, from_outdated, timeout)
+        remedy = shlex.join(["%mpreg", "rerun", "--from-outdated", *(("-c", cluster) if cluster else ())])
+        if text := reuse.message(remedy):
+            notebook.say(text)
         return watch(notebook, again, out or settings.current.variable, detach=detach, cell=old.cell)
 
 

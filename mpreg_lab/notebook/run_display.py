@@ -18,7 +18,8 @@ from IPython.display import display
 
 from mpreg_lab import runtime
 from mpreg_lab.client.open_run import OpenRun
-from mpreg_lab.client.run import Run
+from mpreg_lab.client.reuse import Reuse
+from mpreg_lab.client.run import Run, start_rerun
 from mpreg_lab.client.saved_run import DRAWING, OtherRun
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import MpregError
@@ -95,6 +96,7 @@ class RunDisplay:
             rerun=self._rerun,
             debug=self._debug_command,
             rerun_failed=self._rerun_failed,
+            rerun_outdated=self._rerun_outdated,
         )
         self._again = CellOutput()
         self._cell: int | None = None
@@ -153,19 +155,23 @@ class RunDisplay:
         return run
 
     def _rerun(self, step: str) -> None:
-        self._replace(self._run.rerun(from_step=step, wait=False), f"Re-run from {line(step)}")
+        self._replace(*start_rerun(self._run, False, step, False, None), f"Re-run from {line(step)}")
 
     def _rerun_failed(self) -> None:
-        self._replace(self._run.rerun(from_failed=True, wait=False), "Re-run of the failed steps")
+        self._replace(*start_rerun(self._run, True, None, False, None), "Re-run of the failed steps")
 
-    def _replace(self, run: Run, said: str) -> None:
+    def _rerun_outdated(self) -> None:
+        self._replace(*start_rerun(self._run, False, None, True, None), "Re-run of the outdated steps")
+
+    def _replace(self, run: Run, reuse: Reuse, said: str) -> None:
         if self._out:
             self._names[self._out] = run
         named = f" {self._out} is now this run." if self._out else ""
-        self.view.begin_again(f"{said}.{named}")
+        self.view.begin_again(f"{said}.{named}", has_outdated=bool(reuse.outdated))
         self.follow(run)
         # Keep the output of the first run in the saved notebook, and show the re-run below it.
-        self._again.show_run(run, said)
+        outdated = reuse.message(shlex.join(filter(None, ["%mpreg", "rerun", self._out, "--from-outdated"])))
+        self._again.show_run(run, f"{said}: {outdated}" if outdated else said)
 
     def _debug_command(self, step: str) -> str:
         """Return the line that debugs a step. The debugger needs a cell: it cannot run in answer to a click."""

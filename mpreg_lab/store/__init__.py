@@ -10,7 +10,19 @@
 from .cache import CacheFolder
 from .database import BrokenStoreError, BusyStoreError, transaction
 from .files import make_private
-from .runs import ADDED, ARGUMENTS, CAUSE, MAX_BYTES, WORKFLOW, HasId, KnownSteps, LoadedRun, Store, StoreEntry
+from .runs import (
+    ADDED,
+    ARGUMENTS,
+    CAUSE,
+    MAX_BYTES,
+    VERSIONS,
+    WORKFLOW,
+    HasId,
+    KnownSteps,
+    LoadedRun,
+    Store,
+    StoreEntry,
+)
 from .writer import SavedChanges, StoreWriter
 
 __all__ = [
@@ -18,6 +30,7 @@ __all__ = [
     "ARGUMENTS",
     "CAUSE",
     "MAX_BYTES",
+    "VERSIONS",
     "WORKFLOW",
     "BrokenStoreError",
     "BusyStoreError",

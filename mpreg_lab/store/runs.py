@@ -43,6 +43,8 @@ ADDED = -3
 """The base key for steps that are added to a growing run. A batch that starts at step n has the key ADDED - n."""
 ARGUMENTS = -(1 << 40)
 """The key of the first large argument of such steps. Further ones have lower keys."""
+VERSIONS = ARGUMENTS + 1
+"""The key of the versions of the functions of a run. Runs of earlier releases have none."""
 
 _WAIT_S = 10.0
 """How long to wait for a store that another program has locked."""

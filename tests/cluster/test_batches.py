@@ -253,7 +253,8 @@ def test_running_the_failed_items_again_also_runs_the_aggregate(cluster):
     run = cluster.run(Workflow(steps, groups=[Group("ys", names)]))
     cluster.register(lambda x: 10 * x, name="tenfold")
     try:
-        again = run.rerun(from_failed=True)
+        with pytest.warns(UserWarning, match=r"outdated results of ys \(3 of 4 steps\): `tenfold` changed"):
+            again = run.rerun(from_failed=True)
     finally:
         cluster.register(tenfold)
 

@@ -157,6 +157,23 @@ def test_the_failed_steps_run_again_from_the_view(cluster: LocalCluster):
     assert live.view.detail["failures"] == []
 
 
+def test_the_view_offers_to_run_the_steps_whose_function_has_changed(cluster: LocalCluster):
+    cluster.register(lambda x: 6 // x, name="share")
+    steps = [Step("good", "share", (2,)), Step("bad", "share", (0,))]
+    names = {"run": cluster.run(Workflow(steps), check=False)}
+    live = RunDisplay(names["run"], "run", names)
+    cluster.register(lambda x: 6 // (x + 1), name="share")
+
+    assert ask(live, "rerun_failed", 0) == {"kind": "answer", "id": 7}
+    assert live.wait(30)
+    assert (names["run"].results, live.view.reruns["outdated"]) == ({"good": 3, "bad": 6}, True)
+    assert "`good` is outdated" in live.view.detail["reasons"]
+
+    assert ask(live, "rerun_outdated", 0) == {"kind": "answer", "id": 7}
+    assert live.wait(30)
+    assert (names["run"].results, "outdated" in live.view.reruns) == ({"good": 2, "bad": 6}, False)
+
+
 def test_the_line_for_the_debugger_names_the_run_that_is_shown(cluster: LocalCluster):
     workflow = Workflow([Step("parts[0]", "echo", (1,))])
     names = {"run": cluster.run(workflow)}

@@ -120,6 +120,9 @@ _FUNCTIONS = {
     "draw": "def draw$(given):\n    return os.urandom(8).hex()",
 }
 """An edit raises `<k>` by one, so every other edit leaves the results as they were."""
+_AFTER_RERUN = ["found", "table", "cleaned", "amount", "reviewed"]
+_UNCACHED = "cleaned = [clean$(rows) for rows in ([10, 60], [70])]\\namount = sum(map(sum, cleaned))"
+"""A workflow without files. Its rerun must notice edits without the cache."""
 _OUTPUT = "'out$/report.csv'"
 _FILES = "reruns.contents('data$', 'side$', 'out$')"
 
@@ -202,6 +205,19 @@ class Pipeline:
         lines = [f"{name} = {call.replace(option, '') if option else call}" for name, call in steps.items()]
         plain = "\n    ".join(["def plain$():", *lines, "return locals()"])
         return Cell("\n".join(source), f"{plain}\ngot$ = plain$()\n{observe}")
+
+    def rerun(self) -> Cell:
+        """Return a cell that asks the last run for what has failed, which is nothing. Outdated steps must run."""
+        observe = f"observe(*[again$[name] for name in {_AFTER_RERUN}], reruns.content({_OUTPUT}))"
+        lines = [
+            "found = find$()",
+            f"table = [load$({self.location.argument}) for name in found]",
+            "cleaned = [clean$(rows) for rows in table]",
+            "amount = total$(cleaned, FACTOR$)",
+            "reviewed = review$(report$(amount))",
+        ]
+        plain = "\n    ".join(["def plain$():", *lines, "return locals()"])
+        return Cell(f"again$ = got$.rerun(from_failed=True)\n{observe}", f"{plain}\nagain$ = plain$()\n{observe}")
 
     def _inputs(self, steps: dict[str, str]) -> str:
         """Return an expression for the inputs of the steps of each line, given the contents of all `files`."""
@@ -309,13 +325,28 @@ def generate(seed: int) -> Program:
 
     first = [pipeline.write(pipeline.new_name()) for _ in range(3)]
     sessions = [[setup(), cell("\n".join(["os.mkdir('data$'); os.mkdir('side$')", *first])), run()]]
+    repeats, reruns = random.Random(f"reruns {seed}"), set()
     for number, names in enumerate(rounds):
+        kind, factor = repeats.choice(("", "", "with the cache", "without the cache")), pipeline.parameters["FACTOR$"]
         if number == restart:
             sessions.append([setup()])
-        sessions[-1] += cell("\n".join([EDITS[name](pipeline) for name in names])), run()
+        if kind == "without the cache":
+            sessions[-1].append(cell(f"loose$ = cluster.run(parse_workflow('{_UNCACHED}', {{}}).workflow)", ""))
+        sessions[-1].append(cell("\n".join([EDITS[name](pipeline) for name in names])))
+        if kind == "without the cache":
+            plain = "observe(sum(clean$([10, 60, 70])))"
+            sessions[-1].append(cell("observe(loose$.rerun(from_outdated=True)['amount'])", plain))
+            reruns.add(kind)
+        elif kind and number != restart and pipeline.lists_in_step and factor == pipeline.parameters["FACTOR$"]:
+            # A rerun keeps its arguments, so these must be the same.
+            again = pipeline.rerun()
+            sessions[-1].append(cell(again.source, again.plain))
+            reruns.add(kind)
+        sessions[-1].append(run())
     facts = [
         f"reader: {pipeline.reader.name}",
         f"location: {pipeline.location.name}",
+        *(f"rerun {kind}" for kind in sorted(reruns)),
         f"listing: {pipeline.listing.name}",
         f"optional file: {pipeline.optional}",
         f"writer: {pipeline.writer}",

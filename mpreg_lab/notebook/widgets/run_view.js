@@ -26,10 +26,11 @@ import { formatClock, formatTimeLeft } from "./text.js";
  * @property {Encoded} state A RunState.
  * @property {Encoded} detail A RunDetail.
  * @property {string[]} actions
- * @property {{ count?: number, text?: string }} reruns
+ * @property {{ count?: number, text?: string, outdated?: boolean }} reruns
  */
 
-/** @typedef {"alive" | "debug" | "printed" | "rerun" | "rerun_failed" | "result" | "trace"} Question */
+/** @typedef {"rerun" | "rerun_failed" | "rerun_outdated"} Rerun */
+/** @typedef {"alive" | "debug" | "printed" | Rerun | "result" | "trace"} Question */
 
 /**
  * What is known of the answer to a question. While the kernel is silent, `hint` says why that may be.
@@ -137,6 +138,9 @@ export class RunView {
     this.clock = element("span", { class: "mpreg-elapsed" });
     this.timeLeft = element("span", { class: "mpreg-time-left" });
     this.rerunNote = element("span", { class: "mpreg-time-left", hidden: true });
+    this.outdatedButton = createButton("mpreg-button mpreg-small-button", "Re-run outdated", () =>
+      this.rerunOutdated(),
+    );
     this.cancelButton = createButton("mpreg-button mpreg-cancel", "Cancel", () => this.cancel());
     this.kernelNote = element("div", { class: "mpreg-kernel-note", role: "status", hidden: true });
     this.reasons = element("div", { class: "mpreg-reasons", hidden: true });
@@ -182,6 +186,7 @@ export class RunView {
         this.clock,
         this.timeLeft,
         this.rerunNote,
+        this.outdatedButton,
         this.cancelButton,
       ),
       this.reasons,
@@ -257,13 +262,24 @@ export class RunView {
 
   /** A rerun replaces the run in this view, so answers about the previous run no longer apply. */
   updateRerun() {
-    const { count = 0, text = "" } = this.model.get("reruns");
+    const { count = 0, text = "", outdated = false } = this.model.get("reruns");
+    this.outdatedButton.hidden = !outdated || this.state.status === "running";
     if (this.runCount === count) return;
     this.runCount = count;
     this.panel.forgetAnswers();
     this.rerunNote.hidden = !text;
     setText(this.rerunNote, text);
+    this.outdatedButton.disabled = false;
     this.resetCancelButton();
+  }
+
+  rerunOutdated() {
+    this.outdatedButton.disabled = true;
+    this.ask("rerun_outdated", 0, ({ error }) => {
+      if (!error) return;
+      this.outdatedButton.disabled = false;
+      setText(this.rerunNote, error);
+    });
   }
 
   updateHeader() {

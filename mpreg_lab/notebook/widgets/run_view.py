@@ -71,6 +71,7 @@ class RunView(View):
         fetch: Fetches and renders the result of a step. Called on a separate thread, like `rerun`.
         rerun: Runs the workflow again from a step on.
         rerun_failed: Runs the steps again that have not succeeded.
+        rerun_outdated: Runs those too whose reused results are outdated.
         debug: Returns the line for a cell that debugs a step.
     """
 
@@ -89,7 +90,10 @@ class RunView(View):
     actions = traitlets.List(traitlets.Unicode()).tag(sync=True)
     """The requests that Python can answer, such as `cancel` and `fetch`. The page shows buttons for them."""
     reruns = traitlets.Dict().tag(sync=True)
-    """The number of re-runs from this view, `count`, and a note about the last one, `text`."""
+    """The number of re-runs from this view, `count`, and a note about the last one, `text`.
+
+    `outdated` is there if it reuses outdated results.
+    """
 
     def __init__(
         self,
@@ -102,10 +106,11 @@ class RunView(View):
         rerun: Callable[[str], object] | None = None,
         debug: Callable[[str], str] | None = None,
         rerun_failed: Callable[[], object] | None = None,
+        rerun_outdated: Callable[[], object] | None = None,
     ) -> None:
         self._workflow = workflow
         self._cancel, self._fetch, self._rerun, self._debug = cancel, fetch, rerun, debug
-        self._rerun_failed = rerun_failed
+        self._rerun_failed, self._rerun_outdated = rerun_failed, rerun_outdated
         self._record = RunRecord()
         self._names: list[StepName] = []
         self._groups: tuple[Group, ...] = ()
@@ -157,11 +162,13 @@ class RunView(View):
             self._show_details()
             return False
 
-    def begin_again(self, text: str) -> None:
+    def begin_again(self, text: str, *, has_outdated: bool = False) -> None:
         """Show another run of the same workflow from now on, and discard the fetched results of the previous one."""
         with self._lock:
             self._placing, self._detailing, self._estimating = _Pace(), _Pace(), _Pace()
-            self.reruns = {"count": self.reruns.get("count", 0) + 1, "text": text}
+            self.reruns = {"count": self.reruns.get("count", 0) + 1, "text": text} | (
+                {"outdated": True} if has_outdated else {}
+            )
 
     def fold(self, names: set[str], *, closed: bool) -> None:
         """Collapse or expand these folds. Unknown names are ignored."""
@@ -229,6 +236,9 @@ class RunView(View):
                     return {}
                 case "rerun_failed" if self._rerun_failed is not None:
                     self._rerun_failed()
+                    return {}
+                case "rerun_outdated" if self._rerun_outdated is not None:
+                    self._rerun_outdated()
                     return {}
                 case "debug" if self._debug is not None:
                     return {"command": self._debug(step)}

@@ -113,7 +113,8 @@ def test_earlier_results_use_the_latest_version_of_their_class(way: str):
             cluster.register(notebook.names[name])
         run = cluster.run(Workflow([Step("m", "train"), Step("p", "predict", (Ref("m"),))]))
         notebook.run("Model.cut = 2\ndef helper(): return 2")
-        again = run.rerun(from_step="p")
+        with pytest.warns(UserWarning, match="outdated results of m: `helper` changed"):
+            again = run.rerun(from_step="p")
         # The class comes with the result, as it was when it was created.
         new = cluster.submit(notebook.names["predict"], cluster.submit(notebook.names["train"]))
         assert (run["p"], again["p"], new.result()) == ((1, 1), (2, 2), (2, 2))

@@ -1,0 +1,133 @@
+"""The versions of the functions of a run, so that a rerun can tell which results come from other code.
+
+Each run records them, also without the cache, so this must be quick: it reads code and small constants, but no data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property, lru_cache, partial
+from types import CodeType, FunctionType, MethodType, ModuleType
+from typing import Any
+
+from mpreg_lab.types import FunctionName
+from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint, combined, fingerprint
+from mpreg_lab.values.libraries import is_library, module_of
+from mpreg_lab.values.parts import CODE, Part, Parts
+from mpreg_lab.workflow.attributes import attribute_of
+from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, function_name
+
+Version = dict[tuple[str, bool], tuple[bytes, int]]
+"""The parts of a function, by their names and whether they are code: a digest, and the address of what holds the data.
+
+Steps can modify lists, dicts and classes themselves, so these only count as changed if they were also replaced. The
+address of other parts is 0. It has only built-in types, because stores save it.
+"""
+Versions = dict[str, Version]
+Latest = Callable[[FunctionName], Callable[..., Any] | None]
+
+_MOST_ITEMS = 64
+_DEEPEST = 3
+_MODIFIABLE = (list, dict, set)
+_WRAPPED = {property: "fget", staticmethod: "__func__", classmethod: "__func__", cached_property: "func"}
+
+
+def note_versions(known: Versions, steps: Iterable[Step], latest: Latest) -> None:
+    """Add the versions of the functions that some steps call or receive, unless they are known."""
+    for step in steps:
+        for key, function in functions_of(step):
+            if key not in known:
+                known[key] = version_of(function, latest)
+
+
+def functions_of(step: Step) -> Iterator[tuple[str, object]]:
+    """Yield the functions that a step calls or receives, each after a key that is the same in every process."""
+    if step.function == EARLIER_RESULT:
+        return
+    if step.function != SENT_FUNCTION:
+        yield step.function, step.function
+    elif step.args and type(step.args[0]) is not FunctionType:
+        yield f"{SENT_FUNCTION} {function_name(step)}", step.args[0]
+    for value in (*step.args, *step.kwargs.values()) if step.kwargs else step.args:
+        if type(value) is FunctionType:
+            yield f"{value.__qualname__} {_digest_of(value.__code__)}", value
+        elif type(value) is type:
+            yield f"class {value.__qualname__}", value
+
+
+def version_of(function: object, latest: Latest) -> Version:
+    """Return the version of a function, or of the one with this name. Empty if it is not in this process."""
+    is_name = isinstance(function, str)
+    parts = parts_without_data(latest(FunctionName(str(function))) if is_name else function)
+    version: Version = {}
+    for part in parts.found:
+        if (id(part.owner), part.attribute) not in parts.assigned:
+            name = str(function) if is_name and part.owner is None else part.name
+            version.setdefault((name, part.attribute == CODE), _state_of(part))
+    return version
+
+
+def parts_without_data(function: object) -> Parts:
+    """Return the code that a function can reach, and its small constants."""
+    try:
+        return Parts(_read) if function is None else Parts(_read).add("the function", function)
+    except Exception:  # noqa: BLE001 - it reads objects of the user, and the run must start in any case
+        return Parts(_read)
+
+
+def what_changed(then: Version, now: Version) -> str:
+    """Return a text such as "`clean` changed". Empty: nothing that both versions have has changed."""
+    changed = [
+        (not is_code, name)
+        for (name, is_code), (digest, address) in then.items()
+        if (other := now.get((name, is_code))) is not None and other[0] != digest and not 0 != address == other[1]
+    ]
+    if not changed:
+        return ""
+    name = min(changed, key=lambda each: each[0])[1]
+    return f"{name} changed" if name.startswith("the ") else f"`{name}` changed"
+
+
+@lru_cache(1024)
+def _digest_of(code: CodeType) -> str:
+    return fingerprint(code).digest.hex()
+
+
+def _state_of(part: Part) -> tuple[bytes, int]:
+    value = part.value
+    if part.is_variable and type(value) in _MODIFIABLE and len(value) <= _MOST_ITEMS:
+        items = [_read(each).digest for each in (value.copy().items() if type(value) is dict else value.copy())]
+        return combined(*(sorted(items) if type(value) is set else items)), id(value)
+    is_data_of_class = part.is_variable and isinstance(part.owner, type) and type(value) in CONSTANTS
+    return part.fingerprint.digest, id(part.owner) if is_data_of_class else 0
+
+
+def _read(value: Any, depth: int = _DEEPEST) -> Fingerprint:
+    """Return the fingerprint of the code and the constants in a value. Of other objects, only the class counts."""
+    kind = type(value)
+    if kind in CONSTANTS:
+        return fingerprint(value if kind is not bytes or len(value) < 1 << 16 else None)
+    if kind is FunctionType or issubclass(kind, (type, ModuleType)):
+        return fingerprint(value)
+    found = [_read(each, depth - 1) for each in (_inner(value) if depth else ())]
+    if not is_library(module_of(kind)):
+        found.append(fingerprint(kind))
+    references = tuple([reference for each in found for reference in each.references])
+    return Fingerprint(combined(kind.__name__, *[each.digest for each in found]), references)
+
+
+def _inner(value: Any) -> Iterable[Any]:
+    """Return the parts of a value that can be code or constants."""
+    kind = type(value)
+    if kind in (tuple, list, dict):
+        if len(value) > _MOST_ITEMS:
+            return ()
+        return value if kind is tuple else filter(callable, value.copy().values() if kind is dict else value.copy())
+    if kind is partial:
+        return value.func, value.args, tuple(value.keywords.items())
+    if kind is MethodType:
+        return value.__func__, value.__self__
+    if kind in _WRAPPED:
+        return (getattr(value, _WRAPPED[kind]),)
+    return (attribute_of(value, "__wrapped__"), attribute_of(value, "__name__")) if callable(value) else ()
