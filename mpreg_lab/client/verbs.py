@@ -15,6 +15,7 @@ from mpreg_lab.workflow.model import GrowingWorkflow, Keep, Step, Workflow
 from .aio import result_of_call
 from .arguments import keeping
 from .blocking import async_variant, hide_internal_frames, in_a_thread, wait, wait_async
+from .cache_check import CacheCheck, check_cache
 from .futures import CallFuture
 from .growing_run import start_growing
 from .history import Runs
@@ -199,6 +200,27 @@ class Verbs(Executor, ABC):
         return predict(self.submitter, self.submitter.cached(workflow))
 
     @hide_internal_frames
+    def check_cache(
+        self, workflow: Workflow, *, sample: float | None = None, timeout: float | None = None
+    ) -> CacheCheck:
+        """Compute the cached steps of a workflow again, and return which results differ although their inputs do not.
+
+        The functions really run, with all their effects. A line on standard output says so beforehand. Steps that are
+        exempt from the cache or outdated do not run, and the cache keeps its results.
+
+        Args:
+            workflow: If none of its steps has `cache`, all count as cached, as with `--cache`.
+            sample: How many steps to check, chosen at random from all lines. Below 1, it is a share. None: all.
+            timeout: The time limit for computing them, in seconds.
+
+        Raises:
+            WorkflowError: If the workflow or the sample is invalid.
+            RoutingError: If no node can run one of the steps that use the cache.
+        """
+        self._check_running()
+        return check_cache(self.submitter, self.submitter.cached(workflow), sample, timeout)
+
+    @hide_internal_frames
     def call(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
         """Call one function on a suitable node and return its result.
 
@@ -263,6 +285,7 @@ class Verbs(Executor, ABC):
         return await result_of_call(await self.submitter.start_async(Workflow((step,)), listed=False))
 
     outdated_async = async_variant(outdated)
+    check_cache_async = async_variant(check_cache)
     clear_cache_async = async_variant(clear_cache)
 
     def __exit__(self, error: object, *_: object) -> None:

@@ -50,6 +50,11 @@ def share(text: str) -> float:
     return _number(text, lambda value: 0 <= value <= 1, "a share between 0 and 1")
 
 
+def sample(text: str) -> float:
+    """A whole number, 1 or more, or a share."""
+    return _number(text, lambda n: 0 < n < 1 or (n >= 1 and text.isdecimal()), "a number of steps, or a share below 1")
+
+
 def whole(text: str) -> int:
     """A whole number, 0 or more."""
     return int(_number(text, lambda value: text.isdecimal(), "a whole number, 0 or more"))
@@ -145,6 +150,7 @@ PARAMETERS = {
     "out": Parameter("VARIABLE", "Keep the run in this variable", "runs", identifier, flags=("-o",)),
     "resources": Parameter("RESOURCES", "Names of resources, separated by commas", "resources", names, flags=("-r",)),
     "run": Parameter("RUN", f"{_RUN}. Default: the last run", "runs"),
+    "sample": Parameter("N", read=sample),
     "setting": Parameter("SETTING", "The name of a setting", "settings"),
     "share": Parameter("SHARE", "A number between 0 and 1. 0 ends the fault", read=share),
     "sides": Parameter("NODES", "The nodes of one side, separated by commas", "nodes", names, nargs="+"),

@@ -16,6 +16,7 @@ from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.client.advice import advise
+from mpreg_lab.client.cache_check import CacheCheck
 from mpreg_lab.client.outdated import mark_outdated
 from mpreg_lab.client.prediction import Prediction
 from mpreg_lab.client.run import Run
@@ -80,7 +81,9 @@ class WorkflowCell:
         cache: bool = False,
         dry_run: bool = False,
         plain: bool = False,
-    ) -> Run | Prediction | WorkflowPreview | None:
+        check: bool = False,
+        sample: float | None = None,
+    ) -> Run | CacheCheck | Prediction | WorkflowPreview | None:
         """Run the workflow in the cell, and show it.
 
         Args:
@@ -89,7 +92,13 @@ class WorkflowCell:
             cache: Run only the steps that are outdated
             dry_run: Check and draw the workflow, but do not run it. With the cache, show which steps are outdated
             plain: Show the run as text
+            check: Compute the cached steps again, and name those whose results differ. The functions really run
+            sample: With --check, only so many steps, chosen at random. Below 1, it is a share
         """
+        if check and dry_run:
+            raise MagicError("%%mpreg_workflow: --check runs the functions, and --dry-run does not. Use one of them")
+        if sample is not None and not check:
+            raise MagicError("%%mpreg_workflow: --sample chooses the steps of a check. Add --check")
         notebook = self._notebook._replace(plain=plain or self._notebook.plain)
         with self._without_traceback():
             draft = parse(self._text, notebook.names)
@@ -108,6 +117,11 @@ class WorkflowCell:
             except NotationError as error:
                 raise self._advised(error, draft, target) from error.__cause__
             workflow = with_cache(workflow) if cache else workflow
+            if check:
+                found = target.check_cache(workflow, sample=sample, timeout=timeout or settings.current.timeout)
+                if out:
+                    notebook.names[out] = found
+                return found
             preview = WorkflowPreview(workflow)
             outdated = self._outdated_inputs(workflow, target)
             if not notebook.silent:

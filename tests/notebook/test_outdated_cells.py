@@ -68,3 +68,29 @@ def test_an_outdated_result_of_an_earlier_cell_is_marked_where_it_is_used(shell,
     assert 'prep["table"] is outdated: `double` changed' in text
     assert 'prep["rows"]' not in text
     assert shell.user_ns["report"].frame().loc["table[1]", "reason"] == "`double` changed"
+
+
+def test_a_rerun_names_the_results_of_a_changed_function_and_offers_to_run_them(shell, prepared):
+    run(shell, f"%%mpreg_workflow\n{CELL}\ntotal = sum(table)")
+    run(shell, "def double(x): return 3 * x")
+
+    text = said(shell, "%mpreg rerun --from total -o mixed")
+
+    assert "outdated results of table (3 steps): `double` changed" in text
+    assert (shell.user_ns["mixed"]["total"], run(shell, "%mpreg rerun --from-outdated")["total"]) == (6, 9)
+    assert "%mpreg rerun --from-outdated" in text
+
+
+def test_a_check_says_that_the_functions_run_and_names_the_steps_that_differ(shell, prepared):
+    run(shell, "import os\ndef token(): return os.urandom(8)")
+    cell = f"{CELL}\nkey = token()"
+    run(shell, f"%%mpreg_workflow --cache\n{cell}")
+
+    text = said(shell, f"%%mpreg_workflow --check -o found\n{cell}")
+
+    assert "6 steps really run again" in text
+    assert list(shell.user_ns["found"].different) == ["key"]
+    assert len(run(shell, f"%%mpreg_workflow --check --sample 2\n{CELL}").same) == 2
+    for wrong in ("--sample 2", "--check --dry-run"):
+        with pytest.raises(Exception, match="--check"):
+            run(shell, f"%%mpreg_workflow {wrong}\n{CELL}")
