@@ -17,7 +17,10 @@ from functools import cache, lru_cache
 from typing import Any
 
 from mpreg_lab.types import RunId
+from mpreg_lab.values.class_rules import adapter
 from mpreg_lab.values.libraries import imported
+
+from .program import program
 
 Options = Mapping[str, Any]
 
@@ -39,7 +42,7 @@ class CallerContext:
         pandas: The options of pandas that differ from their defaults. They apply to a whole process.
     """
 
-    __slots__ = ("_has_decimal", "_settings", "_sklearn", "_variables", "pandas")
+    __slots__ = ("_has_decimal", "_settings", "_sklearn", "_torch", "_variables", "pandas")
 
     def __init__(self) -> None:
         self._variables = Context()
@@ -52,11 +55,15 @@ class CallerContext:
                 self._variables.run(variable.set, value)
         sklearn = _sklearn()
         self._sklearn: Options | None = None if sklearn is None else sklearn.get_config()
+        torch = imported("torch")
+        self._torch: Options = _NONE if torch is None else adapter("torch").settings(torch)
         self.pandas = pandas_options()
         self._settings: str | None = None
 
     def enter_thread(self) -> None:
         """Give the current thread the settings that libraries keep for each thread."""
+        if (torch := imported("torch")) is not None:
+            adapter("torch").use_settings(torch, self._torch, owns_process=not program.is_here)
         if (sklearn := _sklearn()) is not None:
             config = self._sklearn or sklearn._global_config
             if getattr(sklearn._threadlocal, "global_config", None) != config:  # `get_config` would copy it.
@@ -65,7 +72,7 @@ class CallerContext:
 
     def enter(self) -> Context:
         """Prepare the current thread for a step. Return context variables that only this step has."""
-        if "sklearn._config" in sys.modules:
+        if "sklearn._config" in sys.modules or "torch" in sys.modules:
             self.enter_thread()
         variables = self._variables.copy()
         if self._has_decimal:
@@ -84,7 +91,7 @@ class CallerContext:
         """The settings of libraries that differ from their defaults, as JSON. Empty: there are none."""
         if self._settings is None:
             found: dict[str, Options] = self._variables.copy().run(_read_variables) if self._variables else {}
-            found["pandas"] = self.pandas
+            found["pandas"], found["torch"] = self.pandas, self._torch
             if self._sklearn is not None and (sklearn := _sklearn()) is not None:
                 found["sklearn"] = _changed(self._sklearn, sklearn._global_config)
             changed = {name: options for name, options in found.items() if options}
@@ -199,6 +206,7 @@ def _received(settings: str) -> CallerContext:
     found: dict[str, Options] = json.loads(settings or "{}")
     context = Context().run(_with_variables, found)
     context._sklearn, context.pandas = None, found.get("pandas", _NONE)
+    context._torch = found["torch"] if "torch" in found and _library("torch") is not None else _NONE
     if "sklearn" in found and _library("sklearn") is not None:
         defaults = _sklearn()._global_config
         context._sklearn = {name: found["sklearn"].get(name, default) for name, default in defaults.items()}

@@ -5,6 +5,7 @@ The rules for libraries are in `adapters`, and users add their own with `registe
 
 from __future__ import annotations
 
+import functools
 import importlib
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
@@ -75,6 +76,7 @@ def _find_rules(kind: type) -> Rules:
     return _NO_RULES
 
 
+@functools.cache
 def adapter(package: str) -> Any:
     """Return the module of `adapters` for a library."""
     return importlib.import_module(f"{__package__}.adapters.{package}")

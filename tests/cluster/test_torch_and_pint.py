@@ -99,6 +99,20 @@ def test_a_gradient_that_cannot_flow_back_through_a_step_is_a_warning(torch, clu
         loss.backward()
 
 
+def test_a_step_has_the_grad_mode_and_the_default_dtype_of_its_caller(torch, cluster):
+    def settings():
+        return torch.is_grad_enabled(), torch.zeros(1).dtype
+
+    torch.set_default_dtype(torch.float64)
+    try:
+        with torch.no_grad():
+            changed = cluster.submit(settings).result()
+    finally:
+        torch.set_default_dtype(torch.float32)
+
+    assert (changed, cluster.submit(settings).result()) == ((False, torch.float64), (True, torch.float32))
+
+
 def test_a_quantity_keeps_its_registry(cluster):
     units = pytest.importorskip("pint").UnitRegistry()
 
