@@ -42,6 +42,7 @@ _TRY_AGAIN_S = 2.0
 _HUGE_BYTES = 128_000_000
 """A larger value moves to shared memory at its first use, because the memory for a copy matters more than the time."""
 _TRIM_BYTES = 32_000_000
+_MOST_RUNS = 100
 
 _logger = logging.getLogger("mpreg_lab.memory")
 
@@ -81,6 +82,7 @@ class Memory:
         nodes: The number of nodes that share it.
         is_tight: Whether steps may have to wait before they begin: see `must_wait`.
         has_large: Whether `use` may have an effect.
+        keeping_s: The time that went into keeping results readable, by run. Steps take it from here to report it.
         on_notice: Called with each message for the user, on any thread.
     """
 
@@ -96,6 +98,7 @@ class Memory:
         self.nodes = 1
         self.has_large = False
         self.is_tight = False
+        self.keeping_s: dict[str, float] = {}
         self.on_notice: Callable[[str], object] = lambda _: None
         self.owns_process = owns_process
         self._spills = spills and not IN_BROWSER
@@ -210,6 +213,12 @@ class Memory:
         while self.must_wait(runtime.monotonic() - began_s, can_yield=can_yield()):  # noqa: ASYNC110 - a thread frees it
             await asyncio.sleep(0.005)
 
+    def note_keeping(self, run: str, took_s: float) -> None:
+        """Add to `keeping_s`."""
+        if len(self.keeping_s) > _MOST_RUNS:  # No step follows the last results of a run.
+            self.keeping_s.clear()
+        self.keeping_s[run] = self.keeping_s.get(run, 0.0) + took_s
+
     def tell(self, notice: str) -> None:
         """Show a message to the user, unless it was shown before."""
         if notice not in self._notices:
@@ -302,7 +311,7 @@ class Memory:
 
     def _write(self, entry: _Entry) -> int:
         """Move a result to disk, and return the number of bytes that have left memory."""
-        payload = entry()
+        payload, began_s = entry(), runtime.monotonic()
         try:
             on_load = partial(self.idle, run=entry.run)
             with entry.moving:
@@ -315,6 +324,8 @@ class Memory:
                 'Free some disk space, set TMPDIR to a folder on another disk, or use keep="returned"'
             )
             return 0
+        if entry.is_idle:
+            self.note_keeping(entry.run, runtime.monotonic() - began_s)
         with self._lock:
             (self._remove if has_moved else self._pin)(entry)
         if has_moved and payload is not None and not entry.is_idle and self.limit_bytes is not None:

@@ -14,12 +14,13 @@ from .style import counted, duration, line
 
 _MOST_REASONS = 4
 _MOST_LINES = 20
+_COSTLY_S = 1.0
 _NOTABLE_S = 0.1
 """The header omits a saved time that is shorter."""
 
 
 def reasons_line(record: RunRecord) -> str:
-    """Return why the steps of a run ran, and how much time the cache has saved. Empty if it uses no cache.
+    """Return why the steps of a run ran, what keeping results has cost, and what the cache has saved.
 
     Steps that ran only because others did are left out.
     """
@@ -38,9 +39,19 @@ def reasons_line(record: RunRecord) -> str:
     texts = [line(text, 160) for text in _first([*stale, *reasons], _MOST_REASONS)]
     if untracked := untracked_line(table.cache.copy().values()):
         texts.append(untracked)
+    if _keeping_was_costly(record):
+        texts.append("keeping intermediate results took over a fifth of the time: `--keep returned` discards them")
     if saved_s >= _NOTABLE_S:
         texts.append(f"the cache saved {duration(saved_s)}")
     return "; ".join(texts)
+
+
+def _keeping_was_costly(record: RunRecord) -> bool:
+    table = record.table
+    if record.duration_s is None or (kept_s := sum([each.kept_s for each in table.usage.copy().values()])) < _COSTLY_S:
+        return False
+    times = zip(table.started_s, table.ended_s, strict=False)
+    return 5 * kept_s > sum([ended_s - began_s for began_s, ended_s in times if began_s is not None and ended_s])
 
 
 def untracked_line(notes: Iterable[CacheNote]) -> str:

@@ -14,6 +14,8 @@ import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
 from mpreg_lab.errors import StepNotFinishedError, UnserialisableResultError
+from mpreg_lab.view.reasons import reasons_line
+from mpreg_lab.workflow.record import Usage
 
 COUNT = 20_000
 
@@ -125,3 +127,13 @@ def test_a_result_that_cannot_be_pickled_fails_its_step_whatever_is_kept(cluster
         workflow = Workflow([Step("a", "with_generator"), Step("b", "name_of_folder", (Ref("a"),))], keep=keep)
         with pytest.raises(UnserialisableResultError, match=r"its result\[0\] is a generator"):
             cluster.run(workflow)
+
+
+def test_the_header_names_the_option_if_keeping_results_was_costly(cluster):
+    kept, discarded = (cluster.run(chain("records", keep)).record for keep in ("all", "returned"))
+    assert (kept.steps["a"].usage.kept_s > 0, discarded.steps["a"].usage.kept_s) == (True, 0)
+    kept.table.started_s[:], kept.table.ended_s[:] = [0.0, 5.0], [5.0, 10.0]
+
+    for kept_s, is_named in ((1.5, False), (2.5, True)):
+        kept.table.usage.update({0: Usage(kept_s=kept_s), 1: Usage()})
+        assert ("--keep returned" in reasons_line(kept)) == is_named

@@ -402,6 +402,8 @@ class RunCalls:
                 self._results.fetches(key, node)  # It has the result, but no inputs.
             elif was_sent:
                 self._results.computed(key, node)
+            if usage is not None and usage.kept_s and not self._could_discard(key):
+                usage.kept_s = 0.0
             if outcome.is_handed_over:
                 self._results.handed_over.add(key)
             if may_be_large:
@@ -460,6 +462,11 @@ class RunCalls:
                     retry_after_s=outcome.retry_after_s,
                 )
         return None
+
+    def _could_discard(self, key: int) -> bool:
+        """Whether `keep="returned"` would discard the result of a step, or one of its inputs."""
+        results = self._results
+        return not results.released and not results.wanted.issuperset((key, *self._rows.needs[key]))
 
     def _one_way_s(self, node: NodeName, outcome: CallReturned | CallFailed, now_s: float) -> float:
         """Estimate how long the transfer of an outcome took: half of the time that the call was not on its node."""

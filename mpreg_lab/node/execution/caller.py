@@ -267,6 +267,8 @@ class Caller:
         usage = None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s)
         if usage is not None and self.memory.owns_process:
             gc.collect(0)  # It runs rarely by itself in such a process, and a few objects can hold much memory.
+        if usage is not None and call.refers and self.memory.keeping_s:
+            usage.kept_s = self.memory.keeping_s.pop(job.run, 0.0)
         if type(value) is Captured:
             return self._captured(job, call, value, began_s, ran_s, usage or Usage(), printed)
         if type(value) is WithCaught:
@@ -317,6 +319,7 @@ class Caller:
                 raise _unserialisable(call, exc) from None
         if job.position + 1 < len(job.calls):
             job.handed = Handed(result.value)
+            usage.kept_s += result.took_s
         sent, waited_s = kept if result.size_bytes <= INLINE_BYTES else None, began_s - job.arrived_s
         return CallReturned(
             call.key, call.attempt, waited_s, ran_s, 0.0, sent, printed.take(), usage=usage, is_handed_over=kept is None
