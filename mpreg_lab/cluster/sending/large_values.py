@@ -24,7 +24,7 @@ from mpreg_lab.node.functions import Function
 from mpreg_lab.values import shared_memory
 from mpreg_lab.values.copying import SubmittedMemo
 from mpreg_lab.values.fingerprint import LARGE, Fingerprint, ReadOnce, modifiable_in
-from mpreg_lab.values.libraries import unimportable
+from mpreg_lab.values.libraries import module_of, unimportable
 from mpreg_lab.values.moved_values import MovedValue, NoRoomError
 from mpreg_lab.values.parts import Part, Parts, State, named_in
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
@@ -149,6 +149,8 @@ class LargeValues:
         Args:
             copies_small: If false, a function without large values is returned as it is.
         """
+        if module_of(type(function)).startswith("mpreg_lab.cluster."):
+            return function  # A batch of joblib differs each time, and is packed when it is submitted.
         snapshots = Snapshots(*[recent.snapshots for recent in self._recent.values()])
         read = ReadOnce(snapshots)
         parts = parts_of_values([*_pieces_of(function)], read)
