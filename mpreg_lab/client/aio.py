@@ -48,6 +48,7 @@ from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import FunctionName, RunId, Secret, StepName
 from mpreg_lab.values.copying import SubmittedMemo, copied_arguments
+from mpreg_lab.values.items import BriefResults
 from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.workflow.chunks import shape_of
 from mpreg_lab.workflow.model import Keep, Step, Workflow, references
@@ -505,7 +506,7 @@ class AsyncClient:
         peer = self._session.peer
         if peer is None:
             raise ConnectionLostError("the connection to the cluster has ended")
-        values: dict[int, Payload | RemoteResult] = {}
+        values = BriefResults[int]()
         local = LocalRun(NO_STEPS, run.record, values) if peer.connection.carries_objects else None
         run.copies_results, run.lazy, run.can_define = not self._share_values, True, self._functions is not None
         if self.runs.stored is not None and run.is_listed:

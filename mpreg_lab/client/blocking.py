@@ -52,7 +52,7 @@ def hide_internal_frames(function: Callable[P, T]) -> Callable[P, T]:
             return function(*args, **kwargs)
         except (Exception, KeyboardInterrupt) as error:
             # Assigning to __traceback__ would fail for a frozen dataclass.
-            error.with_traceback(_their_frames(error))
+            error.with_traceback(their_frames(error))
             raise
 
     return call
@@ -67,7 +67,7 @@ def hide_internal_frames_async(function: Callable[P, Coroutine[Any, Any, T]]) ->
         try:
             return await function(*args, **kwargs)
         except (Exception, KeyboardInterrupt) as error:
-            error.with_traceback(_their_frames(error))
+            error.with_traceback(their_frames(error))
             raise
 
     return call
@@ -108,7 +108,8 @@ async def in_a_thread(work: Callable[[], T]) -> T:
     return await asyncio.wrap_future(done)
 
 
-def _their_frames(error: BaseException) -> TracebackType | None:
+def their_frames(error: BaseException) -> TracebackType | None:
+    """Return the traceback that the caller should see. See `hide_internal_frames`."""
     frames = user_frames(error.__traceback__)
     known = isinstance(error, (MpregError, KeyboardInterrupt, TimeoutError, concurrent.futures.CancelledError))
     return frames if frames is not None or known else error.__traceback__

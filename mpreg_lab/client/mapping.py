@@ -1,23 +1,34 @@
-"""`map`: adds a row for each call or chunk of calls, and yields their results in order."""
+"""`map`: adds a row for each call, and yields their results in order.
+
+If the items are small data, all rows are added at once, and their steps are only created when someone asks for them.
+"""
 
 from __future__ import annotations
 
 import weakref
-from collections import deque
+from collections import abc, deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence, Sized
 from concurrent.futures import CancelledError
+from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from itertools import chain, islice
+from operator import index
 from typing import Any, Self
+
+from msgspec.structs import replace
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.loop_thread import on_node_loop
+from mpreg_lab.protocol.messages import Each
 from mpreg_lab.types import StepName
 from mpreg_lab.values.differences import warn_again
+from mpreg_lab.values.items import Brief, BriefResults, arguments_in, items_of
 from mpreg_lab.values.payload import Payload, add_note, loaded_error
+from mpreg_lab.values.unpickling import load_plain
 from mpreg_lab.workflow.attributes import name_of
+from mpreg_lab.workflow.batch_sizes import can_be_batched
 from mpreg_lab.workflow.chunks import CATCH, CHUNK, Caught
 from mpreg_lab.workflow.fallbacks import FEWEST_FOR_SHARE, are_too_many
 from mpreg_lab.workflow.limits import MAX_STEPS, mapped_arguments
@@ -28,25 +39,41 @@ from mpreg_lab.workflow.step_options import RAISE, SKIP
 
 from .aio import RunOwner
 from .arguments import is_small
-from .blocking import hide_internal_frames, wait
+from .blocking import hide_internal_frames, their_frames, wait
 from .call_runs import MOST_CALLS, without_arguments
 from .futures import futures_in
 from .map_items import steady
-from .rows import RowRun
+from .rows import RowOwner, RowRun
 from .submitter import Submitter, with_futures_as_references, with_keys
 
 MAP_TIMEOUT = "the next result was not available in time, so the remaining calls were cancelled"
 
 _CANCEL_S = 1.0
+_MANY = 16
+"""Fewer calls are added as ordinary steps."""
+_MOST_ROWS = 1_000_000
+"""A larger map has several runs."""
+_LOADED_AT_ONCE = 1024
+_KEPT_BYTES = 1024
+"""A run keeps results up to this size after they were yielded."""
 _FOR_CHUNKS = {"resources", "node", "wait_for_s", "limit", "limit_per_node", "limit_key", "cache", "always_run"}
-"""The options that mean the same for a chunk as for each of its calls."""
+"""The options that mean the same for a chunk as for each of its calls. Only Dask has chunks: it has no batches."""
 _GO_ON = "to get the results of the other items: map(..., return_exceptions=True), or options(on_error=None).map(...)"
+
 
 Calls = Sequence[tuple[Any, ...]]
 
 
 class MapRun(RowRun):
     """The calls of one `map`, or a part of them."""
+
+    _payloads: BriefResults[StepName]
+
+    def __init__(self, owner: RowOwner, name: str) -> None:
+        super().__init__(owner, name)
+        self._payloads = BriefResults()
+        self.briefs: dict[int, Brief] = {}
+        """The results of batches that have not been yielded."""
 
     def __repr__(self) -> str:
         return self._text("Run")
@@ -58,6 +85,14 @@ class MapRun(RowRun):
             self.close()
         super().cancel()
 
+    def take_briefs(self, briefs: abc.Mapping[int, Brief]) -> None:
+        if self.queue.rows or not briefs.keys() <= self.queue.unfinished.keys():
+            super().take_briefs(briefs)
+            return
+        self._payloads.update(zip(map(self.table.names.__getitem__, briefs), briefs.values(), strict=True))
+        self.briefs.update(briefs)
+        self.queue.end_many(briefs)
+
     def _names_here(self) -> Iterable[str]:
         return [group.name for group in self.record.groups if self._are_here(group.name)]
 
@@ -67,18 +102,25 @@ class MapResults(Iterator[Any]):
 
     def __init__(self, mapping: Mapping) -> None:
         self._mapping = mapping
-        self._results = mapping.results()
+        self._arrived, self._results = mapping.arrived, mapping.results()
 
     def __iter__(self) -> Self:
         return self
 
-    @hide_internal_frames
     def __next__(self) -> Any:
-        return next(self._results)
+        __tracebackhide__ = True
+        if self._arrived:
+            return self._arrived.pop()
+        try:
+            return next(self._results)
+        except (Exception, KeyboardInterrupt) as error:
+            error.with_traceback(their_frames(error))  # as in `hide_internal_frames`, which each item would pay for
+            raise
 
     def close(self) -> None:
         """Cancel the calls whose results have not been yielded."""
         self._mapping.cancel_and_wait()
+        self._arrived.clear()
         self._results.close()
 
 
@@ -97,7 +139,8 @@ class Mapping:
         return_exceptions: bool = False,
         options: dict[str, Any] | None = None,
     ) -> None:
-        _check_size("chunksize", chunksize)
+        _check_size("chunksize", chunksize, least=0)  # as in `len(items) // 100`
+        chunksize = max(1, chunksize)
         if buffersize is not None:
             _check_size("buffersize", buffersize)
         self.owner = RunOwner(client.aio)
@@ -108,7 +151,9 @@ class Mapping:
         is_ours = not isinstance(function, str) or self.owner.function(function) is not None  # type: ignore[arg-type]
         self._options = with_keys(options or {}, function)
         is_for_each_call = not self._options.keys() <= _FOR_CHUNKS or (return_exceptions and self._options.get("cache"))
-        self._chunksize = chunksize if is_ours and not is_for_each_call else 1
+        self._chunksize = chunksize if is_ours and not is_for_each_call and not client.has_batches else 1
+        self._batch_size = index(chunksize) if chunksize > 1 and client.has_batches else 0
+        self._is_ours = is_ours
         self._returns_exceptions = return_exceptions
         if return_exceptions:
             # The result of a chunk can contain exceptions, and must not be cached.
@@ -117,6 +162,9 @@ class Mapping:
                 **({"always_run": True} if self._chunksize > 1 and client.caches else {}),
             }
         self._buffered = None if buffersize is None else buffersize * chunksize
+        self._refill = max(chunksize, (self._buffered or 0) // _MANY) if client.has_batches else self._chunksize
+        """How many items are read at once, when there is room for them in the buffer."""
+        self._room = 0
         self._max_failures: float | None = None
         """With a buffer, failures are counted here, because no run has all calls."""
         if buffersize is not None and self._options.get("on_error", RAISE) != RAISE:
@@ -129,6 +177,8 @@ class Mapping:
         self._group = StepName(self._name)
         self._rows: deque[tuple[RowRun, range]] = deque()
         """The steps whose results have not been yielded."""
+        self.arrived: list[Any] = []
+        """Results that come before the next one of `results`, the first one last."""
         self._count = 0
         self._unread: Iterator[tuple[Any, ...]] | None = None
         self._error: Exception | None = None
@@ -141,9 +191,9 @@ class Mapping:
         iterables, self._iterables = self._iterables, []
         try:
             if self._buffered is None:
-                calls, size = mapped_arguments(iterables), MAX_STEPS * self._chunksize
-                for first in range(0, len(calls), size):
-                    self._add(calls[first : first + size])
+                calls = mapped_arguments(iterables)
+                for first in range(0, len(calls), _MOST_ROWS * self._chunksize):
+                    self._add(calls[first : first + _MOST_ROWS * self._chunksize])
                 self.close()
             else:
                 self._unread = zip(*iterables, strict=False)
@@ -163,7 +213,14 @@ class Mapping:
         try:
             while self._rows:
                 run, keys = self._rows[0]
-                for key in keys:
+                key = keys.start - 1
+                while (key := key + 1) < keys.stop:
+                    if isinstance(run, MapRun) and self._unread is None and (many := self._take_many(run, key, keys)):
+                        key += len(many) - 1
+                        self.arrived.extend(reversed(many))
+                        del many
+                        yield self.arrived.pop()
+                        continue
                     if not run.queue.has_ended(key):
                         self._wait(run, key)
                     if self._unread is not None:
@@ -227,14 +284,51 @@ class Mapping:
             self.close()
 
     def _read_next(self) -> None:
+        self._room += self._chunksize
+        if self._room < self._refill:
+            return
+        self._room = 0
         try:
             self._client.check_accepts_calls()
-            self._read(self._chunksize)
+            self._read(self._refill)
         except Exception as error:  # noqa: BLE001  # raised after the results of the calls that have begun
             self._error = error
             self.close()
 
     def _add(self, calls: Calls) -> None:
+        if not self._add_items(calls):
+            for first in range(0, len(calls), MAX_STEPS * self._chunksize):
+                self._add_steps(calls[first : first + MAX_STEPS * self._chunksize])
+
+    def _add_items(self, calls: Calls) -> bool:
+        """Add calls without a step for each. Return False if they need more."""
+        is_worth_it = len(calls) >= _MANY or self._batch_size > 1
+        if not (is_worth_it and self._is_ours and self._client.has_batches) or self._client.shares_values:
+            return False
+        options = self._client.with_cache(self._options)
+        if not can_be_batched(Step("step", "function", **options)):
+            return False
+        if (items := items_of(calls, as_bytes=self._client.sends_bytes)) is None:
+            return False
+        function, run, name = self._client.offered(self._function), self._next_run(), self._group
+        if self._buffered is None and name in run.queue.keys:
+            name = run.queue.unique(name)
+        called, first = (function, ()) if isinstance(function, str) else (SENT_FUNCTION, (function,))
+        names = [f"{name}[{i}]" for i in range(self._count, self._count + len(calls))]
+        step, each = Step(names[0], called, first, **options), Each(names, items)  # type: ignore[arg-type]
+        keys = self._client.add_each(run, step, each, partial(_step_at, step, each), self._context, self._batch_size)
+        if keys is None:
+            return False
+        self._rows.append((run, keys))
+        self._count += len(keys)
+        if self._buffered is None:
+            run.queue.add_groups([Group(name, each.steps)])
+        else:
+            run.queue.add_members(name, {member: {} for member in each.steps})
+        run.queue.flush()
+        return True
+
+    def _add_steps(self, calls: Calls) -> None:
         futures = futures_in(list(chain.from_iterable(calls)))
         waits = not all(future.done() for future in futures)
         function = self._client.offered(self._function, waits=waits)
@@ -256,7 +350,8 @@ class Mapping:
             names = [step.name for step in steps]
             is_whole = self._buffered is None and not self._count
             plan = validate(Workflow(steps, None, [Group(name, names)] if is_whole else ()))
-            if (placed := self._client.add_plan(run, plan, self._context, "map()")) is not None:
+            placed = self._client.add_plan(run, plan, self._context, "map()", batch_size=self._batch_size)
+            if placed is not None:
                 break
             if run.queue.cancelled or run.refusal is not None:
                 raise run.refusal or CancelledError()
@@ -324,6 +419,24 @@ class Mapping:
         self.cancel_and_wait()
         raise run.with_own_traceback(error)
 
+    def _take_many(self, run: MapRun, key: int, keys: range) -> list[Any]:
+        """Return the results of a batch from this step on. The run keeps small pickles, and releases the others."""
+        found: list[Any] = []
+        with suppress(KeyError):
+            found.extend(map(run.briefs.pop, range(key, min(keys.stop, key + _LOADED_AT_ONCE))))
+        if bytes not in map(type, found):
+            return found
+        values: list[Any] = []
+        with suppress(Exception):  # `_take` raises it when its turn has come.
+            values.extend(load_plain(brief) if type(brief) is bytes else brief for brief in found)
+        names, loaded = run.table.names, enumerate(found[: len(values)], key)
+        large = [names[at] for at, brief in loaded if type(brief) is bytes and len(brief) > _KEPT_BYTES]
+        if large and self._client.aio.runs.stored is None:
+            for name in large:
+                run.discard_value(name)
+            self._client.forget(run, *large)
+        return values
+
     def _take(self, run: RowRun, key: int) -> Any:
         """Return a result, and release it if it is large. With a store, it may still have to be saved."""
         table = run.table
@@ -331,6 +444,8 @@ class Mapping:
         if key in table.printed:
             terminal.write(warn_again(table.printed[key]))
         value = run.value_of(name)
+        if isinstance(run, MapRun):
+            run.briefs.pop(key, None)
         if self._buffered is not None and isinstance(run, MapRun) and not is_small(run.queue.steps[key].args):
             run.queue.steps[key] = without_arguments(run.queue.steps[key])
         if self._client.aio.runs.stored is not None or is_small(value):
@@ -359,12 +474,16 @@ class _AwaitedStep:
             callback()
 
 
+def _step_at(step: Step, each: Each, position: int) -> Step:
+    return replace(step, name=each.steps[position], args=arguments_in(each.items[position], *step.args)[0])
+
+
 def _exception_of(caught: Caught) -> Exception:
     return loaded_error(Payload.packed(caught.head, caught.buffers))
 
 
-def _check_size(name: str, size: object) -> None:
+def _check_size(name: str, size: object, least: int = 1) -> None:
     if not hasattr(size, "__index__"):
         raise TypeError(f"{name} must be an integer{' or None' if name == 'buffersize' else ''}, not {size!r:.40}")
-    if size.__index__() < 1:
+    if size.__index__() < least:
         raise ValueError(f"{name} must be {'None or > 0' if name == 'buffersize' else '>= 1'}, not {size}")

@@ -60,8 +60,8 @@ class CallOptions(Executor):
     ) -> Iterator[Any]:
         """Call a function for each item, and yield the results in order. The options hold for each item.
 
-        `timeout` is that of the whole `map`: see Client.map. `chunksize` has no effect with options that concern a
-        single call, such as a rate, retries or `on_error`.
+        `timeout` is that of the whole `map`: see Client.map. Calls with a limit, a rate, a timeout or the cache are
+        not sent in batches, so `chunksize` has no effect on them.
         """
         self._check()
         self._client.submitter.check_accepts_calls()

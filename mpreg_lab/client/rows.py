@@ -20,6 +20,7 @@ from mpreg_lab.errors import (
 from mpreg_lab.loop_thread import uninterrupted
 from mpreg_lab.protocol.messages import RunDone, Supply
 from mpreg_lab.types import FunctionName, RunId, StepName
+from mpreg_lab.values.items import Brief, payload_of
 from mpreg_lab.values.payload import Payload, add_note, loaded_error
 from mpreg_lab.view.style import listed
 from mpreg_lab.workflow.model import Step, Workflow
@@ -291,6 +292,10 @@ class RowRun(Run):
             if table.fallback and (replacement := self._replacement(key)) is not None:
                 self._keep(key, row, replacement)
             self._end_step(key)
+
+    def take_briefs(self, briefs: Mapping[int, Brief]) -> None:
+        """Same as `take_outcomes`. See `RunUpdate.briefs`."""
+        self.take_outcomes({key: payload_of(brief) for key, brief in briefs.items()})
 
     def _keep(self, key: int, row: Row | None, payload: Payload | None) -> None:
         """Store the result of a step that has succeeded. None: it must be fetched."""

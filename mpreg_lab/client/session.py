@@ -471,9 +471,9 @@ class Session:
 
     # --- results that are no longer needed ---
 
-    def forget(self, run_id: RunId, step: StepName) -> None:
-        """Let the nodes discard a result."""
-        self._post(self._releasing(run_id, [step]))
+    def forget(self, run_id: RunId, *steps: StepName) -> None:
+        """Let the nodes discard results."""
+        self._post(self._releasing(run_id, list(steps)))
 
     def _releasing(self, run_id: RunId, steps: list[StepName]) -> Forget:
         if (known := self._runs.get(run_id)) is not None:
@@ -566,6 +566,8 @@ class Session:
         elif isinstance(active.run, RowRun):
             for number in [number for number in tuple(active.appends) if number < message.appended]:
                 active.appends.pop(number, None)
+            if message.briefs:
+                active.run.take_briefs(message.briefs)
             if is_current and message.ended:  # Otherwise, the missing changes come with their outcomes.
                 active.run.take_outcomes(message.ended)
             if self._deleted_rows:

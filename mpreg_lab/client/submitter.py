@@ -23,7 +23,7 @@ from mpreg_lab.errors import (
     WorkflowError,
 )
 from mpreg_lab.loop_thread import LoopThread, uninterrupted
-from mpreg_lab.protocol.messages import NewSteps
+from mpreg_lab.protocol.messages import Each, NewSteps
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.values.copying import SubmittedMemo, copied_arguments
@@ -38,7 +38,7 @@ from .aio import OTHER_CLUSTER, AsyncClient, RunOwner, with_saved_results
 from .arguments import are_plain, check_arguments, check_wholly, have_plain_arguments, shared_arguments
 from .call_runs import CallsRun
 from .futures import CallFuture, futures_in
-from .row_queue import Row
+from .row_queue import NO_ARGUMENTS, Row
 from .rows import RowRun
 from .run import Run, note_functions, place_on_nodes
 from .session import call_soon
@@ -82,6 +82,8 @@ class Submitter:
         self.loop, self.aio, self.owns_loop = loop, client, owns_loop
         self.calls: set[CallFuture | Run] = set()
         """The submitted calls that have not ended, or whose callbacks run. A run contains those of `map`."""
+        self.has_batches = True
+        """Whether the cluster sends brief steps in batches."""
         self.caches = False
         """Whether all steps and calls use the cache, except those with `always_run`."""
         self._calls_run: Callable[[], CallsRun | None] = lambda: None
@@ -127,9 +129,9 @@ class Submitter:
         # It is released on the loop, because a thread of a node cannot wait for the end of that node.
         run.at_end(partial(self.loop.call_soon, [self.cluster()].clear))
 
-    def forget(self, run: Run, step: StepName) -> None:
-        """Let the nodes release a result."""
-        call_soon(self.aio._session.loop, self.aio._session.forget, run.id, step)
+    def forget(self, run: Run, *steps: StepName) -> None:
+        """Let the nodes release results."""
+        call_soon(self.aio._session.loop, self.aio._session.forget, run.id, *steps)
 
     # --- single calls ---
 
@@ -275,6 +277,7 @@ class Submitter:
         listen: Callable[[Placed], Callable[[int], object]] | None = None,
         waits: bool = False,
         keeps_names: bool = False,
+        batch_size: int = 0,
     ) -> Placed | None:
         """Add the steps of a workflow to a run. Return None if it accepts no more. A `flush` must follow.
 
@@ -284,6 +287,7 @@ class Submitter:
             listen: Returns the function that is called with the key of each step when it has ended.
             waits: Whether the caller does not modify the arguments until the steps have ended.
             keeps_names: Whether steps that represent results of other runs are added under their own names.
+            batch_size: See NewSteps.
         """
         self.loop.check_not_here(doing, waits=waits)
         check_arguments(plan.workflow.steps)
@@ -330,6 +334,7 @@ class Submitter:
                 results={names[here]: result for here, result in results.items()},
                 fresh=tuple([names[name] for name in plan.fresh if name in names]),
                 together=True,
+                batch_size=batch_size,
             )
 
         @uninterrupted
@@ -353,6 +358,39 @@ class Submitter:
                 return placed
 
         return add()
+
+    @property
+    def shares_values(self) -> bool:
+        """Whether functions receive the original values instead of copies."""
+        return self.aio._share_values
+
+    @property
+    def sends_bytes(self) -> bool:
+        """Whether messages to the entry node are encoded."""
+        return self.aio._session.sends_bytes
+
+    def add_each(
+        self,
+        run: RowRun,
+        step: Step,
+        each: Each,
+        step_at: Callable[[int], Step],
+        context: CallerContext,
+        batch_size: int,
+    ) -> range | None:
+        """Add a step for each item. Its only own argument is a function that is sent. See `RowQueue.add_each`."""
+        self.loop.check_not_here("map()")
+        objects = self._prepare((step,), uses_earlier=False, doing="map()")
+        sent = with_sent_functions(_unchecked_plan(step), objects).workflow.steps[0] if objects else step
+        # As the argument of two steps, the function is sent only once.
+        shared = shared_arguments((sent, sent), SubmittedMemo(), run.queue.unique, self.aio._may_share)[1]
+        self._capture((sent,), [argument.value for argument in shared])
+        shape = len(sent.args) + len(step_at(0).args) - len(step.args), ()
+        new = NewSteps((replace(sent, args=()),), ((),), (NO_ARGUMENTS,), (shape,), shared, together=True)
+        if len(shared) != len(sent.args):
+            return None
+        add = uninterrupted(run.queue.add_each)
+        return add(step, replace(new, each=each, batch_size=batch_size), step_at, context)
 
     # --- for both ---
 

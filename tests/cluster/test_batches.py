@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from mpreg_lab import Client, Group, LocalCluster, Ref, Step, Workflow, current_step, parse_workflow
+from mpreg_lab import Client, DaskCluster, Group, LocalCluster, Ref, Step, Workflow, current_step, parse_workflow
 from mpreg_lab.errors import InvalidStepError, NodeLostError, RunFailedError, StepTimeoutError
 from mpreg_lab.view.html import run_html
 from mpreg_lab.view.state import state
@@ -298,7 +298,7 @@ def test_map_returns_exceptions_in_place_of_results(cluster):
     assert not cluster.runs[-1].wait().partial
 
 
-def test_chunks_with_exceptions_run_again_as_failed_items(cluster, tmp_path):
+def test_only_the_failed_items_of_a_map_with_chunksize_run_again(cluster, tmp_path):
     paths = [tmp_path / name for name in "abcd"]
     for path in paths[:3]:
         path.write_text(path.name)
@@ -307,8 +307,12 @@ def test_chunks_with_exceptions_run_again_as_failed_items(cluster, tmp_path):
     paths[3].write_text("d")
     again = run.rerun(from_failed=True)
 
-    assert [step.status for step in again.record.steps.values()] == [StepStatus.REUSED, StepStatus.DONE]
-    assert (run.partial, again.partial, again["read_text[1]"]) == (True, False, ["c", "d"])
+    steps = [step.status for step in again.record.steps.values()]
+    assert (run.partial, again.partial) == (True, False)
+    if isinstance(cluster, DaskCluster):  # Each chunk is a step there.
+        assert (steps, again["read_text[1]"]) == ([StepStatus.REUSED, StepStatus.DONE], ["c", "d"])
+    else:
+        assert (steps, again["read_text"]) == ([*[StepStatus.REUSED] * 3, StepStatus.DONE], ["a", "b", "c", "d"])
     results.close()
 
 

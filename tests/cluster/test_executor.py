@@ -222,14 +222,16 @@ def test_a_map_that_shutdown_has_cut_short_says_so():
 
 
 @pytest.mark.parametrize("buffersize", [None, 2])
-def test_each_chunk_is_one_step(cluster, buffersize):
+def test_each_item_is_one_step_whatever_the_chunksize(cluster, buffersize):
     cluster.register(doubled)
     one = cluster.submit(add, 0, 1)
 
     for function, iterables in ((add, (range(10), [one] * 10)), (lambda x: x + 1, (range(10),))):
         assert list(cluster.map(function, *iterables, chunksize=4, buffersize=buffersize)) == list(range(1, 11))
     assert list(cluster.map("doubled", range(10), chunksize=4, buffersize=buffersize)) == list(range(0, 20, 2))
-    assert cluster.runs[-1].wait().record.summary == "3 steps: 3 done"
+    assert cluster.runs[-1].wait().record.summary == (
+        "10 steps: 10 done" if cluster.submitter.has_batches else "3 steps: 3 done"
+    )
 
 
 @pytest.mark.parametrize("buffersize", [None, 3])
@@ -255,8 +257,11 @@ def test_a_map_over_a_cancelled_future_is_cancelled_there(cluster, tmp_path):
 
 
 def test_sizes_must_be_positive_integers(cluster):
+    assert list(cluster.map(abs, [-1], chunksize=0)) == [1]  # as from `len(items) // 100`
+    with pytest.raises(ValueError, match="buffersize"):
+        cluster.map(abs, [1], buffersize=0)
     for name in ("chunksize", "buffersize"):
-        for size, error in ((0, ValueError), (-1, ValueError), (1.5, TypeError), ("2", TypeError)):
+        for size, error in ((-1, ValueError), (1.5, TypeError), ("2", TypeError)):
             with pytest.raises(error, match=name):
                 cluster.map(abs, [1], **{name: size})
 

@@ -111,7 +111,7 @@ class Choice:
             (place is places.INSTANCE and self.callable not in places.METHODS)
             # Most values are not hashable.
             or (self.callable is places.LRU_CACHE and place.parameters in ("x, value", "x, *, value"))
-            or (place.keyword and way is ways.MAP)
+            or (place.keyword and way in (ways.MAP, ways.BATCH))
             or (way is ways.JOBLIB and (place.earlier or self.callable is places.ASYNC))
             or (helper is places.NESTED_JOBLIB and way is not ways.JOBLIB)
             or (helper.is_external and self.cache)
@@ -472,7 +472,7 @@ EXTRAS = (
     Extra("rerun from a cached step", lambda c: c.cache and not c.value.refusal, _rerun, weight=2),
     Extra(
         "a step raises the value",
-        lambda c: c.family == "exceptions" and c.way in (ways.SUBMIT, ways.MAP, ways.JOBLIB),
+        lambda c: c.family == "exceptions" and c.way in (ways.SUBMIT, ways.MAP, ways.BATCH, ways.JOBLIB),
         _raise,
         weight=30,
     ),

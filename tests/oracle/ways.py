@@ -81,9 +81,9 @@ def _submit(call: Call) -> str:
     return f"{_earlier_futures(call)}{futures}\ngot$ = [future.result() for future in futures$]"
 
 
-def _map(call: Call) -> str:
+def _map(call: Call, *, options: str = "") -> str:
     second = f", [{call.second('earlier$')}] * 2" if call.argument else ""
-    return f"{_earlier_futures(call)}got$ = list(cluster.map({call.function}, (1, 2){second}))"
+    return f"{_earlier_futures(call)}got$ = list(cluster.map({call.function}, (1, 2){second}{options}))"
 
 
 def _call(call: Call) -> str:
@@ -141,11 +141,13 @@ class Way:
 
 SUBMIT = Way("submit", _submit)
 MAP = Way("map", _map)
+BATCH = Way("map in a batch", partial(_map, options=", chunksize=2"))
 JOBLIB = Way("joblib", _joblib)
 REGISTERED = Way("register and call", _call)
 WAYS = (
     *[SUBMIT] * 2,
     MAP,
+    BATCH,
     Way("call", _call),
     REGISTERED,
     JOBLIB,

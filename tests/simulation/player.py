@@ -195,7 +195,7 @@ class Player:
         columns = [_task(w) for w in mapped.works], [self._shared_by(w) for w in mapped.works], [futures] * len(calls)
         taken = 0
         try:
-            results = self._client.map(mapped.function or sent, *columns)
+            results = self._client.map(mapped.function or sent, *columns, chunksize=mapped.chunksize)
         except (Exception, CancelledError) as error:  # noqa: BLE001 - compared with the expected ones
             self._check_error("map()", error, calls)
         else:

@@ -67,6 +67,7 @@ class Map:
     Attributes:
         inputs: The futures in the arguments of each call.
         pause_s: The time before each result is taken.
+        chunksize: The size of its batches. 1: it follows from the durations.
     """
 
     works: tuple[Work, ...]
@@ -74,6 +75,7 @@ class Map:
     function: str | None
     takes: int
     pause_s: float
+    chunksize: int = 1
 
 
 @dataclass(frozen=True)
@@ -191,15 +193,22 @@ class _Author:
         return Use(action, tag)  # type: ignore[arg-type]
 
     def _map(self) -> Map:
-        works = tuple(self._work() for _ in range(self._chance.choice((0, 1, 3, 6))))
-        takes = self._chance.randint(0, len(works)) if self._chance.random() < 0.3 else len(works) + 1
-        return Map(works, self._inputs(0, 0, 1), self._function(), takes, self._chance.choice((0.0, 0.0, 0.1)))
+        chance = self._chance
+        works = self._works(chance.choice((0, 1, 3, 6, 40, 40)))
+        takes = chance.randint(0, len(works)) if chance.random() < 0.3 else len(works) + 1
+        pause_s = chance.choice((0.0, 0.0, 0.1 if len(works) < 10 else 0.01))
+        return Map(works, self._inputs(0, 0, 1), self._function(), takes, pause_s, chance.choice((1, 1, 4, 25)))
+
+    def _works(self, number: int) -> tuple[Work, ...]:
+        """Of many calls, most are brief and plain, so that they form batches."""
+        share = 1.0 if number < 10 else self._chance.choice((0.0, 0.1))
+        return tuple(self._work() if self._chance.random() < share else Work(next(self._tags)) for _ in range(number))
 
     def _flow(self) -> Flow:
         chance = self._chance
         return Flow(
             first=self._work(),
-            members=tuple(self._work() for _ in range(chance.choice((0, 1, 2, 4)))),
+            members=self._works(chance.choice((0, 1, 2, 4, 4, 30))),
             last=self._work(),
             inputs=self._inputs(0, 1, 2),
             grows=chance.random() < 0.6,
