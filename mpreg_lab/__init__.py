@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from mpreg_lab.client.prediction import Prediction
     from mpreg_lab.client.run import Run
     from mpreg_lab.client.sync import Client
+    from mpreg_lab.cluster.automatic import apply, parallel_map
     from mpreg_lab.cluster.dask import DaskCluster
     from mpreg_lab.cluster.local import LocalCluster, find_cluster, running_clusters
     from mpreg_lab.engine.inline import InlineEngine
@@ -78,10 +79,12 @@ __all__ = [
     "Tls",
     "Workflow",
     "WorkflowError",
+    "apply",
     "current_step",
     "find_cluster",
     "levels",
     "load_ipython_extension",
+    "parallel_map",
     "parse_workflow",
     "per_node",
     "register_class",
@@ -99,6 +102,7 @@ _MODULES = {
     "client.prediction": ("Prediction",),
     "client.run": ("Run",),
     "client.sync": ("Client",),
+    "cluster.automatic": ("apply", "parallel_map"),
     "cluster.dask": ("DaskCluster",),
     "cluster.local": ("LocalCluster", "find_cluster", "running_clusters"),
     "engine.inline": ("InlineEngine",),
@@ -135,11 +139,17 @@ def unload_ipython_extension(shell: InteractiveShell) -> None:
 
 
 def __getattr__(name: str) -> Any:
-    if name not in __all__:
+    if name not in __all__ and not _is_error(name):
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     home = next((module for module, names in _MODULES.items() if name in names), "errors")
     value = globals()[name] = getattr(import_module(f"{__name__}.{home}"), name)
     return value
+
+
+def _is_error(name: str) -> bool:
+    """Whether it names an exception in `errors`. All can be imported from here; `__all__` has the common ones."""
+    found = getattr(import_module(f"{__name__}.errors"), name, None) if name.endswith("Error") else None
+    return isinstance(found, type) and issubclass(found, Exception)
 
 
 def __dir__() -> list[str]:

@@ -47,6 +47,8 @@ if TYPE_CHECKING:
     from mpreg_lab.client.stored_runs import StoredRuns
     from mpreg_lab.store import Store
 
+    from .pandas_apply import PandasEngine
+
 F = TypeVar("F", bound=Callable[..., Any])
 
 _THREADS_END_S = 0.5
@@ -142,6 +144,26 @@ class BaseCluster(Verbs):
     async def scale_async(self, nodes: int) -> None:
         """Async variant of `scale`. Works on any event loop."""
         await in_a_thread(partial(self.scale, nodes))
+
+    @hide_internal_frames
+    def apply(self, data: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Return `data.apply(function, ...)` of pandas, computed in parallel. See docs/loops.md.
+
+        Args:
+            data: A Series, a DataFrame or a groupby.
+            kwargs: As for the `apply` of the data, such as `axis=1`.
+
+        Raises:
+            Exception: The first exception of the function. Its note names the row, column or group.
+        """
+        return self.__pandas_udf__.like_pandas(data, function, *args, **kwargs)
+
+    @property
+    def __pandas_udf__(self) -> PandasEngine:
+        """With this attribute, pandas accepts the cluster as the `engine` of `DataFrame.apply` and `Series.map`."""
+        from .pandas_apply import PandasEngine  # It imports pandas.
+
+        return PandasEngine(self, lambda: self._max_workers)
 
     @property
     @abstractmethod

@@ -81,13 +81,15 @@ def node_specs(
     """Convert the specification of a cluster to specifications of its nodes.
 
     Args:
-        nodes: The number of nodes, or the resources of each node by name.
+        nodes: The number of nodes, or the resources of each node by name. With `processes`, -1 is one per processor.
         slots: How many sync functions each node runs at once. None: see `default_slots`. With `processes`, the node's
             share of the processors.
 
     Raises:
         ClusterSpecError: If the specification is invalid, or describes no nodes or too many.
     """
+    if _is_whole(nodes) and nodes == -1 and processes:
+        nodes = min(usable_processors(), MAX_NODES)
     count = slots
     if count is None:
         # Other types are rejected below.
@@ -106,7 +108,8 @@ def node_specs(
         )
     if not 1 <= len(specs) <= MAX_NODES:
         asked = nodes if _is_whole(nodes) else len(specs)
-        raise ClusterSpecError(f"a local cluster must have 1 to {MAX_NODES} nodes, not {asked}")
+        hint = ". For a node per processor, write LocalCluster(-1, processes=True)" if asked == -1 else ""
+        raise ClusterSpecError(f"a local cluster must have 1 to {MAX_NODES} nodes, not {asked}{hint}")
     threads = processor_share(len(specs) * count)
     return tuple(msgspec.structs.replace(spec, threads=threads) for spec in specs)
 

@@ -102,7 +102,11 @@ def test_the_package_is_found_at_all():
             "pickle may be imported by errors, protocol, values; not by node.entry.entry_run",
         ),
         ("node/entry/entry_run.py", "import shelve", "shelve may be imported by nobody; not by node.entry.entry_run"),
-        ("client/sync.py", "import pandas as pd", "pandas may be imported by notebook, view; not by client.sync"),
+        (
+            "client/sync.py",
+            "import pandas as pd",
+            "pandas may be imported by cluster.pandas_apply, notebook, view; not by client.sync",
+        ),
         ("cli.py", "from IPython import start_ipython", "IPython may be imported by notebook; not by cli"),
         ("cluster/local.py", "import pytest", "pytest may be imported by testing; not by cluster.local"),
         (

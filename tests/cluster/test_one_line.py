@@ -1,0 +1,112 @@
+"""`parallel_map` and `apply`. tests/oracle/test_apply.py compares the results of `apply` with those of pandas."""
+
+import os
+import re
+import subprocess
+import sys
+
+import pandas as pd
+import pytest
+
+import mpreg_lab
+from mpreg_lab import LocalCluster, apply, current_step, errors, parallel_map
+from mpreg_lab.system.machine import usable_processors
+from tests.environments import ROOT
+
+SCRIPT = """
+import gc, os
+import mpreg_lab
+
+def nested(n):
+    is_here = mpreg_lab.parallel_map(lambda _: os.getpid(), [1]) == [os.getpid()]
+    return sum(mpreg_lab.parallel_map(abs, [-n, n])), is_here
+
+print(os.getpid() in mpreg_lab.parallel_map(lambda _: os.getpid(), range(3)))
+first = mpreg_lab.find_cluster().cluster_id
+gc.collect()
+print(mpreg_lab.parallel_map(nested, [1, 2]))
+(cluster,) = mpreg_lab.running_clusters()
+print(cluster.cluster_id == first, len(cluster.nodes))
+cluster.stop()
+print(mpreg_lab.parallel_map(str, iter([1])))
+"""
+TABLE = pd.DataFrame({"shop": ["a", "b"] * 50, "sold": range(-70, 30)}, index=[f"r{i}" for i in range(100)])
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster({"newest": []}, processes=True) as cluster:
+        yield cluster
+
+
+def test_a_script_without_a_guard_starts_one_cluster_with_a_process_per_processor(tmp_path):
+    (tmp_path / "job.py").write_text(SCRIPT)
+
+    ended = subprocess.run([sys.executable, "job.py"], cwd=tmp_path, capture_output=True, text=True)
+
+    assert ended.stdout.splitlines() == ["False", "[(2, True), (4, True)]", f"True {usable_processors()}", "['1']"], (
+        ended.stderr
+    )
+    assert (ended.returncode, ended.stderr) == (0, "")
+
+
+def test_a_node_per_processor_needs_processes():
+    with pytest.raises(errors.ClusterSpecError, match="processes=True"):
+        LocalCluster(-1)
+
+
+def test_the_newest_cluster_is_used_with_the_options(cluster):
+    def second_attempt(a, b):
+        return a / b / (current_step().attempt - 1), current_step().node
+
+    assert parallel_map(second_attempt, [6, 8], [3, 2], retries=1, backoff=0) == [(2, "newest"), (4, "newest")]
+    assert parallel_map(abs, []) == []
+    assert [*map(type, parallel_map(int, ["1", "x"], return_exceptions=True))] == [int, ValueError]
+
+
+@pytest.mark.parametrize(
+    ("call", "said"),
+    [
+        (lambda: parallel_map([1], abs), "function first"),
+        (lambda: parallel_map(abs, [1], retrys=1), "retrys"),
+        (lambda: apply([1], abs), "parallel_map"),
+        (lambda: apply(TABLE, "sum"), "one function"),
+        (lambda: apply(TABLE, len, engine="numba"), "engine"),
+    ],
+)
+def test_wrong_arguments_are_named(cluster, call, said):
+    with pytest.raises(TypeError, match=said):
+        call()
+
+
+@pytest.mark.parametrize(
+    ("data", "function", "options", "place"),
+    [
+        (TABLE, lambda row: 1 // row["sold"], {"axis": 1}, "the row 'r70'"),
+        (TABLE["sold"], lambda sold: 1 // sold, {}, "the row 'r70'"),
+        (TABLE["sold"].astype("category"), lambda sold: 1 // sold, {}, "the value 0"),
+        (TABLE, lambda column: 1 // (column.name == "shop"), {}, "the column 'sold'"),
+        (TABLE.groupby("shop")[["sold"]], lambda part: 1 // (part.name == "a"), {}, "the group 'b'"),
+    ],
+)
+def test_an_error_names_its_place(cluster, data, function, options, place):
+    with pytest.raises(ZeroDivisionError) as raised:
+        apply(data, function, **options)
+
+    assert [note for note in raised.value.__notes__ if "applied to" in note or "map(" in note] == [
+        f"while the function was applied to {place}"
+    ]
+
+
+def test_rows_reach_the_nodes_in_blocks(cluster):
+    found = apply(TABLE, lambda row: os.getpid(), axis=1)
+
+    assert os.getpid() not in set(found)
+    assert len(cluster.runs[-1].record.steps) == max(32, min(100, 8 * usable_processors()))
+
+
+def test_the_errors_that_the_manual_names_can_be_imported():
+    named = {name for page in (ROOT / "docs").glob("*.md") for name in re.findall(r"\w+Error", page.read_text("utf-8"))}
+
+    for name in named & vars(errors).keys():
+        assert getattr(mpreg_lab, name) is getattr(errors, name)
