@@ -158,13 +158,14 @@ lite: $(READY) $(NODE_READY)
 	$(RUN) scripts.lite build/lite
 
 # Measures mpreg_lab and other projects for about 40 minutes and writes the figures into docs/measurements.md and the README.
-# `make bench LONG=1` adds workflows of 100,000 steps. Nothing else should run on the machine.
+# Nothing else should run on the machine.
 # `make bench LOADS="shuffle pairs"` only measures these loads with large data, and prints their figures.
-# `make bench ONLY=unchanged` only runs one part: speed, memory, unchanged or limits.
-ONLY ?= $(if $(LOADS),memory,speed memory unchanged limits)
+# `make bench ONLY=unchanged` only runs one part: everyday, speed, memory, unchanged or limits.
+ONLY ?= $(if $(LOADS),memory,everyday speed memory unchanged limits)
 bench: $(READY)
-	$(if $(filter-out speed memory unchanged limits,$(ONLY)),$(error ONLY must be speed, memory, unchanged or limits))
-	$(if $(filter speed,$(ONLY)),$(RUN) benchmarks.speed $(if $(LONG),--long))
+	$(if $(filter-out everyday speed memory unchanged limits,$(ONLY)),$(error ONLY must be everyday, speed, memory, unchanged or limits))
+	$(if $(filter everyday,$(ONLY)),$(RUN) benchmarks.everyday)
+	$(if $(filter speed,$(ONLY)),$(RUN) benchmarks.speed)
 	$(if $(filter memory,$(ONLY)),$(RUN) benchmarks.memory $(LOADS))
 	$(if $(filter unchanged,$(ONLY)),$(RUN) benchmarks.unchanged)
 	$(if $(filter limits,$(ONLY)),$(RUN) benchmarks.limits)

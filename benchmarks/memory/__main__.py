@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 import psutil
 
-from benchmarks.memory.engines import CONTENDERS, LOOP, ON_DASK, PEER
+from benchmarks.memory.engines import CONTENDERS, LOOP, PEER
 from benchmarks.memory.loads import LOADS, Size
 from benchmarks.memory.measuring import ROOT, Figures, LoadError, measure
 from benchmarks.memory.page import tables
@@ -22,8 +22,6 @@ def compare(load: str, contenders: Sequence[str], size: Size) -> dict[str, Figur
     """Return the figures of the plain loop and of each contender, or why it has none."""
     found: dict[str, Figures | str] = {}
     for name in (LOOP, *contenders):
-        if name in (ON_DASK, PEER) and not LOADS[load].for_peer:
-            continue
         try:
             figures = found[name] = measure(name, load, size)
         except LoadError as error:

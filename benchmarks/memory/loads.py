@@ -103,12 +103,12 @@ def _shared_argument(on: Engine, size: Size) -> float:
     return steps.total(*on.map(steps.sum_of_part, [table] * count, range(count), [count] * count))
 
 
-def _uneven(link: Function, on: Engine, size: Size) -> float:
+def _uneven(on: Engine, size: Size) -> float:
     """Short steps of 3 s in all, then a chain of 3 s. Two workers need 3 s only if the chain starts first."""
     short = [on.call(steps.increment_slowly, i, 0.1 / size.divisor) for i in range(size.count(30))]
     chain = 0
     for _ in range(size.count(10)):
-        chain = on.call(link, chain, 0.3 / size.divisor)
+        chain = on.call(steps.increment_slowly, chain, 0.3 / size.divisor)
     return _total(on, [*short, chain])
 
 
@@ -126,7 +126,6 @@ class Load(NamedTuple):
     Attributes:
         ideal_mb: The data that two workers need at once, if the steps run in the best order.
         modules: What all processes import before the measurement.
-        for_peer: Whether the peer runs it too.
     """
 
     title: str
@@ -134,7 +133,6 @@ class Load(NamedTuple):
     run: Callable[[Engine, Size], float]
     ideal_mb: int = 0
     modules: tuple[str, ...] = ()
-    for_peer: bool = True
 
 
 _NUMPY, _PANDAS = ("numpy.random",), ("numpy.random", "pandas")
@@ -155,17 +153,8 @@ LOADS = {
     "shared-frame/workflow": Load("200 steps read a DataFrame", "workflow", _shared_frame, 400, _PANDAS),
     "shared-argument/map": Load("200 calls share an argument", "futures", _shared_argument, 400, _NUMPY),
     "repeat/cell": Load("20 arrays, run 15 times", "workflow", _repeat, 50, _NUMPY),
-    "uneven-two/workflow": Load("uneven steps of two functions", "workflow", partial(_uneven, steps.link_slowly)),
-    "uneven-one/workflow": Load("uneven steps of one function", "workflow", partial(_uneven, steps.increment_slowly)),
+    "uneven/workflow": Load("uneven steps", "workflow", _uneven),
     "items/map": Load("300,000 items in chunks", "futures", _items),
-    "many-2k/futures": Load("2,000 calls", "futures", partial(_futures, 2_000)),
     "many-20k/futures": Load("20,000 calls", "futures", partial(_futures, 20_000)),
-    "many-200k/futures": Load("200,000 calls", "futures", partial(_futures, 200_000), for_peer=False),
 }
 """The part of a name after the slash says how the load is written."""
-
-SCALING = {
-    "2,000 to 20,000 futures": ("many-2k/futures", "many-20k/futures"),
-    "20,000 to 200,000 futures": ("many-20k/futures", "many-200k/futures"),
-}
-"""Pairs of loads, of which the second is ten times the first."""

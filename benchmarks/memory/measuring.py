@@ -1,4 +1,4 @@
-"""Measures the memory and the processor time of a load, in all processes that take part. It needs Linux."""
+"""Measures the memory and the duration of a load, in all processes that take part. It needs Linux."""
 
 from __future__ import annotations
 
@@ -30,15 +30,12 @@ class Figures(NamedTuple):
     Attributes:
         value: Its result.
         idle_mb: The memory before it began. It is part of `peak_mb`.
-        sent_mb: What has passed through the loopback interface, which stands for the link between machines.
     """
 
     value: float
     idle_mb: float
     peak_mb: float
-    cpu_s: float
     wall_s: float
-    sent_mb: float = 0.0
 
     @property
     def added_mb(self) -> float:
@@ -84,8 +81,7 @@ def _observe(family: _Family, worker: Connection) -> Figures:
     worker.recv()
     family.update()
     idle_mb = peak_mb = family.memory_mb()
-    began_cpu_s, listed_s = family.cpu_s(), time.monotonic()
-    began_mb = _sent_mb()
+    listed_s = time.monotonic()
     worker.send(None)
     ended = False
     while not ended:
@@ -99,13 +95,8 @@ def _observe(family: _Family, worker: Connection) -> Figures:
         if time.monotonic() > until_s:
             raise LoadError(f"takes longer than {MOST_S} s")
     value, wall_s = worker.recv()
-    cpu_s, sent_mb = family.cpu_s() - began_cpu_s, _sent_mb() - began_mb
     worker.send(None)
-    return Figures(value, idle_mb, peak_mb, cpu_s, wall_s, sent_mb)
-
-
-def _sent_mb() -> float:
-    return float(psutil.net_io_counters(pernic=True)["lo"].bytes_sent / 1e6)
+    return Figures(value, idle_mb, peak_mb, wall_s)
 
 
 class _Family:
@@ -138,15 +129,6 @@ class _Family:
                             status = link.stat()
                             files[status.st_dev, status.st_ino] = 512 * status.st_blocks
         return (private + max(mapped, sum(files.values()))) / 1e6
-
-    def cpu_s(self) -> float:
-        """The user and system time, including that of processes that have ended."""
-        found_s = 0.0
-        for process in self._processes:
-            with suppress(psutil.Error):
-                times = process.cpu_times()
-                found_s += times.user + times.system + times.children_user + times.children_system
-        return found_s
 
     def end(self) -> None:
         self.update()

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from benchmarks.memory.engines import CONTENDERS, LOOP, ON_DASK, PEER
-from benchmarks.memory.loads import LOADS, SCALING
+from benchmarks.memory.engines import CONTENDERS, LOOP, PEER
+from benchmarks.memory.loads import LOADS
 from benchmarks.memory.measuring import Figures
 
 Results = Mapping[str, Mapping[str, Figures | str]]
@@ -19,16 +19,9 @@ def tables(results: Results) -> str:
     parts = [
         "### Peak memory in MB",
         _comparison(results, compared, "peak_mb", ",.0f", "ideal", lambda load: f"{LOADS[load].ideal_mb or ''}"),
-        "### Processor time in seconds",
-        _comparison(results, compared, "cpu_s", ".1f", LOOP, lambda load: _cell(results, load, LOOP, "cpu_s", ".1f")),
         "### Duration in seconds",
         _comparison(results, compared, "wall_s", ".1f", LOOP, lambda load: _cell(results, load, LOOP, "wall_s", ".1f")),
     ]
-    if ON_DASK in names:  # The nodes of a LocalCluster share memory instead.
-        on_dask = [name for name in names if name in (ON_DASK, PEER)]
-        parts += ["### MB sent between processes", _comparison(results, on_dask, "sent_mb", ",.1f", "", lambda _: "")]
-    if scaling := _scaling(results, compared):
-        parts += ["### Ten times the futures", scaling]
     failed = [
         f"- {load}, {name}: {why}" for load, found in results.items() for name, why in found.items() if type(why) is str
     ]
@@ -62,16 +55,6 @@ def _comparison(
         ratios = [_ratio(_figure(results, load, name, field), peer, ".2f") for name in ours]
         rows.append([LOADS[load].title, load.partition("/")[2], floor_of(load), *figures, *ratios])
     return _markdown(rows)
-
-
-def _scaling(results: Results, names: Sequence[str]) -> str:
-    rows = [["from", "factor of the", *names]]
-    for title, (small, large) in SCALING.items():
-        if small in results and large in results:
-            for field, what in (("wall_s", "duration"), ("cpu_s", "processor time"), ("added_mb", "memory above idle")):
-                pairs = ((_figure(results, large, name, field), _figure(results, small, name, field)) for name in names)
-                rows.append([title, what, *(_ratio(*pair, ".1f") for pair in pairs)])
-    return _markdown(rows) if len(rows) > 1 else ""
 
 
 def _markdown(rows: list[list[str]]) -> str:

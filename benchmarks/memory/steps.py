@@ -70,11 +70,6 @@ def increment_slowly(number: int, seconds: float) -> int:
     return number + 1
 
 
-def link_slowly(number: int, seconds: float) -> int:
-    """Like `increment_slowly`. With a function of their own, a scheduler can learn that some steps take longer."""
-    return increment_slowly(number, seconds)
-
-
 def warm_up(modules: tuple[str, ...], _: int) -> int:
     """Import modules, and return the id of the process. It takes long enough for all workers to get a call."""
     for module in modules:

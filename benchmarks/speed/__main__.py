@@ -1,4 +1,4 @@
-"""Measure mpreg_lab beside its floors and its peers, for `docs/measurements.md`: `make bench`."""
+"""Measure the cost of calls, steps and the start beside other projects, for `docs/measurements.md`: `make bench`."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def environment(package: str) -> str:
     install = [*uv, "pip", "install", "--python", str(python), "--constraint", str(ROOT / "constraints.txt")]
     for command in (
         [*uv, "venv", "--allow-existing", "--python", sys.executable, str(BUILD / package)],
-        [*install, package, "numpy", "scikit-learn"],
+        [*install, package, "numpy"],
     ):
         subprocess.run(command, check=True, capture_output=True, text=True)
     return str(python)
@@ -76,7 +76,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.speed", description=__doc__)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--minutes", type=float, default=30, help="no round begins that would not end in this time")
-    parser.add_argument("--long", action="store_true", help="also workflows of 100,000 steps")
     parser.add_argument("--only", nargs="+", choices=CONTENDERS, default=list(CONTENDERS), metavar="NAME")
     parser.add_argument("--page", action="store_true", help="only write the figures again, from the last results")
     options = parser.parse_args()
@@ -95,7 +94,6 @@ def main() -> None:
             missing[CONTENDERS[name].title] = "could not be installed"
             print(f"{name}: {error.stderr}", file=sys.stderr)
 
-    loads = [name for name, load in LOADS.items() if options.long or load.size != 100_000]
     measured: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
     rounds, round_s = 0, 0.0
     while rounds < options.rounds and time.monotonic() - begun_s + round_s < options.minutes * 60:
@@ -103,7 +101,7 @@ def main() -> None:
         for name, python in list(pythons.items()):
             title = CONTENDERS[name].title
             print(f"round {rounds + 1}: {title}", file=sys.stderr, flush=True)
-            for reply in measure(name, python, loads):
+            for reply in measure(name, python, list(LOADS)):
                 load = reply["load"]
                 if "value" in reply:
                     measured[name][load].append(reply["value"])
@@ -123,7 +121,7 @@ def main() -> None:
     results: Results = {"machine": machine, "rounds": rounds, "figures": figures, "missing": missing}
     (BUILD / "speed.json").write_text(json.dumps(results, indent=1))
     print(write(results, ROOT))
-    print(f"The pages and build/bench/speed.json are written, after {time.monotonic() - begun_s:.0f} s")
+    print(f"The page and build/bench/speed.json are written, after {time.monotonic() - begun_s:.0f} s")
 
 
 if __name__ == "__main__":

@@ -1,26 +1,22 @@
-"""mpreg_lab, the floors and the peers, each with the calls that its documentation recommends."""
+"""mpreg_lab and the peers, each with the calls that its documentation recommends."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import cache
 from multiprocessing import get_context
-from threading import Thread
 from typing import Any
 
-from benchmarks.speed.loads import NODES, Contender, Task, add, ends, in_plain_python, increment
+from benchmarks.speed.loads import NODES, Contender, Task, ends, increment
 
 # --- mpreg_lab ---
 
 
 class Memory(Contender):
-    title = "mpreg_lab, in memory"
-    most_nodes = 50
+    title = "mpreg_lab, threads"
     pins = True
-    most_steps = 100_000
     options: dict[str, Any] = {}  # noqa: RUF012
 
     @contextmanager
@@ -36,9 +32,6 @@ class Memory(Contender):
 
     def call(self, value: int) -> int:
         return int(self.nodes.call("increment", value))
-
-    async def call_async(self, value: int) -> int:
-        return int(await self.nodes.call_async("increment", value))
 
     def map(self, function: Callable[[int], Any], values: Sequence[int]) -> list[Any]:
         return list(self.nodes.map(function, values))
@@ -67,14 +60,8 @@ class Memory(Contender):
         return run
 
 
-class WebSockets(Memory):
-    title = "mpreg_lab, websockets"
-    options = {"transport": "ws"}  # noqa: RUF012
-
-
 class Processes(Memory):
     title = "mpreg_lab, processes"
-    most_nodes = 3
     options = {"processes": True}  # noqa: RUF012
 
 
@@ -82,7 +69,6 @@ class OnDask(Memory):
     """The same workers as the peer Dask has."""
 
     title = "mpreg_lab, on Dask"
-    most_nodes = 3
     most_steps = 200
 
     @contextmanager
@@ -94,74 +80,11 @@ class OnDask(Memory):
             yield
 
 
-# --- floors ---
-
-
-class Floor(Contender):
-    """`asyncio.run_coroutine_threadsafe` for calls, a plain Python loop for workflows and fits."""
-
-    title = "floor: plain Python"
-    most_steps = 100_000
-
-    @contextmanager
-    def cluster(self, nodes: int) -> Iterator[None]:
-        self.loop = asyncio.new_event_loop()
-        Thread(target=self.loop.run_forever, daemon=True).start()
-        yield
-        self.loop.call_soon_threadsafe(self.loop.stop)
-
-    def submit(self, function: Callable[..., Any], *arguments: Any, node: int | None = None) -> Any:
-        return asyncio.run_coroutine_threadsafe(self.answer(function, *arguments), self.loop)
-
-    async def answer(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        return function(*arguments)
-
-    def workflow(self, tasks: list[Task], pinned: bool) -> Callable[[], list[Any]]:
-        return lambda: in_plain_python(tasks)
-
-
-class Echo(Floor):
-    """A blocking function that sends a number to a websocket echo and waits for it. A step is one such call."""
-
-    title = "floor: websocket echo"
-    most_steps = 1_000
-    pins = True
-    workflow = Contender.workflow
-
-    @contextmanager
-    def cluster(self, nodes: int) -> Iterator[None]:
-        with super().cluster(nodes):
-            asyncio.run_coroutine_threadsafe(self.connect(), self.loop).result()
-            yield
-            asyncio.run_coroutine_threadsafe(self.connection.close(), self.loop).result()
-
-    async def connect(self) -> None:
-        from websockets.asyncio.client import connect
-        from websockets.asyncio.server import ServerConnection, serve
-
-        async def echo(connection: ServerConnection) -> None:
-            async for message in connection:
-                await connection.send(message)
-
-        self.server = await serve(echo, "127.0.0.1", 0, compression=None)
-        port = next(iter(self.server.sockets)).getsockname()[1]
-        self.connection = await connect(f"ws://127.0.0.1:{port}", compression=None)
-        self.receiving = asyncio.Lock()
-
-    async def answer(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        if function not in (increment, add):
-            raise NotImplementedError
-        await self.connection.send(str(arguments[0]))
-        async with self.receiving:  # Replies arrive in the order of the messages.
-            return function(int(await self.connection.recv()), *arguments[1:])
-
-
 # --- peers ---
 
 
 class ThreadPool(Contender):
     title = "thread pool"
-    most_steps = 100_000
 
     @contextmanager
     def cluster(self, nodes: int) -> Iterator[None]:
@@ -177,7 +100,6 @@ class ThreadPool(Contender):
 
 class ProcessPool(ThreadPool):
     title = "process pool"
-    most_steps = 1_000
 
     def executor(self, nodes: int) -> Executor:
         return ProcessPoolExecutor(nodes, get_context("spawn"))
@@ -275,28 +197,7 @@ class IPyParallel(Contender):
         return (self.balanced if node is None else self.engines[node]).apply_async(function, *arguments)
 
 
-class PipeFunc(Contender):
-    """It runs a pipeline in the caller's thread, and has no cluster."""
-
-    title = "pipefunc"
-    package = "pipefunc"
-    most_steps = 200
-
-    @contextmanager
-    def cluster(self, nodes: int) -> Iterator[None]:
-        yield
-
-    def workflow(self, tasks: list[Task], pinned: bool) -> Callable[[], list[Any]]:
-        functions = []
-        for i, task in enumerate(tasks):
-            names = [f"s{used}" for used in task.inputs] or ["start"]
-            parameters = dict(zip(("a", "b") if len(names) == 2 else ("value",), names, strict=True))
-            functions.append(self.library.PipeFunc(task.function, f"s{i}", renames=parameters))
-        pipeline, wanted = self.library.Pipeline(functions), [f"s{i}" for i in ends(tasks)]
-        return lambda: list(pipeline.run(wanted, kwargs={"start": 1}))
-
-
-OURS = (Memory, WebSockets, Processes, OnDask)
-FLOORS = (Floor, Echo)
-PEERS = (ThreadPool, ProcessPool, Joblib, Dask, Ray, IPyParallel, PipeFunc)
-CONTENDERS: dict[str, type[Contender]] = {contender.__name__: contender for contender in (*OURS, *FLOORS, *PEERS)}
+CONTENDERS: dict[str, type[Contender]] = {
+    contender.__name__: contender
+    for contender in (Memory, Processes, OnDask, ThreadPool, ProcessPool, Joblib, Dask, Ray, IPyParallel)
+}

@@ -5,9 +5,7 @@ This module and `contenders` import libraries only when they use them: each peer
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from functools import cache, partial
 from importlib import import_module
@@ -20,10 +18,6 @@ def increment(value: int) -> int:
     return value + 1
 
 
-def add(a: int, b: int) -> int:
-    return (a + b) % 1_000_003
-
-
 @cache
 def array(size_bytes: int) -> Any:
     """An array. It is created once, so that only its transfer takes time."""
@@ -33,17 +27,6 @@ def array(size_bytes: int) -> Any:
 def total(values: Any) -> int:
     """Return the sum of an array."""
     return int(values.sum())
-
-
-def fit(seed: int) -> bool:
-    """Train a model on one half of scikit-learn's breast cancer data, and check its accuracy on the other."""
-    # This model does not use OpenMP, whose threads wait for each other for seconds if the machine is busy.
-    from sklearn.datasets import load_breast_cancer
-    from sklearn.ensemble import RandomForestClassifier
-
-    data, expected = load_breast_cancer(return_X_y=True)
-    model = RandomForestClassifier(20, random_state=seed).fit(data[::2], expected[::2])
-    return bool(model.score(data[1::2], expected[1::2]) > 0.8)
 
 
 class Task(NamedTuple):
@@ -65,16 +48,6 @@ def chain(steps: int) -> list[Task]:
 def fan_out(steps: int) -> list[Task]:
     """All other steps use the result of the first one."""
     return [Task(increment, (0,) if i else (), i % NODES) for i in range(steps)]
-
-
-def layers(steps: int) -> list[Task]:
-    """Layers of 20 steps, or two layers. Each step uses two results of the previous layer."""
-    width = min(20, steps // 2)
-    tasks = [Task(increment, (), i % NODES) for i in range(width)]
-    for i in range(width, steps):
-        first = (i // width - 1) * width
-        tasks.append(Task(add, (first + i % width, first + (i + 7) % width), (i + i // width) % NODES))
-    return tasks
 
 
 def transfer(size_bytes: int) -> list[Task]:
@@ -106,9 +79,8 @@ class Contender:
     title = ""
     package = ""
     """The package to install and to import as `library`. Empty if none is needed."""
-    most_nodes = NODES
     most_steps = 1_000
-    """Loads of 1,000 calls or steps are reduced to this. Larger ones are left out."""
+    """Loads of 1,000 calls or steps are reduced to this."""
     pins = False
     """Whether steps can be pinned to nodes."""
     passes_futures = False
@@ -131,13 +103,6 @@ class Contender:
     def call(self, value: int) -> int:
         """Call `increment` and wait for the result."""
         return int(self.results([self.submit(increment, value)])[0])
-
-    async def call_async(self, value: int) -> int:
-        """Call `increment` from an event loop."""
-        future = self.submit(increment, value)
-        if not isinstance(future, Future):
-            raise NotImplementedError
-        return int(await asyncio.wrap_future(future))
 
     def map(self, function: Callable[[int], Any], values: Sequence[int]) -> list[Any]:
         """Call a function for each value, all at once."""
@@ -166,23 +131,12 @@ def _call(contender: Contender, _: int) -> Prepared:
     return lambda: contender.call(1), 2
 
 
-def _call_async(contender: Contender, count: int) -> Prepared:
-    async def calls() -> list[int]:
-        return [await contender.call_async(i) for i in range(count)]
-
-    return lambda: asyncio.run(calls()), list(range(1, count + 1))
-
-
 def _futures(contender: Contender, count: int) -> Prepared:
     return lambda: Contender.map(contender, increment, range(count)), list(range(1, count + 1))
 
 
 def _map(contender: Contender, count: int) -> Prepared:
     return lambda: contender.map(increment, range(count)), list(range(1, count + 1))
-
-
-def _fits(contender: Contender, count: int) -> Prepared:
-    return lambda: contender.map(fit, range(count)), [True] * count
 
 
 def _workflow(shape: Callable[[int], list[Task]], pinned: bool, contender: Contender, count: int) -> Prepared:
@@ -197,29 +151,18 @@ class Load(NamedTuple):
 
     title: str
     unit: str
-    """µs: the time per call or step. ms: the time of the whole load. CPU s: its processor time, in all processes."""
+    """µs: the time per call or step. ms: the time of the whole load."""
     size: int
     prepare: Callable[[Contender, int], Prepared] | None
     """Prepares the load. None: measure how long it takes to start this number of nodes and get a first answer."""
 
 
-SHAPES = {"chain": chain, "fan-out": fan_out, "layers": layers}
 LOADS = {
     "call": Load("blocking call", "µs", 1, _call),
-    "async": Load("async call", "µs", 100, _call_async),
     "futures": Load("1,000 futures in flight", "µs", 1_000, _futures),
     "map": Load("map over 1,000 items", "µs", 1_000, _map),
-    **{
-        f"{name} {steps}": Load(f"{name} of {steps:,} steps", "µs", steps, partial(_workflow, shape, False))
-        for name, shape in SHAPES.items()
-        for steps in (10, 1_000, 20_000, 100_000)
-    },
-    **{
-        f"pinned {name}": Load(f"{name} of 1,000, across nodes", "µs", 1_000, partial(_workflow, shape, True))
-        for name, shape in SHAPES.items()
-    },
+    "chain": Load("chain of 1,000 steps", "µs", 1_000, partial(_workflow, chain, False)),
+    "fan-out": Load("fan-out of 1,000 steps", "µs", 1_000, partial(_workflow, fan_out, False)),
     "start": Load(f"start {NODES} nodes, first answer", "ms", NODES, None),
-    "start 50": Load("start 50 nodes, first answer", "ms", 50, None),
     "transfer": Load("100 MB from node to node", "ms", 100_000_000, partial(_workflow, transfer, True)),
-    "fits": Load("33 scikit-learn fits", "CPU s", 33, _fits),
 }

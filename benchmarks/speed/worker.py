@@ -35,20 +35,8 @@ def processes(mark: str) -> Iterator[int]:
                 yield int(folder.name)
 
 
-def _processor_s() -> float:
-    """The processor time of this process and of all that it has started."""
-    ticks = 0
-    for process in processes(os.environ.get(MARK, "")):
-        with suppress(OSError):
-            fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
-            ticks += int(fields[11]) + int(fields[12])
-    return ticks / os.sysconf("SC_CLK_TCK")
-
-
 def start(contender: Contender, load: Load, least_s: float = LEAST_S) -> float:
     """The median time to start nodes and get a first answer, in milliseconds."""
-    if load.size > contender.most_nodes:
-        raise NotImplementedError
     times_s: list[float] = []
     while len(times_s) < 2 or sum(times_s[1:]) < least_s:
         begun_s = time.perf_counter()
@@ -65,20 +53,12 @@ def measure(contender: Contender, load: Load, least_s: float = LEAST_S) -> float
         NotImplementedError: If the contender leaves out this load.
         ValueError: If a result is wrong.
     """
-    size = load.size
-    if load.unit == "µs" and size > contender.most_steps:
-        if size > 1_000:
-            raise NotImplementedError
-        size = contender.most_steps
+    size = min(load.size, contender.most_steps) if load.unit == "µs" else load.size
     assert load.prepare is not None
     action, expected = load.prepare(contender, size)
     result = action()  # Not measured: workers may start now, or import modules.
     if result != expected:
         raise ValueError(f"returned {result!r:.60}, not {expected!r:.60}")
-    if load.unit == "CPU s":
-        begun_s = _processor_s()
-        action()
-        return _processor_s() - begun_s
     times_s: list[float] = []
     while not times_s or sum(times_s) < least_s:
         begun_s = time.perf_counter()

@@ -36,13 +36,12 @@ def test_a_measurement_finds_the_memory_of_the_workers_and_reports_a_failure():
 
 def test_the_tables_have_ratios_and_name_what_has_failed():
     results = {
-        "many-2k/futures": {"mpreg_lab": Figures(1, 90, 100, 1, 0.5), "Dask": Figures(1, 100, 400, 4, 2)},
-        "many-20k/futures": {"mpreg_lab": Figures(1, 90, 170, 11, 6), "Dask": "takes too long"},
+        "many-20k/futures": {"mpreg_lab": Figures(1, 90, 100, 0.5), "Dask": Figures(1, 100, 400, 4)},
+        "items/map": {"mpreg_lab": Figures(1, 90, 170, 6), "Dask": "takes too long"},
     }
 
     text = re.sub(" +", " ", tables(results))
 
-    assert "| 2,000 calls | futures | | 100 | 400 | 0.25 |" in text
-    assert "| 2,000 to 20,000 futures | duration | 12.0 | |" in text
-    assert "| 2,000 to 20,000 futures | memory above idle | 8.0 | |" in text
-    assert "- many-20k/futures, Dask: takes too long" in text
+    assert "| 20,000 calls | futures | | 100 | 400 | 0.25 |" in text
+    assert "| 20,000 calls | futures | | 0.5 | 4.0 | 0.12 |" in text
+    assert "- items/map, Dask: takes too long" in text

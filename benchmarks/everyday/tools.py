@@ -1,0 +1,148 @@
+"""A loop, the peers and mpreg_lab, each with two workers and its default options, as its documentation shows it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from functools import reduce
+from typing import Any
+
+import joblib
+
+WORKERS = 2
+Function = Callable[[Any], Any]
+
+
+class Tool:
+    """The ways to write a job. A job is left out if its method raises NotImplementedError."""
+
+    def map(self, function: Function, items: Sequence[Any]) -> list[Any]:
+        """Pass all items at once."""
+        raise NotImplementedError
+
+    def submit(self, function: Function, items: Sequence[Any]) -> list[Any]:
+        """Pass the items one by one."""
+        return self.map(function, items)
+
+    def stages(self, functions: Sequence[Function], items: Sequence[Any], *, keeps: bool) -> list[Any]:
+        """Pass each item through all functions. Only mpreg_lab can keep the intermediate results."""
+        if keeps:
+            raise NotImplementedError
+        return self.map(lambda item: reduce(lambda value, function: function(value), functions, item), items)
+
+    def backend(self) -> AbstractContextManager[object]:
+        """Let code that uses joblib run on the workers."""
+        raise NotImplementedError
+
+    def apply_to_rows(self, function: Function, table: Any) -> Any:
+        raise NotImplementedError
+
+    def stop(self) -> None:
+        pass
+
+
+class Loop(Tool):
+    def map(self, function: Function, items: Sequence[Any]) -> list[Any]:
+        return [function(item) for item in items]
+
+    def backend(self) -> AbstractContextManager[object]:
+        return joblib.parallel_config("sequential")
+
+    def apply_to_rows(self, function: Function, table: Any) -> Any:
+        return table.apply(function, axis=1)
+
+
+class Joblib(Tool):
+    def map(self, function: Function, items: Sequence[Any]) -> list[Any]:
+        return joblib.Parallel(WORKERS)(map(joblib.delayed(function), items))
+
+    def backend(self) -> AbstractContextManager[object]:
+        return joblib.parallel_config("loky", n_jobs=WORKERS)
+
+
+class Dask(Tool):
+    MOST_TASKS = 5_000
+    """More items go into a bag, which has a task for each of its partitions."""
+
+    def __init__(self) -> None:
+        from distributed import Client
+
+        self.client = Client(n_workers=WORKERS, threads_per_worker=1, host="127.0.0.1", dashboard_address=None)
+
+    def map(self, function: Function, items: Sequence[Any]) -> list[Any]:
+        import dask.bag
+
+        if len(items) > self.MOST_TASKS:
+            return dask.bag.from_sequence(items).map(function).compute()
+        return self.client.gather(self.client.map(function, items, pure=False))
+
+    def submit(self, function: Function, items: Sequence[Any]) -> list[Any]:
+        return self.client.gather([self.client.submit(function, item, pure=False) for item in items])
+
+    def stages(self, functions: Sequence[Function], items: Sequence[Any], *, keeps: bool) -> list[Any]:
+        import dask
+
+        if keeps:
+            raise NotImplementedError
+        return list(dask.compute(*reduce(lambda tasks, function: map(dask.delayed(function), tasks), functions, items)))
+
+    def backend(self) -> AbstractContextManager[object]:
+        return joblib.parallel_config("dask", n_jobs=WORKERS)
+
+    def stop(self) -> None:
+        self.client.shutdown()
+
+
+class Pandarallel(Tool):
+    """It has no workers that last: each call forks the process."""
+
+    def __init__(self) -> None:
+        from pandas.core.window import expanding, rolling
+
+        # It imports two classes by the names that they had before pandas 3.1. `apply` does not use them.
+        for module, name in ((expanding, "ExpandingGroup"), (rolling, "RollingGroup")):
+            vars(module).setdefault(f"{name}by", vars(module).get(f"{name}By"))
+        from pandarallel import pandarallel
+
+        pandarallel.initialize(nb_workers=WORKERS, verbose=0)
+
+    def apply_to_rows(self, function: Function, table: Any) -> Any:
+        return table.parallel_apply(function, axis=1)
+
+
+class MpregLab(Tool):
+    def __init__(self) -> None:
+        from mpreg_lab import LocalCluster
+
+        self.cluster = LocalCluster(WORKERS, processes=True)
+
+    def map(self, function: Function, items: Sequence[Any]) -> list[Any]:
+        return list(self.cluster.map(function, items))
+
+    def submit(self, function: Function, items: Sequence[Any]) -> list[Any]:
+        futures = [self.cluster.submit(function, item) for item in items]
+        return [future.result() for future in futures]
+
+    def stages(self, functions: Sequence[Function], items: Sequence[Any], *, keeps: bool) -> list[Any]:
+        from mpreg_lab import parse_workflow
+
+        lines, previous = [], "items"
+        for function in functions:
+            self.cluster.register(function)
+            lines.append(f"after_{function.__name__} = [{function.__name__}(item) for item in {previous}]")
+            previous = f"after_{function.__name__}"
+        workflow = parse_workflow("\n".join(lines), {"items": items}).workflow
+        return list(self.cluster.run(workflow, keep=None if keeps else "returned")[previous])
+
+    def backend(self) -> AbstractContextManager[object]:
+        return joblib.parallel_config("mpreg", n_jobs=WORKERS)
+
+    def apply_to_rows(self, function: Function, table: Any) -> Any:
+        return self.cluster.apply(table, function, axis=1)
+
+    def stop(self) -> None:
+        self.cluster.stop()
+
+
+LOOP, OURS, PANDARALLEL = "loop", "mpreg_lab", "pandarallel"
+TOOLS: dict[str, type[Tool]] = {LOOP: Loop, "joblib": Joblib, "Dask": Dask, PANDARALLEL: Pandarallel, OURS: MpregLab}
