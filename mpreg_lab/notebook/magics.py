@@ -393,12 +393,19 @@ def _can_be_silenced(magic: F) -> F:
     return mark(magic)
 
 
+def _as_short_cell(magic: F) -> F:
+    """Register a cell magic as `%%mpreg` too."""
+    register: Any = cell_magic("mpreg")
+    register(magic)
+    return magic
+
+
 @magics_class
 class MpregMagics(Magics):
     """The magics of the extension."""
 
     @_can_be_silenced
-    @cell_magic("mpreg")
+    @_as_short_cell
     @cell_magic
     def mpreg_workflow(self, line: str, cell: str) -> Any:
         with _without_traceback():

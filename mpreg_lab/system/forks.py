@@ -46,7 +46,7 @@ else:
         """
         forks: list[_Fork] = []
         with suppress(OSError), ExitStack() as cleanup:
-            cleanup.callback(lambda: [each.close() for each in forks if not each.pid])
+            cleanup.callback(_close_unused, forks)
             with ExitStack() as passed:
                 reports, report = os.pipe()
                 cleanup.callback(os.close, reports)
@@ -127,6 +127,11 @@ else:
                 self.returncode = 0
             self._ended.set()
             super().wait_and_clean_up()
+
+    def _close_unused(forks: Sequence[_Fork]) -> None:
+        for each in forks:
+            if not each.pid:
+                each.close()
 
     def _discard(template: children.Child) -> None:
         if template.poll() is None:
