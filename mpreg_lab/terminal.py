@@ -9,7 +9,7 @@ import re
 import sys
 from typing import TextIO
 
-from mpreg_lab.workflow.text import plain
+from mpreg_lab.workflow.text import ERROR_MARK, MARKED, plain, unmarked
 
 _ERRORS = "mpreg_lab.terminal"
 """The name of the error handler for codecs."""
@@ -24,6 +24,7 @@ _DRAWN = {
 }
 """Replacements for the symbols of text views. Each is one character, so that columns stay aligned."""
 _SYMBOLS = re.compile("[\u2016\u2190-\u27ff]|(?<=\\d )\N{MICRO SIGN}(?=s\\b)")
+_NOTE = re.compile("not cached: .*\n")
 _NOT_ASCII = re.compile("[^ -~]")
 
 
@@ -36,12 +37,35 @@ def write(text: str, stream: TextIO | None = None) -> None:
     """Write a text with its control codes. Characters that the stream cannot encode are replaced.
 
     Args:
-        stream: None: standard output.
+        stream: None: standard output, except for the parts that a step has written to standard error.
     """
+    if stream is None and ERROR_MARK in text:
+        _replay(text)
+        return
     stream = stream or sys.stdout
     if stream is not None:  # Programs without a console have none.
         encoding = _encoding(stream)
         stream.write(text if text.isascii() else text.encode(encoding, _ERRORS).decode(encoding))
+
+
+def without_repeats(printed: str, notes: set[str]) -> str:
+    """Return the output of a step without the notes of this package that are in a set, and add its other notes."""
+
+    def first(found: re.Match[str]) -> str:
+        is_new = found[0] not in notes
+        notes.add(found[0])
+        return found[0] if is_new else ""
+
+    return _NOTE.sub(first, printed)
+
+
+def _replay(printed: str) -> None:
+    """Write the output of a step. Outside of a notebook, what it wrote to standard error goes there."""
+    # A kernel sends the streams separately, which would change the order of the lines.
+    in_kernel = hasattr(sys.stderr, "set_parent")
+    for position, text in enumerate([printed] if in_kernel else MARKED.split(printed)):
+        if text and (stream := sys.stderr if position % 2 else sys.stdout) is not None:
+            write(unmarked(text), stream)
 
 
 def readable(view: str) -> str:

@@ -9,6 +9,7 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
 from typing import Any, NoReturn
+from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
@@ -228,7 +229,7 @@ class CallFuture(Future[Any]):
     def _row_ended(self, row: Row) -> None:
         run = _run_of(row)
         if printed := run.table.printed.get(row.key):
-            self.output = [printed]
+            self.output = [terminal.without_repeats(printed, _notes.setdefault(run, set()))]
         if run.was_cancelled(row.key):
             self.cancel()
         else:
@@ -318,6 +319,10 @@ def _with_exit(error: RemoteError) -> RemoteError:
     vars(both).update(vars(error))
     both.code = str(error)
     return both.with_traceback(error.__traceback__)
+
+
+_notes: WeakKeyDictionary[RowRun, set[str]] = WeakKeyDictionary()
+"""The notes that the calls of each run have printed."""
 
 
 def print_output(output: list[str]) -> None:

@@ -37,6 +37,7 @@ from mpreg_lab.workflow.plan import SENT_FUNCTION, validate
 from mpreg_lab.workflow.record import StepStatus
 from mpreg_lab.workflow.step_options import RAISE, SKIP
 
+from .advice import advise
 from .aio import RunOwner
 from .arguments import is_small
 from .blocking import hide_internal_frames, their_frames, wait
@@ -170,6 +171,7 @@ class Mapping:
         if buffersize is not None and self._options.get("on_error", RAISE) != RAISE:
             self._max_failures = self._options.pop("max_failures", None)
         self._failures = 0
+        self._notes: set[str] = set()
         sized = [items for items in iterables if isinstance(items, Sized)] if self._max_failures else []
         self._size = min(map(len, sized), default=None)
         self._open_run = client.open_run()
@@ -234,6 +236,8 @@ class Mapping:
                         while chunk:
                             yield _exception_of(chunk.pop()) if type(chunk[-1]) is Caught else chunk.pop()
                 self._rows.popleft()
+                if isinstance(run, MapRun) and not self._rows:
+                    advise(run.record)
             if self._error is not None:
                 raise self._error
         finally:
@@ -396,7 +400,7 @@ class Mapping:
         """Return what is yielded for a step without a result, or raise its exception."""
         table, step = run.table, run.queue.steps[key]
         if key in table.printed:
-            terminal.write(warn_again(table.printed[key]))
+            terminal.write(terminal.without_repeats(warn_again(table.printed[key]), self._notes))
         error, fallback = run.error_of(key), table.fallback.get(key)
         if error is None:
             error = CancelledError(f"step {table.names[key]!r} was cancelled, or a call whose result it needs")
@@ -442,7 +446,7 @@ class Mapping:
         table = run.table
         name = table.names[key]
         if key in table.printed:
-            terminal.write(warn_again(table.printed[key]))
+            terminal.write(terminal.without_repeats(warn_again(table.printed[key]), self._notes))
         value = run.value_of(name)
         if isinstance(run, MapRun):
             run.briefs.pop(key, None)

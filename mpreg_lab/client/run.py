@@ -483,8 +483,9 @@ class Run(SavedRun):
 
     def print_output(self) -> None:
         """Print the output of all steps."""
+        notes: set[str] = set()
         for _, printed in sorted(self.record.table.printed.items()):
-            terminal.write(warn_again(printed))
+            terminal.write(terminal.without_repeats(warn_again(printed), notes))
 
     def ref(self, name: str) -> Any:
         """Return a reference to a result, for use as an argument in other workflows on the same cluster.

@@ -12,6 +12,7 @@ from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.engine.program import program
 from mpreg_lab.workflow.model import GrowingWorkflow, Keep, Step, Workflow
 
+from .advice import advise
 from .aio import result_of_call
 from .arguments import keeping
 from .blocking import async_variant, hide_internal_frames, in_a_thread, wait, wait_async
@@ -67,6 +68,7 @@ class Verbs(Executor, ABC):
             run = self.submitter.start(keeping(workflow, keep), timeout, started, "run()", waits=True)
             run.join()
         mark_when_awaited(self.submitter, workflow, run).join()
+        advise(run.record)
         return run.wait() if check else run
 
     @overload

@@ -15,6 +15,7 @@ from typing import Protocol
 import msgspec
 
 from mpreg_lab import runtime
+from mpreg_lab.engine import process_settings
 from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.errors import ClusterSpecError
 from mpreg_lab.node.entry.client_runs import RunObserver
@@ -45,6 +46,7 @@ class Location(msgspec.Struct, frozen=True, tag="location"):
     Attributes:
         environment: The environment variables. None: the variable was deleted.
         authkey: The key of `multiprocessing` in hexadecimal digits. Proxies need it to connect to their manager.
+        settings: See `process_settings.read`.
     """
 
     directory: str
@@ -52,6 +54,7 @@ class Location(msgspec.Struct, frozen=True, tag="location"):
     environment: dict[bytes, bytes | None]
     umask: int
     authkey: Secret
+    settings: str
 
     @classmethod
     def here(cls) -> Location:
@@ -62,7 +65,7 @@ class Location(msgspec.Struct, frozen=True, tag="location"):
         environment: dict[bytes, bytes | None] = {**variables()}
         environment.pop(b"MPREG_TOKEN", None)
         import_path = tuple([entry or directory for entry in sys.path])
-        return cls(directory, import_path, environment, _read_umask(), _authkey())
+        return cls(directory, import_path, environment, _read_umask(), _authkey(), process_settings.read())
 
     def since(self, before: Location) -> Location:
         """Return the location with only those environment variables that have changed."""

@@ -15,6 +15,7 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.engine import pools
+from mpreg_lab.engine.process_settings import Follower
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.usage import measure_process
 from mpreg_lab.errors import MpregError
@@ -63,7 +64,7 @@ async def _live(orders: int, answers: int) -> None:
         loop.call_soon_threadsafe(given.put_nowait, decode_order(line))
 
     runtime.Thread(target=_watch, args=(orders, take), name="mpreg-orders", daemon=True).start()
-    state = ProcessState()
+    state, settings = ProcessState(), Follower()
     program.is_here = False
     pools.send_code()
     websocket.load()  # Otherwise, the first heartbeats would be late.
@@ -90,7 +91,7 @@ async def _live(orders: int, answers: int) -> None:
     answering: asyncio.Future[None] | None = None
     while not isinstance(order := await given.get(), Leave):
         # Handle orders concurrently, because one order may wait for a link that another one heals.
-        done = loop.create_task(_done(order, handle, launcher.network, state))
+        done = loop.create_task(_done(order, handle, launcher.network, state, settings))
         answering = loop.create_task(_answer(answers, done, answering))
     await handle.stop()
 
@@ -101,13 +102,16 @@ def _import(names: Iterable[str]) -> None:
             importlib.import_module(name)
 
 
-async def _done(order: Order, handle: InProcessHandle, network: Network, state: ProcessState) -> Answer:
+async def _done(
+    order: Order, handle: InProcessHandle, network: Network, state: ProcessState, settings: Follower
+) -> Answer:
     try:
         match order:
             case Introduce():
                 await handle.introduce(order.members, order.left)
             case Location():
                 state.relocate(order.directory, order.import_path, order.environment, order.umask)
+                settings.apply(order.settings)
                 pools.set_authkey(bytes.fromhex(order.authkey))
             case ReloadModules():
                 await asyncio.to_thread(modules.reload)

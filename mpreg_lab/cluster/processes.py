@@ -36,6 +36,7 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.system.children import Child, describe_end, start_python
 from mpreg_lab.system.crash_memory import CrashMemory
+from mpreg_lab.system.environment import key_of
 from mpreg_lab.system.forks import start_pythons
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
@@ -258,7 +259,9 @@ class ProcessHandle(Handle):
         await self._inform(Introduce(tuple(members), tuple(left)))
 
     async def relocate(self, location: Location) -> None:
-        await self._inform(location)
+        own = {key_of(name) for name, _ in self.spec.environment}
+        changes = {name: value for name, value in location.environment.items() if name not in own}
+        await self._inform(msgspec.structs.replace(location, environment=changes))
 
     async def reload_modules(self) -> None:
         try:
@@ -502,6 +505,7 @@ class ProcessLauncher(Launcher):
 
     async def prepare(self, specs: Sequence[NodeSpec]) -> None:
         """Start their processes with a single import, which is most of the work, if the system can."""
+        specs = [spec for spec in specs if not spec.environment]  # Python itself reads some variables.
         if len(specs) < 2:
             return
         location, environment = Location.here(), _environment(specs[0], self._hash_seed)
@@ -513,7 +517,8 @@ class ProcessLauncher(Launcher):
 
     async def start(self, spec: NodeSpec) -> ProcessHandle:
         spare = self._spare
-        if spare is not None and spare.alive and self.replacing[spec.name].locked():
+        fits = spare is not None and spare.alive and spare.spec.environment == spec.environment
+        if spare is not None and fits and self.replacing[spec.name].locked():
             handle, self._spare = spare, None
         elif spec.name in self._prepared:
             handle = self._prepared.pop(spec.name)
@@ -705,7 +710,7 @@ def _environment(spec: NodeSpec, hash_seed: str) -> dict[str, str]:
     limits |= dict.fromkeys(_PROCESSOR_LIMITS, spec.threads * spec.slots)
     environment = {name: str(limit) for name, limit in limits.items()} | os.environ | MATPLOTLIB_BACKEND
     environment.pop("MPREG_TOKEN", None)
-    return environment | {"PYTHONHASHSEED": hash_seed}
+    return environment | {"PYTHONHASHSEED": hash_seed} | dict(spec.environment)
 
 
 def _hash_seed() -> str:

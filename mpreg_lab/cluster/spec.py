@@ -29,6 +29,7 @@ class NodeSpec(msgspec.Struct, frozen=True):
         cache: The folder for cached results, and its maximum size in bytes. None: they are only in memory.
         memory_limit_bytes: None: there is no limit.
         store: The folder for results that leave memory. None: that for temporary files.
+        environment: The variables that its process has, whatever those of the launcher are.
     """
 
     name: NodeName
@@ -39,6 +40,7 @@ class NodeSpec(msgspec.Struct, frozen=True):
     cache: tuple[str, int] | None = None
     memory_limit_bytes: int | None = None
     store: str | None = None
+    environment: tuple[tuple[str, str], ...] = ()
 
 
 def default_slots() -> int:
@@ -118,6 +120,36 @@ def node_spec(name: str, resources: Iterable[str] | str, slots: int) -> NodeSpec
     """Return the specification of one node. Raises ClusterSpecError if a name is invalid."""
     check_name(name, "the name of a node")
     return NodeSpec(NodeName(name), resource_names(resources, f"node {name!r}"), slots)
+
+
+def with_environment(spec: NodeSpec, env: Mapping[str, str | int] | None, *, processes: bool) -> NodeSpec:
+    """Return a specification with further environment variables. Raises ClusterSpecError if these are invalid."""
+    if env is None:
+        return spec
+    if not isinstance(env, Mapping):
+        raise ClusterSpecError(f"env of node {spec.name!r} must be a dict of names and values, not {env!r:.40}")
+    if not processes:
+        raise ClusterSpecError("threads share the variables of this process. For env=, use processes=True")
+    for name, value in env.items():
+        if not isinstance(name, str) or not name or "=" in name or "\0" in name:
+            raise ClusterSpecError(f"env of node {spec.name!r}: {name!r:.40} is not the name of a variable")
+        if not (isinstance(value, str) or _is_whole(value)) or "\0" in str(value):
+            raise ClusterSpecError(
+                f"env of node {spec.name!r}: {name} must be a string or an integer, not {value!r:.40}"
+            )
+    variables = dict(spec.environment) | {name: str(value) for name, value in env.items()}
+    return msgspec.structs.replace(spec, environment=tuple(sorted(variables.items())))
+
+
+def with_environments(specs: tuple[NodeSpec, ...], env: object, *, processes: bool) -> tuple[NodeSpec, ...]:
+    """Give nodes their variables, which are in a dict by the names of the nodes. See `with_environment`."""
+    if env is None:
+        return specs
+    names = [spec.name for spec in specs]
+    if not isinstance(env, Mapping) or not all(name in names for name in env):
+        example = {names[0]: {"CUDA_VISIBLE_DEVICES": "0"}}
+        raise ClusterSpecError(f"env must have the names of nodes as its keys, such as {example}, not {env!r:.60}")
+    return tuple(with_environment(spec, env.get(spec.name), processes=processes) for spec in specs)
 
 
 def resource_names(resources: Iterable[str] | str, owner: str) -> frozenset[Resource]:

@@ -17,7 +17,7 @@ from mpreg_lab.types import Frame, RunId, StepName
 from mpreg_lab.values.payload import CannotTravelError, Payload, message_of, notes_of
 from mpreg_lab.values.shared_memory import pieces
 from mpreg_lab.workflow.model import Ref
-from mpreg_lab.workflow.text import whole
+from mpreg_lab.workflow.text import END_MARK, ERROR_MARK, whole
 
 from .messages import Calls, Message, Submit
 
@@ -42,7 +42,10 @@ def parts(message: Message) -> list[bytes | memoryview]:
 
 
 def _text(message: Message) -> str:
-    return _json_encoder.encode(message).decode()
+    text = _json_encoder.encode(message).decode()
+    for mark in _MARKS if '"printed"' in text else ():
+        text = text.replace(mark, "")
+    return text
 
 
 def _binary(message: Message) -> list[bytes | memoryview]:
@@ -437,6 +440,8 @@ def _arguments(payload: Payload) -> Payload:
     raise ProtocolError("invalid message: arguments must have the form [[...], {...}]")
 
 
+_MARKS = [msgspec.json.encode(mark).decode()[1:-1] for mark in (ERROR_MARK, END_MARK)]
+"""Clients that use JSON receive the output of a step as one text."""
 _json_encoder = msgspec.json.Encoder(enc_hook=_json_payload)
 _json_decoder: msgspec.json.Decoder[Message] = msgspec.json.Decoder(Message, dec_hook=_payload_of_json)
 

@@ -11,9 +11,28 @@ _CONTROL = re.compile(
 _SURROGATE = re.compile("[\ud800-\udfff]")
 
 
+ERROR_MARK = "\x1b_2\x1b\\"
+"""In the output of a step, it precedes text for standard error, which ends with its line or with END_MARK.
+
+Terminals ignore both marks. `terminal.write` uses them, and users get the text `unmarked`."""
+END_MARK = "\x1b_1\x1b\\"
+MARKED = re.compile(f"{re.escape(ERROR_MARK)}([^\n]*?(?:\n|(?={re.escape(END_MARK)})|\\Z))(?:{re.escape(END_MARK)})?")
+
+
+def marked(text: str) -> str:
+    """Mark a text as written to standard error."""
+    *lines, rest = text.split("\n")
+    return "".join(f"{ERROR_MARK}{line}\n" for line in lines) + (rest and ERROR_MARK + rest + END_MARK)
+
+
+def unmarked(printed: str) -> str:
+    """Return the output of a step as one text."""
+    return printed.replace(ERROR_MARK, "").replace(END_MARK, "")
+
+
 def plain(text: str) -> str:
     """Replace terminal escapes, direction marks and lone surrogates with their codes."""
-    return _CONTROL.sub(_visible, text.replace("\r\n", "\n"))
+    return _CONTROL.sub(_visible, unmarked(text).replace("\r\n", "\n"))
 
 
 def whole(text: str) -> str:

@@ -113,7 +113,7 @@ def test_a_step_keeps_its_change_while_others_run_and_a_warning_names_it(cluster
     (tmp_path / "go").touch()
 
     assert tool.result() == str(tmp_path)
-    said = capsys.readouterr().out
+    said = capsys.readouterr().err
     assert all(part in said for part in ("'run_tool'", "working directory", "'state'", "slots=1")), said
     assert cluster.call("state") == here()
 
@@ -133,7 +133,7 @@ def test_a_change_while_another_step_runs_warns_and_ends_with_its_step(cluster: 
     (tmp_path / "go").touch()
 
     assert other.result() is None
-    said = capsys.readouterr().out
+    said = capsys.readouterr().err
     assert all(part in said for part in ("'log_in'", "'MPREG_TEST_KEY'", "'long'")), said
     assert "hunter2" not in said
 

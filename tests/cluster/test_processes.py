@@ -257,6 +257,7 @@ def test_a_function_is_unregistered_on_all_nodes(cluster):
 # --- output and tracebacks ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.filterwarnings("default:beware")
 def test_the_output_and_warnings_of_a_step_are_returned_with_it(cluster):
     @cluster.function
     def talk(word):

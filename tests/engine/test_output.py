@@ -8,6 +8,7 @@ import threading
 from collections.abc import Iterator
 
 from mpreg_lab.engine.output import LIMIT, Printed, capture, install, uninstall
+from mpreg_lab.workflow.text import marked
 
 
 # Not a fixture, because pytest replaces the streams between the setup and the call of a test.
@@ -31,7 +32,7 @@ def test_what_a_step_prints_goes_to_the_step():
             sys.stdout.writelines(["a", "b"])
         print("after")
 
-    assert printed.take() == "hello\noh\nab"
+    assert printed.take() == "hello\n" + marked("oh\n") + "ab"
     assert (out.getvalue(), err.getvalue()) == ("after\n", "")
 
 

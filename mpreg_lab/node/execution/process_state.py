@@ -13,12 +13,12 @@ import warnings
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import wraps
-from types import FrameType
 from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.caller_context import Options, set_pandas_options
 from mpreg_lab.engine.per_node_values import Attempt
+from mpreg_lab.engine.process_settings import is_importing
 from mpreg_lab.errors import NoStepError
 from mpreg_lab.patches import Patch, after_import
 from mpreg_lab.step_context import current_step
@@ -177,7 +177,7 @@ class ProcessState:
 
     def _note_variable(self, name: str | bytes, value: str | bytes | None = None) -> Part | None:
         name, value = key_of(name), None if value is None else os.fsencode(value)
-        if _is_importing():
+        if is_importing():
             if _current_attempt() is None:
                 return None  # The notebook has imported the module too, and may have changed the variable since.
             self._keep_variable(name, value)
@@ -198,7 +198,7 @@ class ProcessState:
             result = change()
             if self._restoring:
                 return result
-            if _is_importing():
+            if is_importing():
                 self._added = [(entry, first) for entry, first in self._added if entry in self._path]
                 added = [(entry, entry != self._path[-1]) for entry in self._path if entry not in before]
                 self._added += added
@@ -286,11 +286,3 @@ def _current_attempt() -> Attempt | None:
         step = current_step()
         return step.run, step.step, step.attempt
     return None
-
-
-def _is_importing() -> bool:
-    """Whether the current thread executes a module that is being imported."""
-    frame: FrameType | None = sys._getframe()
-    while frame is not None and frame.f_code.co_filename != "<frozen importlib._bootstrap>":
-        frame = frame.f_back
-    return frame is not None

@@ -22,6 +22,7 @@ from mpreg_lab.protocol.messages import Call, CallFailed, CallHandedBack, CallRe
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref
+from mpreg_lab.workflow.text import unmarked
 
 RUN = RunId("run")
 
@@ -489,7 +490,7 @@ async def test_printed_output_belongs_to_its_step(bench, capsys):
     bench.submit(bench.call(say, "a"), bench.call(say_later, "b"), bench.call(say, "c"))
     outcomes = await bench.ended(3)
 
-    assert [o.printed for o in outcomes] == ["a\nA\n", "b\nb 0\nb 1\nb in a thread\n", "c\nC\n"]
+    assert [unmarked(o.printed) for o in outcomes] == ["a\nA\n", "b\nb 0\nb 1\nb in a thread\n", "c\nC\n"]
     assert capsys.readouterr() == ("", "")
 
 

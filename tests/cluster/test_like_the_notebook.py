@@ -1,0 +1,152 @@
+"""A node process follows the settings of the program that has launched it, and can have its own variables."""
+
+# ruff: noqa: T201
+import builtins
+import logging
+import os
+import ssl
+import sys
+import warnings
+
+import pytest
+
+from mpreg_lab import LocalCluster
+from mpreg_lab.errors import ClusterSpecError
+
+GPU = "CUDA_VISIBLE_DEVICES"
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(1, processes=True) as cluster:
+        yield cluster
+
+
+def printed(cluster, function):
+    future = cluster.submit(function)
+    future.result()
+    return "".join(step.printed for step in future.run.record.steps.values())
+
+
+def test_levels_and_handlers_of_logging_are_followed(cluster, tmp_path):
+    def train():
+        logging.getLogger("a_training").info("loss")
+
+    logger = logging.getLogger("a_training")
+    handlers = [logging.StreamHandler(), logging.FileHandler(tmp_path / "log")]
+    handlers[0].setFormatter(logging.Formatter("{levelname}: {message}", style="{"))
+    assert printed(cluster, train) == ""
+    try:
+        logger.handlers, logger.propagate = handlers, False
+        logger.setLevel(logging.INFO)
+        assert printed(cluster, train) == "INFO: loss\n"
+        assert (tmp_path / "log").read_text() == "loss\n"
+    finally:
+        handlers[1].close()
+        logger.handlers, logger.propagate = [], True
+        logger.setLevel(logging.NOTSET)
+    assert printed(cluster, train) == ""
+
+
+def test_warning_filters_are_followed_in_steps_but_not_in_imports(cluster, tmp_path, monkeypatch):
+    (tmp_path / "noisy_import.py").write_text("import warnings; warnings.warn('imported')")
+    monkeypatch.syspath_prepend(tmp_path)
+
+    def warn():
+        warnings.warn("careful", FutureWarning, stacklevel=1)
+
+    with warnings.catch_warnings(action="always"):
+        assert ["careful" in printed(cluster, warn) for _ in range(2)] == [True, True]
+        warnings.filterwarnings("ignore", "CARE", Warning)
+        assert printed(cluster, warn) == ""
+        warnings.simplefilter("error")
+        with pytest.raises(FutureWarning, match="careful"):
+            cluster.submit(warn).result()
+        assert "imported" in printed(cluster, lambda: bool(__import__("noisy" + "_import".lower())))
+
+
+def test_the_settings_of_matplotlib_are_followed(cluster):
+    import matplotlib
+
+    def look():
+        import matplotlib
+
+        return matplotlib.rcParams["figure.figsize"], matplotlib.rcParams["axes.prop_cycle"].by_key()
+
+    with matplotlib.rc_context({"figure.figsize": (2, 3), "axes.prop_cycle": "cycler(color=['red'])"}):
+        assert cluster.submit(look).result() == ([2, 3], {"color": ["red"]})
+    assert cluster.submit(look).result() == look()
+
+
+def test_display_prints_if_the_program_has_it(cluster, monkeypatch):
+    monkeypatch.setattr(builtins, "display", print, raising=False)
+
+    assert printed(cluster, lambda: display([1], "a", raw=False)) == "[1]\n'a'\n"  # noqa: F821
+
+
+@pytest.mark.parametrize("processes", [False, True], ids=["threads", "processes"])
+def test_each_stream_keeps_what_a_step_has_written_to_it(processes, capsys):
+    def talk(bar):
+        print("a", end="" if not bar else "\n")
+        print("\r1%\r9%" if bar else "b\nc", end="\n" if bar else "", file=sys.stderr)
+        print("d")
+
+    with LocalCluster(1, processes=processes) as cluster:
+        cluster.register(talk)
+        for call in (
+            lambda bar: cluster.submit(talk, bar).result(),
+            lambda bar: list(cluster.map(talk, [bar])),
+            lambda bar: cluster.call("talk", bar),
+        ):
+            call(False)
+            assert capsys.readouterr() == ("ad\n", "b\nc")
+            call(True)
+            assert capsys.readouterr() == ("a\nd\n", "9%\n")
+        assert printed(cluster, lambda: talk(False)) == "ab\ncd\n"
+
+
+def test_a_note_appears_once_for_all_items(capsys):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+
+    def ask(number):
+        return number if context.check_hostname else None
+
+    with LocalCluster(2, cache=True, store="") as cluster:
+        list(cluster.map(ask, range(5)))
+        (note,) = capsys.readouterr().out.splitlines()
+        for future in [cluster.submit(ask, number) for number in range(5)]:
+            future.result()
+
+    assert "not cached" in note
+    assert "per_node" in note
+    assert capsys.readouterr().out.splitlines() == [note]
+
+
+def test_a_node_keeps_its_own_variables_from_its_start_on(monkeypatch):
+    def seen(cluster):
+        look = lambda: (os.environ.get(GPU), sys.flags.optimize)  # noqa: E731
+        return [cluster.options(node=node).submit(look).result() for node in cluster.nodes]
+
+    monkeypatch.delenv(GPU, raising=False)
+    with LocalCluster({"a": [], "b": []}, processes=True, env={"a": {GPU: 0, "PYTHONOPTIMIZE": "1"}}) as cluster:
+        cluster.add("c", env={GPU: "1"})
+        assert seen(cluster) == [("0", 1), (None, 0), ("1", 0)]
+        monkeypatch.setenv(GPU, "0,1")
+        assert seen(cluster) == [("0", 1), ("0,1", 0), ("1", 0)]
+        cluster.restart("a")
+        assert seen(cluster) == [("0", 1), ("0,1", 0), ("1", 0)]
+
+
+@pytest.mark.parametrize(
+    ("env", "processes", "said"),
+    [
+        ({"node-1": {GPU: "0"}}, False, "processes=True"),
+        ({GPU: "0"}, True, "names of nodes"),
+        ({"node-1": "0"}, True, "must be a dict"),
+        ({"node-1": {"A=B": "0"}}, True, "A=B"),
+        ({"node-1": {GPU: None}}, True, "must be a string"),
+    ],
+)
+def test_wrong_variables_are_refused(env, processes, said):
+    with pytest.raises(ClusterSpecError, match=said):
+        LocalCluster(1, processes=processes, env=env)
