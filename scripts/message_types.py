@@ -11,13 +11,13 @@ import msgspec
 from msgspec import inspect
 
 from mpreg_lab.notebook import widgets
-from mpreg_lab.view import cluster, graph, state, values
+from mpreg_lab.view import cluster, graph, progress, state, values
 
 __all__ = ["declarations", "main"]
 
 FOLDER = Path(widgets.__file__).parent
 MESSAGES: dict[str, tuple[type[msgspec.Struct], ...]] = {
-    "run_messages.d.ts": (graph.Picture, state.RunState, state.RunDetail, values.Rendered),
+    "run_messages.d.ts": (graph.Picture, state.RunState, state.RunDetail, values.Rendered, progress.ProgressLine),
     "cluster_messages.d.ts": (
         cluster.ClusterScene,
         cluster.ClusterLoad,

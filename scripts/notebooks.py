@@ -16,6 +16,7 @@ from __future__ import annotations
 import argparse
 import copy
 import difflib
+import os
 import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
@@ -110,7 +111,7 @@ def execute(notebook: NotebookNode, folder: Path) -> NotebookNode:
         resources={"metadata": {"path": str(folder)}},
         store_widget_state=False,
     )
-    client.execute()
+    client.execute(env=os.environ | {"MPREG_PROGRESS": "off"})  # These outputs depend on the clock.
     return fresh
 
 

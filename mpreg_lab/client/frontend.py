@@ -42,6 +42,12 @@ class Frontend(Protocol):
     def wait(self, run: Waitable, ended: runtime.Event, timeout_s: float | None) -> bool:
         """Wait for a run or call while the kernel handles widgets and other tasks. Returns whether it has ended."""
 
+    def has_widgets(self) -> bool:
+        """Return whether this program is the kernel of a notebook that shows live views."""
+
+    def show_progress(self, progress: Any) -> None:
+        """Show the progress of a wait in the current cell, until its calls have ended."""
+
     def show_live(self, run: Any) -> Callable[[], object]:
         """Display the live view of a run in the current cell. Return a function that displays its final state.
 

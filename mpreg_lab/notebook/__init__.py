@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 from .shell import notebook_shell as notebook_shell
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
     from mpreg_lab.client.frontend import Waitable, Watchable
     from mpreg_lab.client.history import OtherRun
     from mpreg_lab.client.open_run import OpenRun
+    from mpreg_lab.client.progress import Progress
     from mpreg_lab.client.run import Run
     from mpreg_lab.client.sync import Client
 
@@ -28,6 +30,19 @@ class NotebookFrontend:
         from .waiting import wait
 
         return wait(run, ended, timeout_s)
+
+    def has_widgets(self) -> bool:
+        if notebook_shell() is None or find_spec("anywidget") is None:
+            return False
+        from . import settings
+
+        return bool(settings.current.view == "live")
+
+    def show_progress(self, progress: Progress) -> None:
+        from .progress_display import show_progress
+
+        if (shell := notebook_shell()) is not None:
+            show_progress(progress, shell)
 
     def show_live(self, run: Run) -> Callable[[], object]:
         if notebook_shell() is None:

@@ -7,6 +7,7 @@ import contextlib
 import contextvars
 import shlex
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from html import escape
@@ -18,15 +19,18 @@ from IPython.display import display
 
 from mpreg_lab import runtime
 from mpreg_lab.client.open_run import OpenRun
+from mpreg_lab.client.progress import MOMENT_S, is_wanted
 from mpreg_lab.client.reuse import Reuse
 from mpreg_lab.client.run import Run, start_rerun
 from mpreg_lab.client.saved_run import DRAWING, OtherRun
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import MpregError
 from mpreg_lab.loop_thread import uninterrupted
+from mpreg_lab.notebook.widgets import View
 from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.types import StepName
-from mpreg_lab.view.html import run_html, without_math
+from mpreg_lab.view.html import note_html, run_html, timing, without_math
+from mpreg_lab.view.state import headline
 from mpreg_lab.view.style import counted, line
 from mpreg_lab.view.values import Rendered, rendered
 from mpreg_lab.weak_set import WeakSet
@@ -100,11 +104,14 @@ class RunDisplay:
         )
         self._again = CellOutput()
         self._cell: int | None = None
+        self._note = CellOutput()
+        self._stop_note: Callable[[], None] = lambda: None
         self.has_static_output = False
         if isinstance(run, Run):
             self.follow(run)
         else:
-            text = f"{counted(len(run.record.steps), 'step')}: the nodes are receiving the functions"
+            steps = counted(len(run.record.steps), "step")
+            text = f"{steps}: the nodes are receiving the functions, and importing their modules"
             self.view.state = {**self.view.state, "headline": text}
 
     @uninterrupted
@@ -113,6 +120,27 @@ class RunDisplay:
         if self._feed is None or run is not self._run:
             self._run = run
             self._feed = RunFeed(run, self.view.update)
+
+    def switch_to(self, run: Run) -> None:
+        """Show another run, if the one in the view has ended."""
+        if run is not self._run and self.wait(0):
+            self.view.begin_again("")
+            self.follow(run)
+
+    def note_if_slow(self) -> None:
+        """Add a line for saved notebooks if the cell waits for longer than a moment. `remove_note` must follow."""
+        if is_wanted():
+            self._stop_note = _after_a_moment(
+                lambda: self._note.show(in_progress(headline(self._run.record)), awaits=self.view)
+            )
+
+    def remove_note(self) -> None:
+        """Make room for the final output. A page that was reloaded does not receive that, and asks for it."""
+        stop, self._stop_note = self._stop_note, lambda: None
+        stop()
+        if self._note.is_shown:
+            self._note.show({"text/plain": "", "text/html": note_html("")})
+            self.view.offer_saved(lambda: self._run._repr_mimebundle_())
 
     def give_up(self) -> None:
         """Show that the workflow could not be submitted."""
@@ -202,7 +230,10 @@ def show_running(run: Run) -> None:
         elif live.has_static_output:
             live.add_output()  # The cell displays the run again, perhaps after `clear_output`.
         live.has_static_output = True
-    CellOutput().show_run(run)
+        live.remove_note()
+        CellOutput().show_run(run, view=live.view)
+    else:
+        CellOutput().show_run(run)
 
 
 def _variable_of(run: Run) -> tuple[str, dict[str, Any]]:
@@ -261,7 +292,10 @@ class RunFeed:
         self._thread.start()
         run.on_change(self._changed)
         # Read the current record, because earlier changes were not reported and the next one may take long.
-        self._snapshots.put(None if run.done else run.record.copy())
+        first = None if run.done else run.record.copy()
+        if first is not None and first.began_at is not None and isinstance(run, Run):
+            first.now_s = max(first.now_s, runtime.time() - first.began_at)  # Its last change may be long ago.
+        self._snapshots.put(first)
 
     def wait(self, timeout_s: float) -> bool:
         """Wait until the view shows the end of the run. Return False if the timeout expires first."""
@@ -316,37 +350,61 @@ class CellOutput:
         self._handle: Any = None
         self._shown: dict[str, str] = {}
 
-    def show(self, bundle: dict[str, str]) -> None:
-        """Display the data by MIME type instead of the previous one."""
+    @property
+    def is_shown(self) -> bool:
+        """Whether the cell has this output."""
+        return self._handle is not None
+
+    def show(self, bundle: dict[str, str], awaits: View | None = None) -> None:
+        """Display the data by MIME type instead of the previous one.
+
+        Args:
+            awaits: The view that replaces the output if the page is reloaded. See `View.offer_saved`.
+        """
+        metadata = None if awaits is None else awaits.awaited
         before, self._shown = self._shown, bundle
         if bundle == before:
             return
         if self._handle is None:
-            self._handle = self._cell.copy().run(partial(display, bundle, raw=True, display_id=True))
+            self._handle = self._cell.copy().run(partial(display, bundle, raw=True, metadata=metadata, display_id=True))
             return
         try:
             # Send it as an output of the cell that is currently running. Programs that execute notebooks ignore all
             # others.
-            self._handle.update(bundle, raw=True)
+            self._handle.update(bundle, raw=True, metadata=metadata)
         except LookupError:
             # ipykernel 7.0 identifies the cell by the context only.
-            self._cell.copy().run(self._handle.update, bundle, raw=True)
+            self._cell.copy().run(self._handle.update, bundle, raw=True, metadata=metadata)
 
-    def show_run(self, run: Run, said: str = "") -> None:
+    def show_run(self, run: Run, said: str = "", view: View | None = None) -> None:
         """Display a run now, and again when it has ended, unless something else is displayed by then."""
         begun = _bundle(run, said)
-        self.show(begun)
+        if "text/html" in begun and not run.done:
+            begun["text/html"] += f"<div><small>{timing(_as_of())}</small></div>"
+        self.show(begun, view)
 
         def finish() -> None:
             ended = _bundle(run, said)
             if self._shown is begun:
                 self.show(ended)
+                if view is not None:
+                    view.offer_saved(lambda: ended)
 
         def finish_soon() -> None:
             # Do not use the loop of the cluster, which would block while drawing, and is needed to fetch results.
             threading.Thread(target=contextvars.Context().run, args=(finish,), name="mpreg-shown", daemon=True).start()
 
         run.on_end(finish_soon)
+
+
+def in_progress(text: str) -> dict[str, str]:
+    """Return the output for saved notebooks of work that has not ended."""
+    text = f"{text}. {_as_of()}"
+    return {"text/plain": text, "text/html": note_html(text)}
+
+
+def _as_of() -> str:
+    return f"This was the state on {time.strftime('%Y-%m-%d at %H:%M:%S')}. The notebook does not have the end."
 
 
 def _bundle(run: Run, said: str) -> dict[str, str]:
@@ -360,14 +418,12 @@ def _bundle(run: Run, said: str) -> dict[str, str]:
 
 
 LAST_LOOK_S = 2.0
-_MOMENT_S = 0.5
-"""Library calls and workflow submissions are shown only if they take longer than this."""
 
 
 def _after_a_moment(show: Callable[[], object]) -> Callable[[], None]:
     """Call a function soon. Return a function that cancels the call, or waits for it if it has started."""
     # The context identifies the cell for the kernel.
-    timer = threading.Timer(_MOMENT_S, contextvars.copy_context().run, (show,))
+    timer = threading.Timer(MOMENT_S, contextvars.copy_context().run, (show,))
     timer.daemon = True
     timer.start()
 
@@ -446,7 +502,7 @@ def watch(
             live = RunDisplay(run, out or "", notebook.names)
             live.display()
         if not detach:
-            run.join()
+            _join(run, live)
         elif run.flush is not None:
             run.flush(_SAVED_S)
     except KeyboardInterrupt as interrupt:
@@ -468,16 +524,28 @@ def watch(
     return None if settings.current.view == "none" else run
 
 
+def _join(run: Run, live: RunDisplay | None) -> None:
+    try:
+        if live and not run.done:
+            live.note_if_slow()
+        run.join()
+    finally:
+        if live:
+            live.remove_note()
+
+
 def show_live(run: Run) -> Callable[[], object]:
     """Display the live view of a run. Return a function that displays its end."""
     live = RunDisplay(run)
     live.display()
+    live.note_if_slow()
     return partial(show_end, run, live)
 
 
 def show_end(run: Run, live: RunDisplay | None) -> None:
     """Show the final output of a run that is not returned, because it ended with an error."""
     if live is not None:
+        live.remove_note()
         live.wait(LAST_LOOK_S)
     display(run)  # type: ignore[no-untyped-call]  # IPython has no hints here
 

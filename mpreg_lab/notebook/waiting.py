@@ -2,8 +2,8 @@
 
 A kernel executes cells on its event loop. A blocking cell therefore blocks the loop, and a click on Cancel would not be
 processed before the cell ends. This module runs the loop again from within the cell (nest-asyncio2). Messages of
-widgets are passed to their handlers. All other messages on the shell channel, such as the next cell, are held back and
-passed to the kernel afterwards, in order.
+widgets, and the first questions of a reloaded page, are passed to their handlers. All other messages on the shell
+channel, such as the next cell, are held back and passed to the kernel afterwards, in order.
 
 This requires private parts of ipykernel, pyzmq and asyncio. If one of them is missing, the cell only waits, and a
 message appears once. Tested with ipykernel 7.0 to 7.4.
@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import inspect
 import signal
 import sys
 import threading
@@ -33,6 +34,8 @@ _WAITS = (LoopThread.wait.__code__, blocking.wait.__code__)
 _BEAT_S = 0.1
 """The interval at which the loop checks for signals. A signal that arrives on another thread does not wake it."""
 _OF_WIDGETS = frozenset({"comm_open", "comm_msg", "comm_close"})
+_OF_NEW_PAGES = frozenset({"kernel_info_request", "comm_info_request"})
+"""A page that was reloaded restores no widgets until these are answered."""
 _NEEDED = ("get_parent", "iopub_socket", "session", "set_parent", "shell_handlers", "_parent_ident", "_publish_status")
 
 
@@ -185,7 +188,7 @@ class _ShellChannel:
                 context.run(self._stream._run_callback, self._usual, frames)
 
     def _receive(self, frames: Any) -> None:
-        if self._type_of(frames) in _OF_WIDGETS:
+        if self._type_of(frames) in _OF_WIDGETS | _OF_NEW_PAGES:
             # Schedule the handler, because no messages could be received while it waits for a run.
             self._arrived.append(frames)
             self._loop.call_soon(self._deliver_next)
@@ -213,7 +216,10 @@ class _ShellChannel:
         kernel.set_parent(ident, message, channel="shell")
         kernel._publish_status("busy", "shell")
         try:
-            kernel.shell_handlers[message["header"]["msg_type"]](kernel.shell_stream, ident, message)
+            handled = kernel.shell_handlers[message["header"]["msg_type"]](_replies(kernel), ident, message)
+            if inspect.iscoroutine(handled):  # The answers to new pages are coroutines that never wait.
+                with contextlib.closing(handled), contextlib.suppress(StopIteration):
+                    handled.send(None)
         finally:
             _flush()
             kernel._publish_status("idle", "shell")
@@ -233,6 +239,12 @@ def _stream_of_main_shell(kernel: Any) -> Any:
     if not callable(getattr(stream, "_recv_callback", None)) or not hasattr(stream, "_run_callback"):
         raise _UnknownKernelError("this kernel has no known shell stream")
     return stream
+
+
+def _replies(kernel: Any) -> Any:
+    """Return the socket for replies of the main shell. With subshells, another thread owns the shell stream."""
+    thread = getattr(kernel, "shell_channel_thread", None)
+    return kernel.shell_stream if thread is None else thread.manager.get_subshell_to_shell_channel_socket(None)
 
 
 def _make_reentrant(loop: asyncio.AbstractEventLoop) -> None:

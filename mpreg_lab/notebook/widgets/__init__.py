@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -18,9 +19,13 @@ _EXPORT = re.compile(r"^export (?!default)", re.MULTILINE)
 class View(anywidget.AnyWidget):
     """A widget whose page sends custom messages to `_handle`."""
 
+    saved = traitlets.Dict().tag(sync=True)
+    """Changes when there is a new output for saved notebooks. See `offer_saved`."""
+
     def __init__(self, **traits: object) -> None:
         super().__init__(**traits)
-        self.on_msg(self._handle)
+        self._saved_output: Callable[[], dict[str, str]] | None = None
+        self.on_msg(self._receive)
         if IN_BROWSER:
             from mpreg_lab import browser
 
@@ -28,8 +33,30 @@ class View(anywidget.AnyWidget):
             name = browser.receive(lambda content: self._handle(self, content, []))
             self.add_traits(channel=traitlets.Unicode(name).tag(sync=True))
 
+    @property
+    def awaited(self) -> dict[str, Any]:
+        """The metadata of an output that `offer_saved` will replace."""
+        return {"mpreg_lab": {"awaits": self.model_id}}
+
+    def offer_saved(self, output: Callable[[], dict[str, str]]) -> None:
+        """Let a page that was reloaded replace the output with `awaited`. The kernel cannot update it any more.
+
+        Args:
+            output: Returns the new data by MIME type. It is only called for such a page.
+        """
+        if self.comm is not None:
+            self._saved_output = output
+            self.saved = {"name": self.model_id, "version": self.saved.get("version", 0) + 1}
+
+    def _receive(self, widget: object, content: Any, buffers: object) -> None:
+        if content == {"kind": "saved"} and self._saved_output is not None:
+            self.send({"kind": "saved", "data": self._saved_output()})
+        else:
+            self._handle(widget, content, buffers)
+
     def close(self) -> None:
         """Close the widget and its layout, which ipywidgets would keep."""
+        self._saved_output = None
         self.layout.close()
         super().close()
 

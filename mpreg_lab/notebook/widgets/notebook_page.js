@@ -100,7 +100,7 @@ export function isDark({ jpThemeLight, vscodeThemeKind }, systemIsDark) {
  * Hides the pictures for saved notebooks while the live view of the same thing is on the page.
  *
  * They are outputs of the same cell, after the live view: one of the class `NAME-static`, and for a run that was started
- * again from the view another one of the class `NAME-again`.
+ * again from the view another one of the class `NAME-again`. A line of the class `mpreg-saved-note` may come first.
  *
  * @param {HTMLElement} root The element of the live view; its class is `NAME`.
  * @param {string} name
@@ -146,10 +146,13 @@ export function hideSavedOutputs(root, name) {
 function savedOutputs(own, name) {
   /** @type {HTMLElement[]} */
   const found = [];
+  let hasStatic = false;
   for (let next = own.nextElementSibling; next instanceof HTMLElement; next = next.nextElementSibling) {
     // From here on the outputs belong to another live view.
-    if (next.querySelector(`.${name}`)) break;
-    if (next.querySelector(found.length ? `.${name}-again` : `.${name}-static`)) found.push(next);
+    if (next.querySelector(`.${name}, .mpreg-wait`)) break;
+    const isNote = !found.length && next.querySelector(".mpreg-saved-note");
+    if (isNote || next.querySelector(hasStatic ? `.${name}-again` : `.${name}-static`)) found.push(next);
+    hasStatic ||= found.includes(next) && !isNote;
   }
   return found;
 }

@@ -8,6 +8,7 @@ import { createButton, element, setText, statusMark, withCode } from "./dom.js";
 import { GraphTab } from "./graph_tab.js";
 import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
 import { LastResult, ResultsTab } from "./results.js";
+import { keepSavedOutput } from "./saved_output.js";
 import { StepPanel } from "./step_panel.js";
 import { indexScene, mergeSteps, PROGRESS, runStatus } from "./steps.js";
 import { EventsTab, StepsTab } from "./table_tabs.js";
@@ -618,7 +619,17 @@ function initialize({ model }) {
   const noteArrival = () => ARRIVED_MS.set(model.get("state"), performance.now());
   noteArrival();
   model.on("change:state", noteArrival);
-  return () => model.off("change:state", noteArrival);
+  const stop = keepSavedOutput(model);
+  // After a reload, the state can be old. A notebook with saved widgets may have no kernel.
+  if (decoded(model.get("state") ?? {})?.status === "running") {
+    try {
+      sendMessage(model, { kind: "time" });
+    } catch {}
+  }
+  return () => {
+    stop();
+    model.off("change:state", noteArrival);
+  };
 }
 
 /** @param {{ model: Model<Traits>, el: HTMLElement }} context */

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
 from typing import Any
@@ -12,14 +13,14 @@ from typing import Any
 import msgspec
 import traitlets
 
-from mpreg_lab import runtime
 from mpreg_lab.types import StepName
 from mpreg_lab.view import state as summary
 from mpreg_lab.view.graph import LIVE_STATES, Drawing, is_too_wide, page_scene, picture
 from mpreg_lab.view.legend import LOOKS
-from mpreg_lab.view.state import Estimate, Wanted, trace_parts
+from mpreg_lab.view.state import Estimate, Wanted
 from mpreg_lab.view.step_states import StepChanges
 from mpreg_lab.view.style import counted, line, view_css
+from mpreg_lab.view.tracebacks import trace_parts
 from mpreg_lab.view.values import encodable
 from mpreg_lab.workflow.model import Group, Workflow
 from mpreg_lab.workflow.record import RunRecord, RunStatus
@@ -44,13 +45,13 @@ class _Pace:
 
     @property
     def is_due(self) -> bool:
-        return runtime.monotonic() >= self.due_s
+        return time.monotonic() >= self.due_s
 
     @contextlib.contextmanager
     def working(self, least_s: float = 0.0, rest: float = _REST) -> Iterator[None]:
-        began_s = runtime.thread_time()
+        began_s = time.thread_time()
         yield
-        self.due_s = runtime.monotonic() + max(least_s, rest * (runtime.thread_time() - began_s))
+        self.due_s = time.monotonic() + max(least_s, rest * (time.thread_time() - began_s))
 
 
 def _as_text(value: object, _widget: object) -> dict[str, str]:
@@ -121,6 +122,7 @@ class RunView(View):
         """Whether the folds that the user has collapsed or expanded are closed."""
         self._folded: dict[int, list[int]] = {}
         self._results: Mapping[str, object] = {}
+        self._updated_s = 0.0
         self._changes = StepChanges()
         self._wanted: dict[str, Wanted] = {}
         """What each view of this widget shows."""
@@ -142,6 +144,7 @@ class RunView(View):
         # Send all together, because a state refers to the boxes of its scene.
         with self._lock, self.hold_sync():
             self._record, self._results = record, results or {}
+            self._updated_s = time.monotonic()
             if len(record.table) < len(self._names):
                 self._changes, self.base, self._placing = StepChanges(), None, _Pace()
             at_once = len(record.table) <= _SMALL_STEPS or record.status is not RunStatus.RUNNING
@@ -205,6 +208,9 @@ class RunView(View):
                 self._cancel()
             case {"kind": "fold", "names": list(names), "closed": bool(closed)}:
                 self.fold({name for name in names if isinstance(name, str)}, closed=closed)
+            case {"kind": "time"} if self.state:
+                with self._lock, self.hold_sync():
+                    self._show_state()
             case {"kind": "look", "view": str(view), "parts": list(parts), "steps": list(steps)}:
                 self.look(view, Wanted(frozenset(map(str, parts)), frozenset(s for s in steps if type(s) is int)))
             case {"kind": "ask", "id": int(number), "what": str(what), "step": int(index)} if index in range(
@@ -278,7 +284,10 @@ class RunView(View):
         base, steps = self._changes.update(self._record.table, len(self._names), for_graph=for_graph)
         if base is not None:
             self.base = base
-        self.state = self._sendable(summary.state(self._record, self._folded, widths, steps, self._estimated))
+        state = summary.state(self._record, self._folded, widths, steps, self._estimated)
+        if self._record.status is RunStatus.RUNNING:
+            state["now_s"] += round(time.monotonic() - self._updated_s, 1)  # Clocks on the page go on from here.
+        self.state = self._sendable(state)
 
     def _estimated(self, record: RunRecord) -> Estimate | None:
         if len(record.table) <= _SMALL_STEPS or record.status is not RunStatus.RUNNING or self._estimating.is_due:

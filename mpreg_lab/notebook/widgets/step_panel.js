@@ -1,7 +1,7 @@
 // @ts-check
 // The panel beside the tabs: everything about one step, or the steps of one box.
 
-import { createButton, createFacts, createTable, element, setText, statusMark, withCode } from "./dom.js";
+import { createButton, createFacts, createTable, element, setText, statusMark, withCode, withoutMarks } from "./dom.js";
 import { createError, createPreview, createRendered, createSection } from "./results.js";
 import { boxStatus, countStatuses, firstOpenStatus, SUCCEEDED } from "./steps.js";
 import {
@@ -446,7 +446,7 @@ export class StepPanel {
 function createCache(facts, changes) {
   const kinds = { "+": "mpreg-added", "-": "mpreg-removed", "@": "mpreg-muted" };
   const lines = changes
-    .replace(/^@ .*/gm, (heading) => heading.replaceAll("`", ""))
+    .replace(/^@ .*/gm, (heading) => `@ ${withoutMarks(heading.slice(2))}`)
     .split("\n")
     .map((text) => element("div", { class: kinds[/** @type {keyof typeof kinds} */ (text[0])] }, text || " "));
   return element(

@@ -1,0 +1,139 @@
+"""Show the progress of a wait for `map` or for futures in a cell: one line, which opens into the live view."""
+
+from __future__ import annotations
+
+import contextvars
+import threading
+import time
+from typing import TYPE_CHECKING
+
+import msgspec
+from IPython.display import display
+from ipywidgets import VBox
+
+from mpreg_lab.client.progress import EVERY_S, Progress
+from mpreg_lab.view.html import note_html
+from mpreg_lab.view.progress import ProgressLine
+from mpreg_lab.workflow.record import RunStatus
+
+from .run_display import CellOutput, RunDisplay, in_progress, release_with_cell
+from .widgets.progress_view import ProgressView
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import InteractiveShell
+
+    from mpreg_lab.client.run import Run
+
+_current: list[ProgressDisplay] = []
+"""The line of the cell that is executing, if it has one. All its waits share it, so that a loop adds no outputs."""
+
+
+def show_progress(progress: Progress, shell: InteractiveShell) -> None:
+    """Show some progress in the line of the current cell, until its calls have ended."""
+    if not _current:
+        shown = ProgressDisplay(progress)
+
+        def end(_: object) -> None:
+            shell.events.unregister("post_run_cell", end)
+            _current.clear()
+            shown.update()  # Programs that execute notebooks may not wait for the next update.
+
+        shell.events.register("post_run_cell", end)
+        _current.append(shown)
+        release_with_cell(shown.release)
+        shown.display()
+    _current[0].follow(progress)
+
+
+class ProgressDisplay:
+    """The line in a cell, the live view below it when the user has opened it, and the text for saved notebooks."""
+
+    def __init__(self, progress: Progress) -> None:
+        self._progress = progress
+        self._run: Run | None = progress.run
+        self._cell = contextvars.copy_context()  # It identifies the cell for the kernel.
+        self._lock = threading.RLock()
+        self._is_updating = self._is_released = False
+        self._saved, self._saved_status = CellOutput(), ""
+        self._details: RunDisplay | None = None
+        self.view = ProgressView(self._cancel, self._show_details)
+        self.view.line = msgspec.to_builtins(progress.line())
+        self.box = VBox([self.view])
+
+    def display(self) -> None:
+        """Add the line to the current cell."""
+        # Without text, because the output below has it.
+        display(self.box._repr_mimebundle_() | {"text/plain": ""}, raw=True)  # type: ignore[no-untyped-call]
+        self.update()
+
+    def follow(self, progress: Progress) -> None:
+        """Show this progress from now on."""
+        with self._lock:
+            self._progress, self._run = progress, progress.run
+            if not self._is_updating:
+                self._is_updating = True
+                here = self._cell.copy().run
+                threading.Thread(target=here, args=(self._update_all,), name="mpreg-progress", daemon=True).start()
+
+    def _update_all(self) -> None:
+        while True:
+            time.sleep(EVERY_S)
+            with self._lock:
+                is_idle = self._progress.is_idle
+                self._update()
+                if is_idle or self._is_released:
+                    self._is_updating = False
+                    return
+
+    def update(self) -> None:
+        """Show the latest progress, unless the line is at rest."""
+        with self._lock:
+            if self._is_updating or not self._saved_status:
+                self._update()
+
+    def _update(self) -> None:
+        if self._is_released:
+            return
+        line = self._progress.line()
+        if line.status is not RunStatus.RUNNING and line.headline == self.view.line["headline"] == self._saved_status:
+            return
+        self.view.line = msgspec.to_builtins(line)
+        self._save(line)
+        if self._details is not None and (run := self._progress.run) is not None:
+            self._details.switch_to(run)
+
+    def _save(self, line: ProgressLine) -> None:
+        status = line.status if line.status is RunStatus.RUNNING else line.headline
+        if status == self._saved_status:
+            return
+        self._saved_status = status
+        if line.status is RunStatus.RUNNING:
+            self._saved.show(in_progress(line.headline), awaits=self.view)
+        else:
+            text = f"{line.headline} · {line.pace}"
+            ended = {"text/plain": text, "text/html": note_html(text)}
+            self._saved.show(ended)
+            self.view.offer_saved(lambda: ended)
+
+    def _cancel(self) -> None:
+        self._progress.cancel()
+
+    def _show_details(self, is_open: bool) -> None:
+        with self._lock:
+            if self._details is not None:
+                self._details.release()
+            run = self._progress.run or self._run
+            self._details = RunDisplay(run) if is_open and run is not None else None
+            if self._details is not None:
+                # The line cancels all runs. A re-run would not reach the code that has waited for the results.
+                self._details.view.actions = ["fetch"]
+            self.box.children = [self.view] if self._details is None else [self.view, self._details.view]
+            self.view.is_open = self._details is not None
+
+    def release(self) -> None:
+        """Close the widgets, which are no longer displayed."""
+        with self._lock:
+            self._show_details(is_open=False)
+            self._is_released, self._run = True, None
+            for widget in (self.view, self.box.layout, self.box):
+                widget.close()

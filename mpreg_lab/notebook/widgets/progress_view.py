@@ -1,0 +1,44 @@
+"""The widget that shows the progress of a wait in one line."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import traitlets
+
+from mpreg_lab.view.legend import LOOKS
+from mpreg_lab.view.style import view_css
+from mpreg_lab.workflow.record import RunStatus, StepStatus
+
+from . import View, script, source
+
+_LOOKS = {status: LOOKS[status] for status in map(StepStatus, RunStatus)}
+
+
+class ProgressView(View):
+    """Shows count, rate, time left and failures, with buttons.
+
+    Args:
+        cancel: Called when Cancel is pressed, on the thread that handles widget messages.
+        show_details: Called with whether the full view should be shown, on the same thread.
+    """
+
+    _esm = script("progress_view.js")
+    _css = source("run_view.css") + view_css(".mpreg-wait", {state: look.colours for state, look in _LOOKS.items()})
+
+    line = traitlets.Dict().tag(sync=True)
+    """A ProgressLine."""
+    marks = traitlets.Dict().tag(sync=True)
+    is_open = traitlets.Bool().tag(sync=True)
+
+    def __init__(self, cancel: Callable[[], object], show_details: Callable[[bool], object]) -> None:
+        self._cancel, self._show_details = cancel, show_details
+        super().__init__(marks={state.value: look.mark for state, look in _LOOKS.items()})
+
+    def _handle(self, _widget: object, content: Any, _buffers: object) -> None:
+        match content:
+            case {"kind": "cancel"}:
+                self._cancel()
+            case {"kind": "details", "open": bool(is_open)}:
+                self._show_details(is_open)
