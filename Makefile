@@ -13,6 +13,8 @@ PYTHON ?= python3
 VENV ?= .venv
 RUN := $(VENV)/bin/python -m
 READY := $(VENV)/installed
+# PyTorch and pint are only for the long checks. Modules count as libraries in a folder with this name.
+LARGE_LIBRARIES := build/long/site-packages
 NODE_READY := node_modules/installed
 BIOME := $(VENV)/bin/node node_modules/@biomejs/biome/bin/biome
 # Some tests wait rather than compute, so there is one process more than processors.
@@ -43,13 +45,17 @@ SLOW := $(ORDERED) -n 2 --durations=40 -m "slow or hypothesis" --hypothesis-prof
 # Together, these take six minutes, which CI does not have for each change.
 LONG_TESTS := $(addprefix tests/,test_environments.py::test_clusters_work_with_each_python oracle/test_programs.py \
 	browser/test_site.py browser/test_marimo.py docs/test_exercises.py docs/test_comparison.py conformance examples \
-	cluster/test_load.py benchmarks)
+	cluster/test_load.py cluster/test_torch_and_pint.py benchmarks)
 
 check-slow: $(READY) $(NODE_READY) notebooks
 	$(SLOW) $(addprefix --deselect=,$(LONG_TESTS)) tests/test_environments.py tests
 
-check-long: $(READY) $(NODE_READY)
-	$(SLOW) $(LONG_TESTS)
+check-long: $(READY) $(NODE_READY) $(LARGE_LIBRARIES)/installed
+	PYTHONPATH=$(abspath $(LARGE_LIBRARIES)) $(SLOW) $(LONG_TESTS)
+
+$(LARGE_LIBRARIES)/installed: $(READY)
+	$(VENV)/bin/pip install --quiet --upgrade --target $(@D) --constraint constraints.txt torch==2.13.0 pint
+	touch $@
 
 format: $(READY)
 	$(RUN) ruff format --check .
