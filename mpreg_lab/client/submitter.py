@@ -335,6 +335,7 @@ class Submitter:
                 fresh=tuple([names[name] for name in plan.fresh if name in names]),
                 together=True,
                 batch_size=batch_size,
+                cache_keys={names[name]: key for name, key in plan.cache_keys.items()},
             )
 
         @uninterrupted

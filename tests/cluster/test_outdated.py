@@ -373,7 +373,7 @@ def test_the_steps_of_a_group_are_separate_draws(analyst):
     assert len(set(analyst.cluster.run(workflow)["draws"])) == 3
 
 
-@pytest.mark.parametrize("items", ["range(4)"])
+@pytest.mark.parametrize("items", ["range(4)", "numbers"])
 def test_reruns_after_restarts_do_not_repeat_the_draws_that_they_reuse(items, tmp_path):
     def gate(number):
         assert (tmp_path / str(number)).exists()
