@@ -24,8 +24,9 @@ from mpreg_lab.workflow.containers import find
 from mpreg_lab.workflow.model import Ref, Step, Workflow, with_references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, validate
 
-from .blocking import hide_internal_frames, wait
+from .blocking import hide_internal_frames
 from .call_runs import RunOfRows
+from .progress import Waiters, progress_of_calls
 from .row_queue import Row, when_ended
 from .rows import RowRun
 from .run import Run
@@ -206,6 +207,8 @@ class CallFuture(Future[Any]):
         """End when a row ends. Must be called before the row is added."""
         self.row = row
         row.on_end.append(self._row_ended)
+        self._waiters = waiters = Waiters()
+        waiters.run = _run_of(row)
 
     def withdraw(self) -> None:
         """Cancel the call, unless it has started."""
@@ -270,7 +273,8 @@ class CallFuture(Future[Any]):
         if self.done():
             return
         try:
-            ended = wait(self, self._ended(), timeout)
+            runs = () if self.row is None else (_run_of(self.row),)
+            ended = progress_of_calls(runs).wait(self, self._ended(), timeout)
         except KeyboardInterrupt:
             self.cancel()
             raise

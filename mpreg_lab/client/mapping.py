@@ -40,10 +40,11 @@ from mpreg_lab.workflow.step_options import RAISE, SKIP
 from .advice import advise
 from .aio import RunOwner
 from .arguments import is_small
-from .blocking import hide_internal_frames, their_frames, wait
+from .blocking import hide_internal_frames, their_frames
 from .call_runs import MOST_CALLS, without_arguments
 from .futures import futures_in
 from .map_items import steady
+from .progress import Progress
 from .rows import RowOwner, RowRun
 from .submitter import Submitter, with_futures_as_references, with_keys
 
@@ -175,6 +176,7 @@ class Mapping:
         sized = [items for items in iterables if isinstance(items, Sized)] if self._max_failures else []
         self._size = min(map(len, sized), default=None)
         self._open_run = client.open_run()
+        self._progress = Progress(self._name, grows=buffersize is not None)
         self._run: RowRun | None = None
         self._group = StepName(self._name)
         self._rows: deque[tuple[RowRun, range]] = deque()
@@ -381,6 +383,7 @@ class Mapping:
         self._run = run = MapRun(self.owner, self._name)
         self._client.aio.runs.add(run)
         self._client.calls.add(run)
+        self._progress.add(run)
         self._client.keep_cluster_for(run)
         run.at_end(partial(self._client.calls.discard, run))
         return run
@@ -392,7 +395,7 @@ class Mapping:
         step = _AwaitedStep(self.cancel)
         run.queue.listen(key, step.end)
         left_s = None if self._until_s is None else max(0.0, self._until_s - runtime.monotonic())
-        if not wait(step, step.ended, left_s):
+        if not self._progress.wait(step, step.ended, left_s):
             self.cancel_and_wait()
             raise TimeoutError(MAP_TIMEOUT)
 

@@ -1,0 +1,72 @@
+"""The line that shows the progress of `map` and futures, and pages that are reloaded during a run."""
+
+from playwright.sync_api import expect
+
+from tests.browser.lab import Lab, notebook_of
+
+SETUP = """
+%load_ext mpreg_lab
+%env MPREG_PROGRESS=on
+import concurrent.futures, os, time
+from mpreg_lab import LocalCluster
+cluster = LocalCluster(2, slots=1)
+
+def fit(i, gate="never"):
+    while i >= 3 and not os.path.exists(gate):
+        time.sleep(0.05)
+    return 1 / (i - 1)
+"""
+
+
+def reload(lab: Lab) -> None:
+    """Save the notebook, and load the page again."""
+    path = lab.page.evaluate("jupyterapp.shell.currentWidget.context.path")
+    lab.save()
+    lab.start()
+    lab.page.evaluate("(path) => void jupyterapp.commands.execute('docmanager:open', { path })", path)
+
+
+def saved_text(lab: Lab, cell: int) -> str:
+    return "".join(output.get("data", {}).get("text/plain", "") for output in lab.save().cells[cell].outputs)
+
+
+def test_a_wait_shows_a_line_that_opens_into_the_view_and_cancels(lab: Lab):
+    mapped = "results = list(cluster.map(fit, range(8), return_exceptions=True))"
+    lab.open("waits.ipynb", notebook_of([SETUP, mapped]))
+    lab.start_all()
+    line = lab.output(1).locator(".mpreg-wait")
+
+    expect(line).to_contain_text("fit: 2 of 8 done, 1 failed")
+    expect(lab.output(1).locator(".mpreg-saved-note")).to_be_hidden()
+    line.get_by_role("button", name="Details").click()
+    expect(lab.output(1).locator(".mpreg-run")).to_contain_text("ZeroDivisionError")
+    for theme in ("Dark", "Light"):
+        lab.use_theme(theme)
+        expect(line).to_have_attribute("data-theme", theme.lower())
+        lab.screenshot(f"wait_{theme.lower()}", lab.cell(1))
+    line.get_by_role("button", name="Cancel").click()
+
+    assert not lab.finished()
+    expect(lab.output(1)).to_contain_text("CancelledError")
+    expect(line).to_contain_text("fit: 2 of 8 done, 1 failed, 5 cancelled")
+
+
+def test_a_reloaded_page_shows_a_waiting_cell_live_and_saves_its_end(lab: Lab):
+    detached = "%%mpreg_workflow --detach -o first\na = fit(3, 'open')"
+    waiting = "%%mpreg_workflow\nb = [fit(i) for i in (2, 3)]"
+    lab.open("reloaded.ipynb", notebook_of([SETUP.replace("slots=1", "slots=2"), detached, waiting]))
+    lab.start_all()
+    expect(lab.output(2).locator(".mpreg-saved-note")).to_be_attached()
+    assert "of 2 done" in saved_text(lab, 2)
+
+    reload(lab)
+
+    expect(lab.output(2).locator(".mpreg-headline")).to_contain_text("1 of 2 done, 1 running")
+    (lab.folder / "open").touch()
+    expect(lab.output(1).locator(".mpreg-headline")).to_contain_text("1 step: 1 done")
+    lab.output(2).get_by_role("button", name="Cancel").click()
+    for cell, end in ((1, "1 step: 1 done"), (2, "2 steps: 1 done, 1 cancelled")):
+        expect(lab.output(cell).locator(".mpreg-run-static")).to_contain_text(end)
+        expect(lab.output(cell).locator(".mpreg-run-static")).to_be_hidden()
+        assert saved_text(lab, cell) == f"Run({end})"
+    lab.screenshot("reloaded")

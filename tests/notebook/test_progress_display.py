@@ -1,0 +1,40 @@
+"""The outputs that a cell of a real kernel gets while it waits. The page is tested in tests/browser."""
+
+from typing import Any
+
+from tests.notebook.real_kernel import WAIT_S, real_kernel
+
+SETUP = """
+%load_ext mpreg_lab
+%env MPREG_PROGRESS=on
+import json, sys, time
+from mpreg_lab import LocalCluster
+from mpreg_lab.notebook import progress_display
+cluster = LocalCluster(1)
+
+def slow(i):
+    while not any(line._saved.is_shown for line in sys.modules[progress_display.__name__]._current):
+        time.sleep(0.01)
+    time.sleep(0.6 * i)
+    return i
+
+def fail(text):
+    return json.loads(text)
+"""
+
+
+def test_the_waits_of_a_cell_share_one_line_and_an_error_leads_with_the_own_cell():
+    shown: list[dict[str, Any]] = []
+    with real_kernel(SETUP) as kernel:
+        cell = "list(cluster.map(slow, [0, 0])), cluster.submit(slow, 2).result()"
+        kernel.execute_interactive(cell, output_hook=shown.append, timeout=WAIT_S)
+        failed = kernel.execute("%%mpreg_workflow\nx = fail('{')", reply=True, timeout=WAIT_S)
+
+    kinds = [message["msg_type"] for message in shown]
+    texts = [message["content"]["data"]["text/plain"] for message in shown if "display_data" in message["msg_type"]]
+    assert kinds.count("display_data") == 2, "the widget, and its text for saved notebooks"
+    assert texts[1].startswith("slow: 0 of 2 done. This was the state on ")
+    assert texts[-1].startswith("slow: 1 of 1 done · ")
+    lines = failed["content"]["traceback"]
+    assert lines[1] == "  Cell In[1], line 15, in fail: return json.loads(text)"
+    assert "  [3 frames in json]" in lines
