@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
     from mpreg_lab.client.aio import AsyncClient
+    from mpreg_lab.client.cache_check import CacheCheck
     from mpreg_lab.client.futures import CallFuture
     from mpreg_lab.client.open_run import OpenRun
     from mpreg_lab.client.prediction import Prediction
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AsyncClient",
+    "CacheCheck",
     "CallFuture",
     "Client",
     "CurrentStep",
@@ -99,6 +101,7 @@ _MODULES = {
     "client.aio": ("AsyncClient",),
     "client.futures": ("CallFuture",),
     "client.open_run": ("OpenRun",),
+    "client.cache_check": ("CacheCheck",),
     "client.prediction": ("Prediction",),
     "client.run": ("Run",),
     "client.sync": ("Client",),

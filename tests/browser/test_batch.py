@@ -61,7 +61,7 @@ def test_a_batch_with_equal_errors_is_inspected_and_repaired(lab: Lab):
     expect(view.locator(".mpreg-last-result")).to_contain_text(str(sum(range(250))))
     expect(view).to_contain_text("is outdated: broken changed")
     view.get_by_role("button", name="Re-run outdated").click()
-    expect(view.locator(".mpreg-headline")).to_have_text("252 steps: 252 done")
+    expect(view.locator(".mpreg-headline")).to_have_text("252 steps: 227 done, 25 reused")
     expect(view.get_by_role("button", name="Re-run outdated")).to_be_hidden()
 
     # A run in progress has one live view in each cell that displays it.
