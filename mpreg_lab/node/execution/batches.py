@@ -48,6 +48,7 @@ class BatchCalls(Sequence[Call]):
     Attributes:
         todo: The positions of the calls that have not begun. Threads take from it without a lock.
         done: The key, start, duration and result of each call that has not been reported.
+        needs_copies: Whether the function that is sent has turned out to be an object, of which each call has a copy.
     """
 
     def __init__(self, first: Call, batch: CallBatch, items: Sequence[Item]) -> None:
@@ -55,6 +56,7 @@ class BatchCalls(Sequence[Call]):
         self.function, self.batch, self._first = first.function, batch, first
         self.todo = iter(range(len(batch.keys)))
         self.done: deque[tuple[int, float, float, Brief]] = deque()
+        self.needs_copies = False
         self._calls = dict(batch.calls)
 
     def __len__(self) -> int:
@@ -158,7 +160,8 @@ def _make_quick_calls(
 ) -> int | None:
     """Make calls from this position on. Return that of the next call that needs more. None: there is none."""
     batch, printed, meter, run, state = calls.batch, job.printed, job.meter, job.run, caller.process_state
-    if (first := _shared_function(job, batch)) is None:
+    if calls.needs_copies or (first := _shared_function(job, batch)) is None:
+        calls.needs_copies = True
         return position
     if seeding_of(first[0] if first else function, run, batch.steps[position]) is not None:
         return position  # Each such call may need a warning.
@@ -236,7 +239,9 @@ def _shared_function(job: Job, batch: CallBatch) -> tuple[Any, ...] | None:
     if batch.shared is None:
         return ()
     try:
-        function = job.values[batch.shared].value()
+        # Not the value that the payload would keep: batches on other threads would modify the same variables.
+        payload = job.values[batch.shared]
+        function = payload.value() if payload.is_loaded else payload.copy()
     except (KeyError, MpregError):
         return None
     return (function,) if type(function) is FunctionType else None

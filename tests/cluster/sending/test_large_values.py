@@ -94,10 +94,18 @@ def test_each_call_has_the_values_of_its_submission(cluster: LocalCluster, noteb
 def test_a_call_never_sees_what_another_has_done_to_its_values(cluster: LocalCluster, notebook: Notebook):
     for expression in ("model.learn", "lambda row: model.learn(row)", "partial(Model.learn, model)"):
         one_by_one = [cluster.submit(made(notebook, expression), row).result() for row in range(8)]
-        at_once = list(cluster.map(made(notebook, expression), range(8)))
-
-        assert one_by_one == at_once == [([row], 2) for row in range(8)], expression
+        assert one_by_one == [([row], 2) for row in range(8)], expression
+    for expression in ("model.learn", "partial(Model.learn, model)"):
+        assert list(cluster.map(made(notebook, expression), range(8))) == one_by_one, expression
     assert made(notebook, "model.seen") == []
+
+
+def test_items_of_a_map_that_run_at_once_do_not_share_the_variables_of_a_lambda(
+    cluster: LocalCluster, notebook: Notebook
+):
+    notebook.run("import threading\ndef threads(): return len({*model.learn(threading.get_ident())[0]})")
+
+    assert set(cluster.map(made(notebook, "lambda _: threads()"), range(300))) == {1}
 
 
 def test_a_part_of_a_large_value_remains_the_same_object(cluster: LocalCluster, notebook: Notebook):
