@@ -10,7 +10,7 @@ import warnings
 
 import pytest
 
-from mpreg_lab import LocalCluster
+from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.errors import ClusterSpecError
 
 GPU = "CUDA_VISIBLE_DEVICES"
@@ -103,6 +103,7 @@ def test_each_stream_keeps_what_a_step_has_written_to_it(processes, capsys):
             call(True)
             assert capsys.readouterr() == ("a\nd\n", "9%\n")
         assert printed(cluster, lambda: talk(False)) == "ab\ncd\n"
+        assert cluster.run(Workflow([Step("a", "talk", (False,))])).record.steps["a"].printed == "ab\ncd\n"
 
 
 def test_a_note_appears_once_for_all_items(capsys):
