@@ -21,6 +21,8 @@ from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, copy_of_store, runs
 
 OF_THIS_PYTHON = [name for name, python in WITH_CODE.items() if python == PYTHON]
 with_values = pytest.mark.parametrize("store", ["ede5bb9", "format-2", "8207e20c", "format-3"], indirect=True)
+# The functions of these tests differ from those of program.py, which a rerun notices in newer formats.
+with_other_functions = pytest.mark.filterwarnings("ignore:the rerun reuses outdated results")
 with_code = pytest.mark.parametrize("store", OF_THIS_PYTHON, indirect=True)
 
 
@@ -113,6 +115,7 @@ def test_exceptions_load_whose_frames_lack_the_first_line_of_their_function(runs
 
 
 @with_code
+@with_other_functions
 def test_a_failed_run_continues(runs):
     again = runs["errors"].rerun(from_failed=True)
     assert again.results == {"total": 10, "checked": 2}
@@ -120,6 +123,7 @@ def test_a_failed_run_continues(runs):
 
 
 @with_code
+@with_other_functions
 def test_classes_and_functions_of_the_notebook_load(runs):
     run = runs["code"]
     assert (dataclasses.asdict(run["model"]), run["model"].predict(10)) == ({"weight": 2}, 23)
