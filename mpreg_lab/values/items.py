@@ -71,6 +71,16 @@ def brief_of(value: Any, *, any_class: bool) -> Any:
     return small_pickle(value, any_class=any_class) or ...
 
 
+def brief_in(result: Payload) -> Any:
+    """Same as `brief_of`, for a result that may have been pickled already."""
+    if result.is_loaded and (not result.packed_bytes or type(result.value()) in SCALARS):
+        return brief_of(result.value(), any_class=False)
+    if not 0 < result.packed_bytes <= MOST_BYTES:
+        return ...
+    head, buffers = result.pack()
+    return ... if buffers else bytes(head)
+
+
 def payload_of(brief: Brief) -> Payload:
     """Return the result that a Brief stands for."""
     return Payload.packed(brief) if type(brief) is bytes else Payload(brief)

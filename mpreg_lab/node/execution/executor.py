@@ -37,6 +37,7 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.step_context import cancel_started, enter_step
 from mpreg_lab.types import FunctionName, NodeName, RunId
+from mpreg_lab.values.items import brief_in
 
 from .batches import BatchCalls, make_batch
 from .caller import Caller, attempt_of
@@ -497,6 +498,8 @@ class Executor:
             if outcome.usage is not None and job.since_s is not None:
                 outcome.usage.set_ups = set_ups_of(attempt, job.since_s)
             end_step(attempt)
+        if job.position and type(job.calls) is BatchCalls and self._put_brief(job, job.calls, outcome):
+            return True
         if outcome.ran_s is not None:
             function = job.calls[job.position].function
             self._typical_s[function] = outcome.ran_s
@@ -508,6 +511,21 @@ class Executor:
         self._outbox.append((job, outcome, runtime.monotonic()))
         job.position += 1
         return type(outcome) is CallReturned and outcome.key not in job.dropped
+
+    def _put_brief(self, job: Job, calls: BatchCalls, outcome: CallReturned | CallFailed) -> bool:
+        """Report a plain success together with the others of its batch. Return False if it is none."""
+        if type(outcome) is not CallReturned or outcome.printed or outcome.value is None or job.since_s is None:
+            return False
+        if (outcome.usage is not None and outcome.usage.set_ups) or self.caller.shares_values:
+            return False
+        if (brief := brief_in(outcome.value)) is ...:
+            return False
+        job.values.pop(calls.batch.steps[job.position], None)
+        if self.journal is not None:
+            self.journal.returned(tag_of(job.run), outcome.key, outcome.ran_s, brief)
+        began_s, job.since_s, job.told = job.since_s, None, False
+        calls.done.append((outcome.key, began_s, outcome.ran_s, brief))
+        return True
 
     # --- reports. The caller has the lock ---
 
