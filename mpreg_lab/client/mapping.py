@@ -59,7 +59,7 @@ _LOADED_AT_ONCE = 1024
 _KEPT_BYTES = 1024
 """A run keeps results up to this size after they were yielded."""
 _FOR_CHUNKS = {"resources", "node", "wait_for_s", "limit", "limit_per_node", "limit_key", "cache", "always_run"}
-"""The options that mean the same for a chunk as for each of its calls. Only Dask has chunks: it has no batches."""
+"""The options that mean the same for a chunk as for each of its calls. Dask and huge maps have chunks."""
 _GO_ON = "to get the results of the other items: map(..., return_exceptions=True), or options(on_error=None).map(...)"
 
 
@@ -153,9 +153,12 @@ class Mapping:
         is_ours = not isinstance(function, str) or self.owner.function(function) is not None  # type: ignore[arg-type]
         self._options = with_keys(options or {}, function)
         is_for_each_call = not self._options.keys() <= _FOR_CHUNKS or (return_exceptions and self._options.get("cache"))
-        self._chunksize = chunksize if is_ours and not is_for_each_call and not client.has_batches else 1
-        self._batch_size = index(chunksize) if chunksize > 1 and client.has_batches else 0
-        self._is_ours = is_ours
+        # A row takes a kilobyte, so each of millions of items cannot have one at the same time.
+        is_huge = chunksize > 1 and buffersize is None and _are_more_than(_MOST_ROWS, iterables)
+        has_chunks = is_ours and not is_for_each_call and (is_huge or not client.has_batches)
+        self._chunksize = chunksize if has_chunks else 1
+        self._batch_size = index(chunksize) if chunksize > 1 and not has_chunks else 0
+        self._can_add_items = is_ours and client.has_batches and not has_chunks and not client.shares_values
         self._returns_exceptions = return_exceptions
         if return_exceptions:
             # The result of a chunk can contain exceptions, and must not be cached.
@@ -308,8 +311,7 @@ class Mapping:
 
     def _add_items(self, calls: Calls) -> bool:
         """Add calls without a step for each. Return False if they need more."""
-        is_worth_it = len(calls) >= _MANY or self._batch_size > 1
-        if not (is_worth_it and self._is_ours and self._client.has_batches) or self._client.shares_values:
+        if not self._can_add_items or (len(calls) < _MANY and not self._batch_size):
             return False
         options = self._client.with_cache(self._options)
         if not can_be_batched(Step("step", "function", **options)):
@@ -429,6 +431,8 @@ class Mapping:
     def _take_many(self, run: MapRun, key: int, keys: range) -> list[Any]:
         """Return the results of a batch from this step on. The run keeps small pickles, and releases the others."""
         found: list[Any] = []
+        if key not in run.briefs:
+            return found
         with suppress(KeyError):
             found.extend(map(run.briefs.pop, range(key, min(keys.stop, key + _LOADED_AT_ONCE))))
         if bytes not in map(type, found):
@@ -479,6 +483,14 @@ class _AwaitedStep:
         self._callbacks.append(callback)
         if self.ended.is_set():
             callback()
+
+
+def _are_more_than(count: int, iterables: Sequence[Iterable[Any]]) -> bool:
+    """Whether the iterables that have a length say that there are more calls."""
+    lengths = [
+        len(items[: count + 1] if type(items) is range else items) for items in iterables if isinstance(items, Sized)
+    ]
+    return min(lengths, default=0) > count
 
 
 def _step_at(step: Step, each: Each, position: int) -> Step:

@@ -80,6 +80,12 @@ def test_chunksize_only_sets_the_size_of_batches(cluster, sizes):
     assert max(sizes) == 4
 
 
+def test_a_huge_map_with_chunksize_has_a_step_for_each_chunk():
+    with LocalCluster(1) as cluster:
+        assert sum(cluster.map(abs, range(1_000_001), chunksize=250_000)) == sum(range(1_000_001))
+        assert cluster.runs[-1].wait().record.summary == "5 steps: 5 done"
+
+
 def test_fan_outs_and_bursts_of_futures_form_batches(cluster, sizes):
     cell = """
         xs = numbers(count)

@@ -23,6 +23,7 @@ from mpreg_lab.engine.per_node_values import PerNodeValues, end_step, holding, s
 from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.functions import Function
+from mpreg_lab.node.router import ONE_AHEAD_S
 from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.protocol.messages import (
     BatchReturned,
@@ -428,7 +429,12 @@ class Executor:
         self._idle_ticks = self._idle_ticks + 1 if self.ended == self._ended_before else 0
         self._ended_before = self.ended
         if self._idle_ticks >= _IDLE_TICKS and self._waiting and self._used >= self._slots:
-            self._hand_back()
+            # A step waits behind one that takes a little longer on purpose.
+            usual_s = [
+                self._typical_s.get(found[0].function, 0.0) for job in tuple(self._jobs) if (found := job.current)
+            ]
+            if not self._idle_ticks * TICK_S / 2 < min(usual_s, default=0.0) < ONE_AHEAD_S:
+                self._hand_back()
 
     # --- calls ---
 

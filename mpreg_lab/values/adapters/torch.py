@@ -173,5 +173,6 @@ def use_settings(torch: Any, wanted: Mapping[str, Any], *, owns_process: bool) -
     """Apply the result of `settings` to the current thread. The default dtype is the same for all threads."""
     if torch.is_grad_enabled() != wanted.get("grad", True):
         torch.set_grad_enabled(wanted.get("grad", True))
-    if owns_process and torch.get_default_dtype() is not (dtype := getattr(torch, wanted.get("dtype", "float32"))):
+    dtypes = {"float16": torch.float16, "bfloat16": torch.bfloat16, "float64": torch.float64}
+    if owns_process and torch.get_default_dtype() is not (dtype := dtypes.get(wanted.get("dtype", ""), torch.float32)):
         torch.set_default_dtype(dtype)
