@@ -16,7 +16,7 @@ from typing import Any, NoReturn
 
 from mpreg_lab.errors import RemoteError
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.copying import IMMUTABLE, Memo, copied, copied_arguments, copied_result
+from mpreg_lab.values.copying import IMMUTABLE, Memo, copied, copied_arguments, copied_result, has_other_holders
 from mpreg_lab.values.differences import check_arguments, received
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.chunks import CHUNK, Caught, await_each_call, for_each_call
@@ -33,8 +33,9 @@ Arguments = tuple[Any, dict[str, Any]]
 """The positional and keyword arguments, from `arguments_of` or `Payload.arguments`."""
 Observe = Callable[[Any], Callable[[], object] | None]
 """Receives the function just before its call. May return a function that is called when it has returned."""
-Capture = Callable[[Any], object]
-"""Receives a mutable result. What it returns takes the place of the result, which is copied only if that is None."""
+Capture = Callable[[Any, bool], object]
+"""Receives a mutable result, and whether something else refers to it. What it returns takes the place of the result,
+which is copied only if that is None."""
 
 
 def arguments_of(args: tuple[Any, ...], kwargs: Any, result_of: Callable[[StepName], Any] | None) -> Arguments:
@@ -98,7 +99,8 @@ def invoke(  # each step pays for keywords
         variables.run(observed)
     if share or type(value) in IMMUTABLE:
         return value
-    return (capture and capture(value)) or copied_result(value)
+    is_held = has_other_holders(value)
+    return (capture and capture(value, is_held)) or copied_result(value)
 
 
 async def invoke_async(
@@ -139,7 +141,8 @@ async def invoke_async(
         observed() if variables is None else variables.run(observed)
     if share or type(value) in IMMUTABLE:
         return value
-    return (capture and capture(value)) or copied_result(value)
+    is_held = has_other_holders(value)
+    return (capture and capture(value, is_held)) or copied_result(value)
 
 
 _INTERNAL_FILES = (

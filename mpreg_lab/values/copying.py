@@ -450,6 +450,29 @@ def _copy_ctypes(value: Any, memo: Memo) -> Any:
 # --- whether a value needs no copy --------------------------------------------------------------------------------
 
 
+def has_other_holders(value: Any) -> bool:
+    """Whether something else refers to a value. The caller must hold it in exactly one local variable."""
+    return sys.getrefcount(value) > _ONE_VARIABLE
+
+
+def has_shared_items(value: Any) -> bool:
+    """Whether something else has the memory of an array, or one of a few items that are taken from a container."""
+    if type(value) not in _CONTAINERS:
+        return _is_view_of_shared(value)
+    parts = gc.get_referents(value)
+    # By index, because the reference counts are read in place.
+    for i in range(0, len(parts), len(parts) // _FEW or 1):
+        is_constant = type(parts[i]) in IMMUTABLE or type(parts[i]) is tuple or _copier_of(type(parts[i])) is share
+        if not is_constant and (sys.getrefcount(parts[i]) > ONE_PLACE + 1 or _is_view_of_shared(parts[i])):
+            return True
+    return False
+
+
+def _is_view_of_shared(value: Any) -> bool:
+    is_sole_owner = rules_of(type(value)).is_sole_owner
+    return is_sole_owner is not None and not is_sole_owner(value)
+
+
 def _owns_parts(value: Any, depth: int = 0) -> bool:
     """Return whether it is certain that nothing else refers to the parts of the value."""
     kind = type(value)

@@ -56,6 +56,22 @@ def is_intact(value: Any) -> bool:
     return bool(value[0] != -1) and not (isinstance(value[1], dict) and value[1]["point"].any())
 
 
+def remembered(kind: str, way: str) -> Any:
+    """Return a value that the node keeps, as it does the variables of the notebook, or parts of it."""
+    if not hasattr(sys, f"kept_{kind}"):
+        setattr(sys, f"kept_{kind}", made(kind))
+    kept = getattr(sys, f"kept_{kind}")
+    value = kept if way == "itself" else kept[:]
+    sys.address = id(value)
+    return value
+
+
+def selected(value: list[Any]) -> list[Any]:
+    value = [row for row in value if row]
+    sys.address = id(value)
+    return value
+
+
 def with_folder() -> list[Any]:
     return [tempfile.TemporaryDirectory(), *made("records")]
 
@@ -71,7 +87,7 @@ def with_generator() -> list[Any]:
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
     with LocalCluster(1, processes=True, slots=1) as cluster:
-        for function in (make, spoil, with_folder, name_of_folder, with_generator):
+        for function in (make, spoil, remembered, selected, with_folder, name_of_folder, with_generator):
             cluster.register(function)
         yield cluster
 
@@ -92,6 +108,21 @@ def test_a_result_that_is_kept_stays_as_it_was_returned(cluster):
         assert run["b"] == (kind != "array", True), kind
         assert (is_intact(run["a"]), len(run["a"])) == (True, len(made(kind))), kind
         assert run.rerun(from_step="b")["b"][1], kind
+
+
+@pytest.mark.parametrize("keep", ["all", "returned"])
+def test_the_next_step_does_not_modify_a_variable_that_was_returned(cluster, keep):
+    for source in (("records", "itself"), ("records", "slice"), ("array", "itself"), ("array", "slice")):
+        workflow = Workflow([Step("a", "remembered", source), Step("b", "spoil", (Ref("a"),))], keep=keep)
+
+        assert [cluster.run(workflow)["b"] for _ in range(2)] == [(False, True)] * 2, source
+
+
+@pytest.mark.parametrize("keep", ["all", "returned"])
+def test_parts_of_an_input_are_handed_on(cluster, keep):
+    steps = [Step("a", "make", ("records",)), Step("b", "selected", (Ref("a"),)), Step("c", "spoil", (Ref("b"),))]
+
+    assert cluster.run(Workflow(steps, keep=keep))["c"] == (True, True)
 
 
 def test_each_of_several_steps_gets_its_own_value(cluster):

@@ -317,7 +317,7 @@ class Caller:
                 check_serialisable(result.value, "its result")
             except CannotTravelError as exc:
                 raise _unserialisable(call, exc) from None
-        if job.position + 1 < len(job.calls):
+        if result.value is not None:
             job.handed = Handed(result.value)
             usage.kept_s += result.took_s
         sent, waited_s = kept if result.size_bytes <= INLINE_BYTES else None, began_s - job.arrived_s

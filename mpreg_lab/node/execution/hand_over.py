@@ -2,7 +2,8 @@
 
 The next step of a chain is the only one that uses the result, so it receives the object itself. If the result must stay
 readable, it is pickled before. Steps outside the chain unpickle it. Arrays and tables that stay readable are copied
-instead, which is as fast.
+instead, which is as fast. A result that a variable or a cache of the node has too is not handed over: the next step
+would change it for later runs.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.protocol.messages import Call
 from mpreg_lab.values.blame import CannotTravelError, is_table
+from mpreg_lab.values.copying import has_shared_items
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.values.pickling import snapshot
 from mpreg_lab.values.sizes import estimated_bytes
@@ -29,6 +31,7 @@ class Captured:
     """A result that needs no copy.
 
     Attributes:
+        value: The object for the next step. None: that step unpickles `kept`.
         kept: Its pickle. None: it is only for the next step.
         took_s: How long it took to pickle.
     """
@@ -39,13 +42,15 @@ class Captured:
     took_s: float = 0.0
 
 
-def capture(job: Job, call: Call, value: Any) -> Captured | None:
+def capture(job: Job, call: Call, value: Any, is_held: bool) -> Captured | None:
     """Take the result of the current call as it is now. None: it must be treated like a small result."""
     size_bytes = estimated_bytes(value)
     if size_bytes < _LARGE_BYTES or isinstance(value, BaseException | WithCaught):
         return None
     is_flat = is_table(value)
-    if call.is_temporary and _next_needs_only_object(job) and (size_bytes >= _LARGE_TABLE_BYTES or not is_flat):
+    is_worth_it = size_bytes >= _LARGE_TABLE_BYTES or not is_flat
+    is_own = is_worth_it and not is_held and job.position + 1 < len(job.calls) and not has_shared_items(value)
+    if is_own and call.is_temporary and _next_needs_only_object(job):
         return Captured(value, None, size_bytes)
     began_s = runtime.monotonic()
     try:
@@ -55,7 +60,7 @@ def capture(job: Job, call: Call, value: Any) -> Captured | None:
     if packed is None:
         return None
     kept = Payload.packed(*packed)
-    return Captured(value, kept, kept.size_bytes, runtime.monotonic() - began_s)
+    return Captured(value if is_own else None, kept, kept.size_bytes, runtime.monotonic() - began_s)
 
 
 def _next_needs_only_object(job: Job) -> bool:
