@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import Context
 from functools import partial
-from types import FunctionType
+from types import BuiltinFunctionType, FunctionType, MethodDescriptorType, ModuleType, WrapperDescriptorType
 from typing import Any, overload
 
 from msgspec.structs import replace
@@ -37,6 +37,7 @@ from .caller import Caller
 from .jobs import Job
 from .journal import Journal, tag_of
 
+_UFUNC = "numpy", "ufunc"
 _forks: list[None] = []
 """It grows in each fork of this process. Asking for the process id would take as long as the rest of a call."""
 after_fork(partial(_forks.append, None))
@@ -244,7 +245,18 @@ def _shared_function(job: Job, batch: CallBatch) -> tuple[Any, ...] | None:
         function = payload.value() if payload.is_loaded else payload.copy()
     except (KeyError, MpregError):
         return None
-    return (function,) if type(function) is FunctionType else None
+    return (function,) if type(function) is FunctionType or _has_no_state(function) else None
+
+
+def _has_no_state(function: object) -> bool:
+    """Whether a copy of a callable would be the same object. A built-in method, such as `[].append`, has its object."""
+    kind = type(function)
+    if kind is BuiltinFunctionType:
+        return isinstance(getattr(function, "__self__", None), ModuleType | type | None)
+    return (
+        issubclass(kind, (type, MethodDescriptorType, WrapperDescriptorType))
+        or (kind.__module__, kind.__name__) == _UFUNC
+    )
 
 
 def _arguments(_: object, item: Item, first: tuple[Any, ...]) -> tuple[Any, dict[str, Any]]:
