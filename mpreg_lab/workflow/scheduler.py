@@ -194,6 +194,8 @@ class Returned(_Event, frozen=True):
     cached: bool = False
     """Whether the result comes from the cache. The function was not called then."""
     usage: Usage | None = None
+    report_s: float = 0.0
+    """The time that the placer adds to the duration of the step for a result that was sent with its outcome."""
 
 
 class ReturnedMany(_Event, frozen=True):
@@ -630,7 +632,7 @@ class RunScheduler:
                 ran_s += size_bytes / BYTES_PER_S
                 self._large.add(self._steps[key].function)
             results.ended(key, can_repeat=event.attempt <= self._steps[key].retries)
-        self._release_slot(key, ran_s)
+        self._release_slot(key, ran_s + event.report_s)
         self._is_sent[key] = False
         if follower >= 0 and self._is_sent[follower] and follower not in self._lent:
             self._placer.began(node, self._steps[follower])

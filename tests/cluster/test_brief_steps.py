@@ -4,17 +4,22 @@
 from __future__ import annotations
 
 import decimal
+import math
 import os
 import time
 from collections import Counter
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 from mpreg_lab import Client, LocalCluster, current_step, parse_workflow
 from mpreg_lab.node.entry.sender import Sender
+from mpreg_lab.node.execution.batches import _shared_function
 from mpreg_lab.protocol.messages import Calls
+from mpreg_lab.values.payload import Payload
 from tests.cluster.launching import WAYS, launched
 from tests.cluster.ledger import until
 
@@ -146,6 +151,15 @@ def test_calls_of_a_batch_share_neither_arguments_nor_settings(cluster):
     assert same == [1]
 
 
+def test_calls_of_a_batch_share_a_function_only_if_it_has_no_state():
+    def is_shared(function):
+        job = SimpleNamespace(values={"f": Payload.packed(*Payload(function).pack())})
+        return _shared_function(job, SimpleNamespace(shared="f")) is not None
+
+    assert all(map(is_shared, (abs, math.sqrt, str, Path, str.upper, int.__add__, np.sqrt)))
+    assert not any(map(is_shared, ([].append, [].__iadd__, Counter().update, partial(max, []))))
+
+
 def test_items_and_results_of_any_kind_keep_their_types(cluster):
     def same(x):
         return x
@@ -248,6 +262,17 @@ def test_a_crash_costs_only_the_item_that_was_running(process, tmp_path):
     assert errors == dict.fromkeys(range(49, 300, 50), "ValueError") | dict.fromkeys((150, 151, 260), "NodeLostError")
     assert Counter((tmp_path / "starts").read_text().split()) == Counter(map(str, range(300)))
     assert {step.attempts for step in process.runs[-1].record.steps.values()} == {1}
+
+
+def test_a_crash_spares_results_that_are_made_faster_than_they_are_sent(process):
+    def page(x):
+        if x == 1800:
+            os._exit(3)
+        return bytes(15_000)
+
+    found = process.map(page, range(3000), return_exceptions=True)
+
+    assert [x for x, each in enumerate(found) if each != bytes(15_000)] == [1800]
 
 
 def test_a_crash_spares_the_other_chains_of_a_cell_and_other_futures(process, tmp_path):

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from operator import add
+from operator import add, length_hint
 from typing import Any
 
+from mpreg_lab.node.execution.journal import RESULT_BYTES_PER_S
 from mpreg_lab.protocol.messages import BatchReturned
 from mpreg_lab.types import StepName
 from mpreg_lab.values.items import BRIEF_TYPES, Item, as_payload, item_of, payload_of, plain_pickle
@@ -75,4 +76,5 @@ def returned_many(outcome: BatchReturned, count: int, now_s: float, *, as_payloa
     started_s = [began_s + offset_s for began_s in outcome.began_s]
     ended_s = list(map(add, started_s, outcome.ran_s))
     values = list(map(payload_of, outcome.values)) if as_payloads else outcome.values
-    return ReturnedMany(now_s, rows, started_s, ended_s, values, sum(outcome.ran_s))
+    size_bytes = sum(map(length_hint, outcome.values))  # It is 0 for numbers.
+    return ReturnedMany(now_s, rows, started_s, ended_s, values, sum(outcome.ran_s) + size_bytes / RESULT_BYTES_PER_S)

@@ -14,6 +14,7 @@ from mpreg_lab.engine.caller_context import settings_of
 from mpreg_lab.node.cache.step_history import ALWAYS_RUNS, RunNotes, StepHistory
 from mpreg_lab.node.execution.caller import INLINE_BYTES
 from mpreg_lab.node.execution.calls import NOT_SENT
+from mpreg_lab.node.execution.journal import RESULT_BYTES_PER_S
 from mpreg_lab.protocol.messages import (
     BatchReturned,
     Caching,
@@ -411,7 +412,10 @@ class RunCalls:
             if not self._rows.steps[key].retries:
                 self._arguments[key] = _NO_ARGUMENTS
         started_s, printed = ended_s - outcome.ran_s, outcome.printed
-        return Returned(now_s, key, outcome.attempt, started_s, ended_s, value, printed, known_s, outcome.cached, usage)
+        report_s = 0.0 if outcome.value is None else outcome.value.packed_bytes / RESULT_BYTES_PER_S
+        return Returned(
+            now_s, key, outcome.attempt, started_s, ended_s, value, printed, known_s, outcome.cached, usage, report_s
+        )
 
     def returned_many(self, outcome: BatchReturned, now_s: float) -> list[Event]:
         """Return the event for results of a batch. None of them stays on the node."""

@@ -36,7 +36,10 @@ _MESSAGE = -1.0
 """As the duration of an outcome: its value is a CallsDone message. Otherwise, it is the Brief of a first attempt."""
 _STARTS = 1 << 15
 _OUTCOMES_AT = _MARKER_BYTES + _STARTS * _START.size
-SIZE_BYTES = _OUTCOMES_AT + (2 << 20)
+SIZE_BYTES = _OUTCOMES_AT + (8 << 20)
+RESULT_BYTES_PER_S = 20e6
+"""The entry node adds the time for a result at this speed to that of its step. So a node receives no more steps in
+advance than the journal can hold results of."""
 _encode = msgspec.msgpack.encode
 
 
