@@ -1,19 +1,23 @@
 """The versions of the functions of a run, so that a rerun can tell which results come from other code.
 
-Each run records them, also without the cache, so this must be quick: it reads code and small constants, but no data.
+Each run records them, also without the cache, so this must be quick: it reads code and small settings only.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import cached_property, lru_cache, partial
-from types import CodeType, FunctionType, MethodType, ModuleType
+from numbers import Number
+from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint, combined, fingerprint
 from mpreg_lab.values.libraries import is_library, module_of
 from mpreg_lab.values.parts import CODE, Part, Parts
+from mpreg_lab.values.reducers import attributes_of
 from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, function_name
@@ -22,7 +26,8 @@ Version = dict[tuple[str, bool], tuple[bytes, int]]
 """The parts of a function, by their names and whether they are code: a digest, and the address of what holds the data.
 
 Steps can modify lists, dicts and classes themselves, so these only count as changed if they were also replaced. The
-address of other parts is 0. It has only built-in types, because stores save it.
+address of other parts is 0. It has only built-in types, because stores save it. A variable can have further entries,
+whose names go on after a line break.
 """
 Versions = dict[str, Version]
 Latest = Callable[[FunctionName], Callable[..., Any] | None]
@@ -30,6 +35,10 @@ Latest = Callable[[FunctionName], Callable[..., Any] | None]
 _MOST_ITEMS = 64
 _DEEPEST = 3
 _MODIFIABLE = (list, dict, set)
+_MOST_SETTINGS = 200
+_OF_PLAIN_VALUES = ("datetime", "pathlib", "uuid")
+_SETTINGS, _ADDRESS = "\nsettings", f"\naddress in {os.getpid()} {id(_MODIFIABLE)}"
+"""Addresses are only compared with those of the same program."""
 _WRAPPED = {property: "fget", staticmethod: "__func__", classmethod: "__func__", cached_property: "func"}
 
 
@@ -65,7 +74,21 @@ def version_of(function: object, latest: Latest) -> Version:
         if (id(part.owner), part.attribute) not in parts.assigned:
             name = str(function) if is_name and part.owner is None else part.name
             version.setdefault((name, part.attribute == CODE), _state_of(part))
+            if is_name and part.is_variable and not _is_code(part.value) and type(part.value) not in CONSTANTS:
+                digest, is_complete = _settings_in(part.value)
+                version.setdefault((name + _SETTINGS, False), (digest, id(part.value)))
+                if not is_complete:
+                    version.setdefault((name + _ADDRESS, False), (b"%d" % id(part.value), 0))
     return version
+
+
+def note_unmodified(known: Versions, latest: Latest) -> None:
+    """Note which variables the steps of a run have left as they were. Later changes in place are then the user's."""
+    for key, version in known.copy().items():
+        if " " not in key and any(address for _, address in version.values()):
+            for name, state in version_of(key, latest).items():
+                if version.get(name) == state:
+                    version[name] = state[0], 0
 
 
 def parts_without_data(function: object) -> Parts:
@@ -85,7 +108,9 @@ def what_changed(then: Version, now: Version) -> str:
     ]
     if not changed:
         return ""
-    name = min(changed, key=lambda each: each[0])[1]
+    name, _, entry = min(changed, key=lambda each: (each[0], each[1].endswith(_ADDRESS)))[1].partition("\n")
+    if f"\n{entry}" == _ADDRESS:
+        return f"`{name}` was assigned again"
     return f"{name} changed" if name.startswith("the ") else f"`{name}` changed"
 
 
@@ -101,6 +126,47 @@ def _state_of(part: Part) -> tuple[bytes, int]:
         return combined(*(sorted(items) if type(value) is set else items)), id(value)
     is_data_of_class = part.is_variable and isinstance(part.owner, type) and type(value) in CONSTANTS
     return part.fingerprint.digest, id(part.owner) if is_data_of_class else 0
+
+
+def _is_code(value: Any) -> bool:
+    kind = type(value)
+    return kind in _WRAPPED or issubclass(kind, (type, ModuleType)) or hasattr(kind, "__get__") or kind is MethodType
+
+
+def _settings_in(value: Any) -> tuple[bytes, bool]:
+    """Return a digest of the first small values in containers and in objects of the user, and whether that is all."""
+    todo, texts, is_complete = [value], list[str](), True
+    for each in todo:
+        kind = type(each)
+        inner: list[Any] | None = None
+        texts.append(kind.__name__)
+        with suppress(Exception):  # It reads objects of the user.
+            if kind in (str, bytes):
+                texts.append(repr(each[:1000]))
+                inner = [] if len(each) <= 1000 else None
+            elif kind in CONSTANTS or _is_plain_value(kind):
+                texts.append(repr(each))
+                inner = []
+            elif _is_code(each):
+                inner = []
+            elif kind in (tuple, list, dict, set, frozenset) and len(each) <= _MOST_ITEMS:
+                inner = [*each, *each.values()] if kind is dict else [*each]
+                inner = sorted(inner) if kind in (set, frozenset) else inner
+            elif issubclass(kind, tuple) and len(each) <= _MOST_ITEMS:
+                inner = [*each]
+            elif kind is SimpleNamespace or not is_library(module_of(kind)):
+                inner = [*attributes_of(each)]
+                is_complete &= kind is SimpleNamespace or not any(map(is_library, map(module_of, kind.__mro__[:-1])))
+        if inner is None or len(todo) + len(inner) > _MOST_SETTINGS:
+            is_complete = False
+        else:
+            texts.append(str(len(inner)))
+            todo += inner
+    return combined(repr(texts)), is_complete
+
+
+def _is_plain_value(kind: type) -> bool:
+    return issubclass(kind, Number) or module_of(kind).partition(".")[0] in _OF_PLAIN_VALUES
 
 
 def _read(value: Any, depth: int = _DEEPEST) -> Fingerprint:

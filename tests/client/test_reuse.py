@@ -139,6 +139,31 @@ def test_outdated_steps_without_the_cache_are_named_and_can_run(notebook, transp
                 assert still.rerun(from_outdated=True)["total"] == notebook.in_plain_python(), (text, why)
 
 
+@pytest.mark.parametrize(
+    ("first", "use", "edit", "why"),
+    [
+        ("K = {'a': 1}", "K['a']", "K['a'] = 2", "`K` changed"),
+        ("K = {'a': {'b': 1}}", "K['a']['b']", "K = {'a': {'b': 2}}", "`K` changed"),
+        ("class C: pass\nK = C(); K.a = 1", "K.a", "K.a = 2", "`K` changed"),
+        ("class K: a = 1", "K.a", "K.a = 2", "`K.a` changed"),
+        ("from datetime import date\nK = date(2020, 1, 1)", "K.day", "K = date(2020, 1, 2)", "`K` changed"),
+        ("import numpy\nK = numpy.int64(1)", "K", "K = K + 1", "`K` changed"),
+        ("import numpy\nK = numpy.ones(3)", "K[0]", "K = K + 1", "`K` was assigned again"),
+    ],
+)
+def test_changed_data_is_named_without_the_cache(notebook, first, use, edit, why):
+    with LocalCluster(1) as cluster:
+        notebook.cell(f"{first}\ndef value(): return {use}\ndef last(x): return x / ZERO\nZERO = 0")
+        failed = cluster.run(parse_workflow("a = value()\nb = last(a)", notebook.names).workflow, check=False)
+        notebook.cell("ZERO = 1")
+        assert failed.rerun(from_failed=True)["b"] == 1
+        notebook.cell(edit)
+
+        with pytest.warns(UserWarning, match=f"outdated results of a: {why}"):
+            failed.rerun(from_failed=True)
+        assert failed.rerun(from_outdated=True)["b"] == 2
+
+
 def test_equal_definitions_and_what_steps_modify_are_no_changes(notebook):
     counting = """
 count = 0
