@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import builtins
 import copy
 import difflib
 import io
@@ -37,6 +38,8 @@ _INDENT = "    "
 _FORBIDDEN = re.compile("[\0\ud800-\udfff]")
 _INVALID = re.compile(r"invalid .*character .*U\+([0-9A-F]+)")
 _MAGIC = re.compile(r"\s*(\w+\s*=\s*)?[%!]|.*\?\s*$")
+_DRAWS = re.compile(r"rand|rng|sample|choice|permut|shuffle|uuid|^next$")
+"""Parts of the names of functions and methods that give another value each time."""
 
 
 class Source:
@@ -515,9 +518,23 @@ class Line:
             self.items = self._compiled(ast.copy_location(ast.Tuple(values, ast.Load()), fan_out))
         self._kinds.update(dict.fromkeys(variables, "member"))
         function, call = self._call(fan_out.elt)
+        self._doubt_single_draw()
         self.variables = variables
         item = ast.Starred(ast.Name(ITEM, ast.Load()), ast.Load())
         return function, ast.copy_location(ast.Call(_function(variables, call), [item], []), call)
+
+    def _doubt_single_draw(self) -> None:
+        """Say so if a call in an argument may give another value each time, because all items get the same one."""
+        for call in self.local_calls:
+            name = ast.unparse(call.func)
+            is_own = name.isidentifier() and not name[0].isupper() and not hasattr(builtins, name)
+            if is_own or _DRAWS.search(name):
+                self._source.doubts.append(
+                    f"line {call.lineno}: {self._source.segment(call)} runs once, and all items get this value, "
+                    "because the items are not known before the run. For a value per item, call it in the function or "
+                    "pass it a loop variable. Otherwise, give it its own line"
+                )
+                return
 
     def _loop_variables(self, target: ast.expr) -> list[str]:
         nodes = list(ast.walk(target))

@@ -141,3 +141,12 @@ def test_a_method_that_seems_to_change_a_value_for_later_lines_is_reported():
     assert "line 3: model.fit(1) works on a copy of 'model', so line 4" in doubt
     assert parse("rows.sort()\nf(rows)", {"rows": []}).doubts
     assert not parse("pytest.skip()\npkg.save()\nf(pytest.x, pkg.y)", {"pytest": pytest}).doubts
+
+
+def test_one_draw_for_all_items_of_a_result_is_not_silent():
+    for call in ("resample(data)", "rng.normal()", "table.sample(frac=1)"):
+        (doubt,) = parse(f"seeds = make()\nmeans = [mean({call}) for seed in seeds]").doubts
+        assert doubt.startswith(f"line 2: {call} runs once, and all items get this value")
+    for call in ("resample(data, seed)", "resample(seeds)", "len(data)", "Model()", "np.zeros(3)"):
+        assert not parse(f"seeds = make()\nmeans = [mean({call}) for seed in seeds]").doubts
+    assert not parse("means = [mean(resample(data)) for seed in range(3)]").doubts
