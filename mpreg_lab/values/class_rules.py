@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import importlib
+import warnings
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from itertools import count
@@ -39,6 +40,7 @@ class Rules:
         is_container: Whether its objects are arrays, tables or columns.
         loses_attributes: Whether `__reduce_ex__` omits attributes that `reduce` keeps.
         is_reliable: Whether an object can be unpickled if it can be pickled.
+        modifications: Returns a small value that changes when an object is modified, without reading its data.
     """
 
     reduce: Callable[[Any], Any] | None = None
@@ -51,6 +53,7 @@ class Rules:
     is_container: bool = False
     loses_attributes: bool = False
     is_reliable: bool = False
+    modifications: Callable[[Any], object] | None = None
 
 
 _NO_RULES = Rules()
@@ -133,6 +136,8 @@ class Registration:
     def reduced(self, value: Any) -> tuple[Any, ...]:
         """Return what `__reduce__` returns."""
         make, args, *rest = self._parts(value)
+        if type(value) is not self.kind:
+            return _made_for_subclass, (self, type(value).__name__, make, *args), *rest
         return _made, (self, make, *args), *rest
 
     def contents(self, value: Any) -> tuple[Any, ...]:
@@ -180,3 +185,15 @@ def _install(registration: Registration) -> None:
 
 def _made(_: object, make: Callable[..., Any], *args: Any) -> Any:
     return make(*args)
+
+
+def _made_for_subclass(_: object, name: str, make: Callable[..., Any], *args: Any) -> Any:
+    made = make(*args)
+    if type(made).__name__ != name:
+        warnings.warn(
+            f"the copy of a {name} is a {type(made).__name__}, because that is what reduce= of register_class() for "
+            f"its base class makes. Use type(value) there, or register {name} too",
+            RuntimeWarning,
+            stacklevel=1,
+        )
+    return made

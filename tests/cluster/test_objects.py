@@ -211,3 +211,16 @@ def test_steps_that_use_one_connection_or_file_at_once_get_one_warning(tmp_path)
                 list(threads.map(function, range(4), chunksize=1))
             assert len(warned) == 1
     connection.close()
+
+
+def test_a_subclass_that_arrives_as_its_registered_base_causes_a_warning():
+    class Base:
+        pass
+
+    class Special(Base):
+        pass
+
+    register_class(Base, reduce=lambda _: (Base, ()))
+
+    with LocalCluster(1) as cluster, pytest.warns(RuntimeWarning, match="the copy of a Special is a Base"):
+        assert cluster.submit(type, Special()).result() is Base

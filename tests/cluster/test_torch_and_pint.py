@@ -119,3 +119,16 @@ def test_a_quantity_keeps_its_registry(cluster):
     length, unit = cluster.submit(lambda x: (2 * x, x.units), 2 * units.kilometer).result()
 
     assert length + 1 * unit == 5000 * units.meter
+
+
+def test_gradients_that_stay_in_a_node_process_cause_a_warning(torch, capfd):
+    names = {"__name__": "__main__", "model": torch.nn.Linear(2, 1), "x": torch.ones(2)}
+    exec("def predict(): return model.eval()(x).item()\ndef learn(): model(x).sum().backward()", names)
+    with LocalCluster(1, processes=True, slots=1) as cluster:
+        cluster.submit(names["predict"]).result()
+        assert "has changed" not in "".join(capfd.readouterr())
+
+        cluster.submit(names["learn"]).result()
+
+    assert names["model"].bias.grad is None
+    assert "'model' has changed while learn() ran" in "".join(capfd.readouterr())

@@ -9,6 +9,7 @@ from functools import partial
 from types import CodeType, FunctionType, MethodType
 from typing import Any
 
+from mpreg_lab.values.class_rules import rules_of
 from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint, ReadOnce, fingerprint, only_references
 from mpreg_lab.values.parts import Parts
 from mpreg_lab.values.variables import record
@@ -41,10 +42,10 @@ class ChangedVariables:
             return None
         large = self._large.setdefault(key, set())
         found = Parts(_without_data).follow(function).found
-        watched = [part for part in found if part.is_variable and _is_data(part.value) and part.name not in large]
+        watched = [part for part in found if part.is_variable and _is_watched(part.value) and part.name not in large]
         watched = [part for part in watched if (function.__name__, part.name) not in self._warned]
         read = ReadOnce()
-        changed = record(watched, _digest, found=lambda part: read(part.value).digest)
+        changed = record(watched, _digest, found=lambda part: read(_state(part.value)).digest)
         large.update(part.name for part in watched if id(part.value) in read.known)
         return partial(self._after, function.__name__, changed) if watched else None
 
@@ -67,7 +68,20 @@ def _key(code: CodeType) -> int:
 
 
 def _digest(value: Any) -> bytes:
-    return fingerprint(value).digest
+    return fingerprint(_state(value)).digest
+
+
+def _state(value: Any) -> Any:
+    if (modifications := rules_of(type(value)).modifications) is None:
+        return value
+    try:
+        return repr(modifications(value))
+    except Exception:  # noqa: BLE001 - runs code of the value's class, and the step must not fail for a warning
+        return None
+
+
+def _is_watched(value: Any) -> bool:
+    return _is_data(value) or rules_of(type(value)).modifications is not None
 
 
 def _is_data(value: Any) -> bool:

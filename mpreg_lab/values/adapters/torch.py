@@ -17,6 +17,8 @@ def rules_for(kind: type) -> Rules | None:
     torch = sys.modules["torch"]
     if kind in (torch.dtype, torch.device, torch.layout):
         return Rules(copy=share, is_reliable=True)
+    if issubclass(kind, torch.nn.Module):
+        return Rules(modifications=lambda model: [*map(_modifications, (*model.parameters(), *model.buffers()))])
     if not issubclass(kind, torch.Tensor):
         return None
     return Rules(
@@ -28,7 +30,16 @@ def rules_for(kind: type) -> Rules | None:
         has_no_code=_is_bare,
         is_container=True,
         is_reliable=kind in (torch.Tensor, torch.nn.Parameter),
+        modifications=_modifications,
     )
+
+
+def _modifications(tensor: Any) -> object:
+    """Return how often a tensor and its gradient were modified in place."""
+    if not type(tensor).__name__.startswith("Uninitialized") and not tensor.is_inference():
+        gradient = _gradient(tensor)
+        return tensor._version, None if gradient is None else _modifications(gradient)
+    return None
 
 
 def _is_ordinary(tensor: Any) -> bool:
