@@ -28,7 +28,7 @@ from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 
 from .joined_nodes import JoinedNodes
 from .large_values import LargeValues
-from .late_variables import LateVariables
+from .late_variables import LateLocation, LateVariables
 from .sent_functions import Registration, SentFunctions
 from .shared_state import SharedState, Use, has_shared
 from .variables import FUNCTIONS, namesake, with_current_variables, with_small_variables
@@ -63,6 +63,7 @@ class FunctionRegistry:
         self._shared = SharedState(launcher, self._is_busy, self._versions.outdate) if by_code else None
         self._large = LargeValues(loop) if by_code else None
         self._late = LateVariables()
+        self._late_location = LateLocation()
         self._joined = JoinedNodes(launcher)
 
     @property
@@ -78,6 +79,7 @@ class FunctionRegistry:
                 if name is None and (name := self._new_name(function)) is not None:
                     self._loop.call(self.place(name, Registration(function, frozenset(), None)), doing="submit()")
                     self._versions.follow(name)
+        self._late_location.submitted(function, lambda: self._is_busy(name or SENT_FUNCTION))
         if self._shared is None:
             self._late.submitted(function, lambda: self._is_busy(name or SENT_FUNCTION))
         if name is None:

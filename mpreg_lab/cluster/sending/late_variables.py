@@ -1,8 +1,9 @@
-"""Warns if the notebook assigns a variable that steps on its own threads have yet to read."""
+"""Warns if the notebook changes a variable, its directory or its environment while earlier calls may yet read them."""
 
 from __future__ import annotations
 
 import functools
+import os
 import warnings
 import weakref
 from collections.abc import Callable
@@ -10,6 +11,8 @@ from types import CodeType, FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from mpreg_lab.step_context import is_in_step
+from mpreg_lab.system.environment import key_of, variables
+from mpreg_lab.values.bytecode import mentions
 from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint
 from mpreg_lab.values.libraries import is_of_library
 from mpreg_lab.values.parts import Parts
@@ -56,14 +59,58 @@ class LateVariables:
             if not changed and earlier.function() is function:
                 return
         parts = Parts(_only_code).follow(function)
-        variables = [
+        used = [
             part
             for part in parts.found
             if part.is_variable and (id(part.owner), part.attribute) not in parts.assigned and not callable(part.value)
         ]
         code = function.__code__
         forget = functools.partial(_forget, weakref.ref(self), code)
-        self._submitted[code] = _Submitted(weakref.ref(function, forget), record(variables, _mark))
+        self._submitted[code] = _Submitted(weakref.ref(function, forget), record(used, _mark))
+
+
+class LateLocation:
+    """Compares the directory, and the environment variables that a function names, between two calls of it."""
+
+    def __init__(self) -> None:
+        self._last: tuple[str, dict[bytes, bytes]] = "", {}
+        self._submitted = weakref.WeakKeyDictionary[CodeType, tuple[str, dict[bytes, bytes]]]()
+
+    def submitted(self, function: Any, is_busy: Callable[[], bool]) -> None:
+        """See `LateVariables.submitted`."""
+        while type(function) in (functools.partial, MethodType):
+            function = function.func if type(function) is functools.partial else function.__func__
+        if type(function) is not FunctionType or is_in_step():
+            return
+        try:
+            directory = os.getcwd()  # noqa: PTH109  # `Path.cwd` takes five times as long
+        except OSError:
+            return
+        if (now := self._last) != (directory, variables()):
+            now = self._last = directory, variables().copy()
+        before = self._submitted.setdefault(function.__code__, now)
+        if before is now:
+            return
+        self._submitted[function.__code__] = now
+        if is_busy() and (
+            what := "the working directory" if before[0] != now[0] else _named(function, before[1], now[1])
+        ):
+            warnings.warn(
+                f"{what} has changed, but earlier calls of {function.__name__}() have not ended. They may use the new "
+                "one. Pass values and absolute paths as arguments",
+                RuntimeWarning,
+                stacklevel=5,
+            )
+
+
+def _named(function: FunctionType, before: dict[bytes, bytes], now: dict[bytes, bytes]) -> str:
+    """Describe a changed environment variable that the code names. Libraries set others when steps import them."""
+    changed = {name for name, _ in before.items() ^ now.items()}
+    for each in Parts(_only_code).follow(function).references:
+        for text in mentions(each.__code__).texts if type(each) is FunctionType else ():
+            if text.isidentifier() and text.isascii() and key_of(text) in changed:
+                return f"the environment variable {text!r}"
+    return ""
 
 
 def _forget(owner: weakref.ref[LateVariables], code: CodeType, function: weakref.ref[FunctionType]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import os
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,7 +15,7 @@ from mpreg_lab import runtime
 from mpreg_lab.values import copying
 from mpreg_lab.values.bytecode import mentions
 from mpreg_lab.values.fingerprint import only_references
-from mpreg_lab.values.libraries import is_always_code
+from mpreg_lab.values.libraries import is_always_code, is_library
 from mpreg_lab.values.parts import Parts, global_names, parts_of
 
 FUNCTIONS = (FunctionType, functools._lru_cache_wrapper)
@@ -142,6 +143,8 @@ def _warn_of_variables(function: FunctionType) -> None:
     """Warn about global variables that make the results of a function differ if each node has a copy of them."""
     known, code = function.__globals__, function.__code__
     names = mentions(code)
+    if ("hash" in names.names or "__subclasses__" in names.names) and not is_library(known.get("__name__")):
+        _warn_of_process(function)
     for name in sorted((names.variables.keys() & known.keys()) - {*code.co_freevars}):
         warn_of_generator(f"{function.__name__}()", name, known[name])
         # Changes in place are observed on the nodes. Variables that are None at first are created on first use.
@@ -151,6 +154,24 @@ def _warn_of_variables(function: FunctionType) -> None:
                 "on this node see the changes, but other nodes and the notebook do not. Return the new values instead",
                 stacklevel=1,
             )
+
+
+def _warn_of_process(function: FunctionType) -> None:
+    """Warn if a function asks Python something that has another answer in each process."""
+    names = mentions(function.__code__)
+    uses_hash = "hash" in names.variables and "hash" not in (*function.__globals__, *function.__code__.co_freevars)
+    if uses_hash and function.__name__ != "__hash__" and not os.environ.get("PYTHONHASHSEED", "").isdigit():
+        warnings.warn(
+            f"{function.__name__}() uses hash(). For texts, bytes and dates, it gives other numbers on the nodes than "
+            "in the notebook, and after each restart. Use zlib.crc32(text.encode())",
+            stacklevel=1,
+        )
+    if "__subclasses__" in names.names:
+        warnings.warn(
+            f"{function.__name__}() uses __subclasses__(). A node has only the classes that it has received or "
+            "imported, so some can be missing. Keep the classes in a list or a dict",
+            stacklevel=1,
+        )
 
 
 def warn_of_generator(user: str, name: str, value: Any) -> None:
