@@ -487,9 +487,8 @@ class _AwaitedStep:
 
 def _are_more_than(count: int, iterables: Sequence[Iterable[Any]]) -> bool:
     """Whether the iterables that have a length say that there are more calls."""
-    lengths = [
-        len(items[: count + 1] if type(items) is range else items) for items in iterables if isinstance(items, Sized)
-    ]
+    sized = [items[: count + 1] if isinstance(items, range) else items for items in iterables]
+    lengths = [len(items) for items in sized if isinstance(items, Sized)]
     return min(lengths, default=0) > count
 
 
