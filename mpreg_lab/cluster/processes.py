@@ -316,7 +316,7 @@ class ProcessHandle(Handle):
         finally:
             # Also do this if the caller has stopped waiting, for example when a launch is interrupted.
             self._popen.close()
-            memory, self._journal = self._journal, None
+            memory, self._journal, self._crash = self._journal, None, None
             if memory is not None:
                 memory.close()
         await self._disconnect()
@@ -570,7 +570,10 @@ class ProcessLauncher(Launcher):
         The node receives no steps until the system can report the crash: see `_ended`.
         """
         handle = self._named(name)
-        if handle is None or handle.stopping or handle.killed:
+        if handle is None or handle.stopping:
+            return ""
+        if handle.killed:
+            handle.reason(_SLOW_REPORT_S)  # Its journal can be read when it has ended.
             return ""
         held = ExitStack()
         held.enter_context(self._coordinator.without_new_steps(name))
@@ -579,7 +582,7 @@ class ProcessLauncher(Launcher):
         return handle.reason(_REPORT_S if handle.paused or self.network.links else _SLOW_REPORT_S)
 
     def _crash_of(self, name: NodeName) -> journal.Crash | None:
-        return None if (handle := self._named(name)) is None else handle.crash()
+        return None if (handle := self._named(name)) is None or handle.stopping else handle.crash()
 
     def _ended(self, handle: ProcessHandle) -> None:
         if handle.stopping:

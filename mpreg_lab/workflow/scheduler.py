@@ -741,6 +741,9 @@ class RunScheduler:
         for key in sent:
             if self._is_sent[key] and self._node[key] == event.node:
                 if unstarted and key in unstarted and self._idle_crashes <= _MOST_IDLE_CRASHES:
+                    # If the node stays dead and no other one can run the step, this is the reason.
+                    error = never_reached(event.node, self._steps[key].name)
+                    self._tried.setdefault(key, (error, failure_of(error)))
                     self._take_back(key, event.now_s)
                     continue
                 step, attempt = self._steps[key], self._attempt[key]

@@ -9,6 +9,7 @@ import os
 import time
 from collections import Counter
 from functools import partial
+from itertools import repeat
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -286,6 +287,21 @@ def test_a_crash_spares_the_other_chains_of_a_cell_and_other_futures(process, tm
 
     assert (list(run.errors), run.record.summary) == (["rows[20]"], "80 steps: 78 done, 1 failed, 1 skipped")
     assert [x for x, future in futures.items() if future.exception() is not None] == [70]
+
+
+def test_a_kill_costs_only_the_item_that_was_running(tmp_path):
+    def work(x, folder):
+        if x == 5:
+            Path(folder, current_step().node).touch()
+            sum(repeat(0))  # It keeps the GIL, so the node reports nothing.
+        return x
+
+    with LocalCluster(2, processes=True, slots=1) as cluster:
+        found = cluster.map(work, range(40), [str(tmp_path)] * 40, chunksize=20, return_exceptions=True)
+        until(lambda: any(tmp_path.iterdir()))
+        cluster.kill(next(tmp_path.iterdir()).name)
+
+        assert [x for x, each in enumerate(found) if each != x] == [5]
 
 
 def test_steps_that_were_running_at_a_crash_are_retried_apart(tmp_path):

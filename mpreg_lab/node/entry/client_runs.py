@@ -243,7 +243,7 @@ class ClientRuns:
             unsent: The calls that it never received.
             is_member: Whether only the connection was lost. The node may still have its results.
         """
-        crash = self.crash_of(name) if reason else None
+        crash = self.crash_of(name)
         with self._lock:
             for served in list(self._served.values()):
                 served.run.lost(name, unsent, reason, is_member=is_member, crash=crash)
