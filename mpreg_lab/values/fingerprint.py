@@ -57,6 +57,8 @@ _TRAILER = b"digest 1"
 _CHUNK_BYTES = 1 << 22
 _OUTSIDE = ("mpreg_lab.client.", "mpreg_lab.cluster.local", "mpreg_lab.cluster.dask", "multiprocessing.")
 """Objects of these modules stand for something in other processes."""
+_FIRST_NAMES = {"mpreg_lab.values.payload:_new_error": "mpreg_lab.protocol.payload:_new_error"}
+"""The names under which functions that have moved are part of cache keys."""
 _LIVE = frozenset(
     (
         *("asyncio.base_events.BaseEventLoop", "asyncio.transports.BaseTransport", "selectors._BaseSelectorImpl"),
@@ -382,7 +384,7 @@ def _named(value: Any, kind: type) -> tuple[str, str]:
 @functools.lru_cache(4096)
 def _of_name(name: str, number: int) -> bytes:
     """Return the digest of the first, second... reference with a name. 0: it belongs to a library."""
-    return combined("name", name, str(number))
+    return combined("name", _FIRST_NAMES.get(name, name), str(number))
 
 
 def _name_of(kind: type) -> str:

@@ -17,6 +17,7 @@ import pandas as pd
 import pytest
 
 from mpreg_lab import LocalCluster, Run, Store
+from mpreg_lab.values.fingerprint import fingerprint
 from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, copy_of_store, runs_of
 
 OF_THIS_PYTHON = [name for name, python in WITH_CODE.items() if python == PYTHON]
@@ -196,6 +197,11 @@ def test_the_cache_of_a_release_is_used_after_an_upgrade(tmp_path):
     cached = {name for name, status in found.items() if status == "cached"}
     if WITH_CODE["8207e20c"] == PYTHON:
         assert cached == set(found) - {"oddities"}
+
+
+def test_exceptions_have_the_digests_that_the_cache_keys_of_8207e20c_contain():
+    assert fingerprint(ValueError(1)).digest.hex() == "6b5f9f3ad2ab8bbe3f38a91c3cdb86a3"
+    assert fingerprint([ValueError(i) for i in range(20)]).digest.hex() == "d94e14c6f78ed655b100bf1991e9b8fb"
 
 
 @pytest.mark.parametrize("release", ["3e3ff67", "ede5bb9", "8207e20c"])
