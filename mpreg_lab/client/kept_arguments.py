@@ -163,15 +163,23 @@ def _values(step: Step) -> tuple[Any, ...]:
 def _size_of(value: Any) -> int:
     """Return what a copy keeps alive. A view of an array keeps all of it, and a function its variables."""
     if type(value) is FunctionType:
-        with suppress(ValueError):  # A variable has no value.
-            return sum([estimated_bytes(cell.cell_contents) for cell in value.__closure__ or ()])
+        return _bound_bytes(value)
     numpy = imported("numpy")
     base = value.base if numpy is not None and type(value) is numpy.ndarray else None
     return max(estimated_bytes(value), estimated_bytes(base))
 
 
+def _bound_bytes(function: FunctionType) -> int:
+    """Return the size of the defaults of a function, and of the variables of its closure."""
+    bound = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # The variable has no value.
+            bound.append(cell.cell_contents)
+    return sum(map(estimated_bytes, bound))
+
+
 def _weakly(value: Any) -> Any:
-    if type(value) is FunctionType and value.__closure__ is None:
+    if type(value) is FunctionType and value.__closure__ is None and _bound_bytes(value) < COPY_BYTES:
         return value
     if not type(value).__weakrefoffset__:
         if estimated_bytes(value) < _STRONG_BYTES:
@@ -183,9 +191,7 @@ def _weakly(value: Any) -> Any:
 def _is_spare(copy: Any, original: Any) -> bool:
     """Whether a copy is small, and can be kept instead of the original. Files and locks are their own copies."""
     if type(copy) is FunctionType:
-        with suppress(ValueError):  # A variable has no value.
-            return estimated_bytes([cell.cell_contents for cell in copy.__closure__ or ()]) < COPY_BYTES
-        return False
+        return _bound_bytes(copy) < COPY_BYTES
     if type(copy) is MethodType:
         copy, original = copy.__self__, original.__self__
     return (copy is not original or isinstance(copy, type)) and estimated_bytes(copy) < COPY_BYTES

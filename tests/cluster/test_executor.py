@@ -301,6 +301,25 @@ def test_only_the_newest_calls_keep_large_arguments(cluster, without_collector, 
     assert not (tmp_path / "gone").exists()
 
 
+@pytest.mark.parametrize(
+    "bound_to",
+    [lambda x: lambda y=x: len(y), lambda x: lambda *, y=x: len(y), lambda x, more=0: lambda y=x: len(y) + more],
+    ids=["default", "keyword", "closure"],
+)
+def test_the_defaults_of_a_function_count_as_arguments(cluster, without_collector, monkeypatch, bound_to):
+    monkeypatch.setattr(kept_arguments, "BUDGET_BYTES", 2_000_000)
+    futures = []
+    for size in range(100_000, 100_004):
+        futures.append(cluster.submit(lambda function: function(), bound_to(np.ones(size))))
+        assert futures[-1].result() == size
+    cluster.submit(abs, 1).result()
+    gc.collect()
+
+    assert [*futures[-1].run.rerun().results.values()] == [100_003]
+    with pytest.raises(WorkflowError, match="were released"):
+        futures[0].run.rerun()
+
+
 def test_a_call_runs_again_with_its_arguments_as_they_were_submitted(cluster, without_collector):
     def doubled_sum(array):
         array *= 2
