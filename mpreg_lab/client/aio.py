@@ -58,7 +58,7 @@ from mpreg_lab.workflow.rows import NO_STEPS
 from .arguments import check_arguments, check_wholly, have_plain_arguments, keeping, shared_arguments
 from .history import Runs
 from .rows import RowRun
-from .run import Run
+from .run import Run, note_functions
 from .session import FIRST_PAUSE_S, OVERDUE_S, Dialer, Session, call_soon, pauses
 
 MAX_RUNS = 50_000
@@ -473,6 +473,8 @@ class AsyncClient:
             )
             if not waits and self._functions is not None and not have_plain_arguments(steps):
                 self._functions.capture((*submit.arguments, *[each.value for each in shared]))
+            if listed:  # Before a step can modify a variable.
+                note_functions(run, run.workflow.steps)
             started.append(run)
             send = self._session.submit_soon if soon else self._session.submit
             send(run, submit, sources)

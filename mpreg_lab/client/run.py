@@ -169,7 +169,6 @@ class Run(SavedRun):
         self.produced: Mapping[int, Payload | RemoteResult] = {}
         """The results by the key of the step, as far as they are in this process and a store needs them."""
         self._origins = Origins()
-        self._has_failed = False
         self._payloads: dict[StepName, Payload] = {}
         self._values: dict[StepName, Any] = {}
         self.taken: dict[str | tuple[Any, ...], bytes] = {}
@@ -786,8 +785,7 @@ class Run(SavedRun):
             else:
                 self.record.end(RunStatus.FAILED, self.record.now_s)
         self._origins.mark(self.record)  # Changes from another process have replaced the marks.
-        self._has_failed = self.record.status is not RunStatus.DONE
-        if self._has_failed:
+        if self.record.status is not RunStatus.DONE:
             note_unmodified(self._origins.versions, self._owner.function)
         with self._lock:
             self._done.set()
@@ -1004,8 +1002,6 @@ class _NextChange:
 def note_functions(run: Run, steps: Iterable[Step]) -> None:
     """Note the versions of the functions of steps that were submitted to a run, for its reruns."""
     note_versions(run._origins.versions, steps, run._owner.function)
-    if run._has_failed:  # A brief run can end first.
-        note_unmodified(run._origins.versions, run._owner.function)
 
 
 def origins_of(run: Run) -> Origins:

@@ -26,7 +26,7 @@ from .call_runs import RunOfRows
 from .growing_run import GrowingRun
 from .history import Runs
 from .rows import RowRun
-from .run import Run, note_functions
+from .run import Run
 from .submitter import Placed, Submitter, collecting
 
 T = TypeVar("T")
@@ -76,8 +76,6 @@ class Starter(Submitter):
                 return added
         if not (self.loop.alive and self.aio.begin_now(workflow, timeout, started, context, **options)):
             self.call(self.aio.begin(workflow, timeout, started, context, **options), doing)
-        if options.get("listed", True):
-            note_functions(started[-1], workflow.steps)
         return started[-1]
 
     def cached(self, workflow: Workflow) -> Workflow:
@@ -143,8 +141,6 @@ class Starter(Submitter):
         try:
             if not (self.loop.alive and self.aio.begin_now(workflow, timeout, started, context, **options)):
                 await self._awaited(self.aio.begin(workflow, timeout, started, context, **options))
-            if options.get("listed", True):
-                note_functions(started[0], workflow.steps)
             return started[0]
         except asyncio.CancelledError:
             # The run may have started although its submission was still awaited.
