@@ -340,6 +340,7 @@ class BaseCluster(Verbs):
         """Async variant of `nodes`. Works on any event loop."""
         return await in_a_thread(lambda: self.nodes)
 
+    apply_async = async_variant(apply)
     register_async = async_variant(register)
     unregister_async = async_variant(unregister)
     watch_async = async_variant(watch)

@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from functools import cached_property, lru_cache
 from types import CodeType, FunctionType, SimpleNamespace
 
+from msgspec import Struct
+
 from .libraries import is_library, module_of
 
 _TAKING_APART = ("__reduce_ex__", "__reduce__", "__getstate__")
@@ -24,6 +26,8 @@ def may_drop_attributes(kind: type) -> bool:
     base = _pickling_base(kind)
     if base is None or base is kind or base in _KEEP_ALL or is_library(module_of(kind)):
         return False
+    if issubclass(kind, Struct) and not kind.__dictoffset__:
+        return False  # Its base knows the fields.
     codes = [code for name in _TAKING_APART for code in _codes(vars(base).get(name))]
     # A method that reads all attributes leaves some out on purpose.
     return not any("__dict__" in code.co_names or "vars" in code.co_names for code in codes) and not (

@@ -347,7 +347,11 @@ def set_with_dropped(value: Any, parts: tuple[Any, Any, dict[str, Any], list[str
     if state is not None:
         (set_own_state or set_state)(value, state)
     for name, item in kept.items():
-        object.__setattr__(value, name, item)
+        # Not `object.__setattr__`, which refuses a class whose base has its own in C, such as a frozen struct.
+        if type(slot := getattr(type(value), name, None)) is MemberDescriptorType:
+            slot.__set__(value, item)
+        else:
+            vars(value)[name] = item
     named, slots = attributes_of(value)
     for name in [name for name in lost if name not in named and name not in slots]:
         warnings.warn(

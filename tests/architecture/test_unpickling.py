@@ -49,7 +49,7 @@ def test_there_is_exactly_one_module_that_unpickles():
     ]
     assert sorted(found) == [
         "values/unpickling.py: class _EarlierUnpickler",
-        "values/unpickling.py: load_plain = pickle.loads  # noqa: S301 - as below",
+        "values/unpickling.py: load_plain = pickle.loads",
         "values/unpickling.py: return pickle.loads",
     ]
 

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from decimal import Decimal
 from fractions import Fraction
 
+import msgspec
 import numpy as np
 import pytest
 
@@ -224,3 +225,20 @@ def test_a_subclass_that_arrives_as_its_registered_base_causes_a_warning():
 
     with LocalCluster(1) as cluster, pytest.warns(RuntimeWarning, match="the copy of a Special is a Base"):
         assert cluster.submit(type, Special()).result() is Base
+
+
+class Fields(msgspec.Struct, frozen=True):
+    items: list
+
+
+class OpenFields(msgspec.Struct, frozen=True, dict=True):
+    items: list
+
+
+@pytest.mark.parametrize("kind", [Fields, OpenFields])
+@pytest.mark.parametrize("processes", [False, True])
+def test_a_frozen_struct_arrives_as_a_copy(kind, processes):
+    value = kind([1])
+    with LocalCluster(1, processes=processes) as cluster:
+        assert cluster.submit(lambda found: found.items.append(2) or found, value).result() == kind([1, 2])
+    assert value == kind([1])

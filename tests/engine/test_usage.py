@@ -109,7 +109,7 @@ def test_a_node_with_its_own_process_knows_threads_memory_and_sizes():
             Workflow(
                 [
                     Step("threads", "compute_in_threads", (0.05,), node=a),
-                    Step("memory", "use_memory", (20 * MB,), node=a),
+                    Step("memory", "use_memory", (40 * MB,), node=a),  # A smaller block may be one that was freed.
                     Step("array", "array", (20 * MB,), node=a),
                     Step("here", "total", (Ref("array"),), node=a),
                     Step("there", "total", (Ref("array"),), node=b),
@@ -122,7 +122,7 @@ def test_a_node_with_its_own_process_knows_threads_memory_and_sizes():
         failed = cluster.runs[-1]
 
     assert (usage(run, "threads").cpu_s or 0) >= 0.1
-    assert (usage(run, "memory").memory_bytes or 0) >= 19 * MB
+    assert (usage(run, "memory").memory_bytes or 0) >= 39 * MB
     assert sizes(run, "memory") == (0, 0)
     assert sizes(run, "array") == (0, 20)
     assert sizes(run, "here") == (0, 0)

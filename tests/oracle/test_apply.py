@@ -1,5 +1,6 @@
 """`apply` gives the results of pandas for generated tables and functions. APPLY_SEEDS=5000 tries more seeds."""
 
+import asyncio
 import os
 import random
 import warnings
@@ -141,3 +142,8 @@ def test_apply_gives_the_results_of_pandas(processes):
                 except AssertionError as error:
                     failed.append(f"seed {seed}.{number}, {type(data).__name__}, {name}, {kwargs}: {str(error)[:300]}")
     assert not failed, "\n".join(failed)
+
+
+def test_apply_can_be_awaited():
+    with LocalCluster(2) as cluster:
+        assert asyncio.run(cluster.apply_async(pd.Series([-1, 2]), abs)).tolist() == [1, 2]

@@ -550,17 +550,6 @@ def test_a_result_that_is_an_exception_can_always_be_sent():
     assert type(travelled(UnpicklableError())) is RemoteError
 
 
-def test_one_place_unpickles():
-    source = Path(payload.__file__)
-    calls = [
-        path.name
-        for path in source.parent.parent.rglob("*.py")
-        for line in path.read_text(encoding="utf-8").splitlines()
-        if "pickle.load" in line or "Unpickler(" in line
-    ]
-    assert calls == ["unpickling.py"]
-
-
 def test_received_functions_do_not_share_their_variables():
     table = [1, 2]
     received = Payload.packed(*Payload(lambda: table).pack())

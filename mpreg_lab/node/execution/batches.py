@@ -145,7 +145,8 @@ def make_batch(
             job.unfetched = replace(job.unfetched, key=call.key)
         make_call(job, call, function)
         job.handed, position = None, next(calls.todo, None)
-        if position is not None and position not in others and can_be_quick and not caller.memory.is_tight:
+        is_set_up = can_be_quick and job.printed.place is not None  # A call that was dropped has set up nothing.
+        if position is not None and position not in others and is_set_up and not caller.memory.is_tight:
             assert function is not None
             position = _make_quick_calls(job, calls, position, function, caller, journal, put)
 
