@@ -736,7 +736,7 @@ class RunScheduler:
             self._idle_crashes = 0 if running else self._idle_crashes + 1
             if len(running) > 1:
                 self._suspects.update(running)
-                reason += f" while {len(running)} steps were running there, any of which may be the cause"
+                reason += f" while {len(running)} steps ran there or had results to send, any of which may be the cause"
         # In the order of the plan, so that a failed step releases the rest of its chain before the loop reaches it.
         for key in sent:
             if self._is_sent[key] and self._node[key] == event.node:

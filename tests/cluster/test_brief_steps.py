@@ -322,4 +322,4 @@ def test_steps_that_were_running_at_a_crash_are_retried_apart(tmp_path):
         first = cluster.runs[-1].record.steps["work[1]"].earlier[0].failure
 
     assert (type(found[0]).__name__, found[1]) == ("NodeLostError", 2)
-    assert "2 steps were running" in first.message
+    assert "2 steps ran there" in first.message
