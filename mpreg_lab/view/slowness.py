@@ -33,14 +33,15 @@ def why_not_faster(record: RunRecord, processors: int) -> Slowness | None:
     if record.now_s < SHORTEST_S or len(table) < 2 or None in table.ended_s or record.status is RunStatus.FAILED:
         return None
     starts, ends = ([s for s in column if s is not None] for column in (table.started_s, table.ended_s))
-    if not starts or len(starts) != len(ends) or (span_s := max(ends) - min(starts)) < SHORTEST_S:
+    if not starts or len(starts) != len(ends):
         return None
-    ran_s = sum(ends) - sum(starts)
-    if processors > 1 and ran_s >= _PARALLEL * span_s and (found := _took_turns(table, span_s, ran_s)):
+    span_s, ran_s = max(ends) - min(starts), sum(ends) - sum(starts)
+    is_parallel = span_s >= SHORTEST_S and ran_s >= _PARALLEL * span_s
+    if processors > 1 and is_parallel and (found := _took_turns(table, span_s, ran_s)):
         return found
     if len(table) > _MOST_ROWS:
         return None
-    return _moved_data(table, ran_s) or (_one_step(table, span_s) if ran_s < _PARALLEL * span_s else None)
+    return _moved_data(table, ran_s) or (None if is_parallel else _one_step(table, span_s))
 
 
 def _ran_s(table: StepTable, row: int) -> float:
