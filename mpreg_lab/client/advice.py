@@ -14,11 +14,11 @@ from mpreg_lab.workflow.record import RunRecord
 _said: set[tuple[str, str]] = set()
 
 
-def advise(record: RunRecord) -> None:
+def advise(record: RunRecord, packed_s: float = 0.0) -> None:
     """Write the cause to standard error, unless it was given for the same function before."""
-    if record.now_s < SHORTEST_S or is_in_step() or os.environ.get("MPREG_PROGRESS") == "off":
+    if record.now_s + packed_s < SHORTEST_S or is_in_step() or os.environ.get("MPREG_PROGRESS") == "off":
         return
-    found = why_not_faster(record, usable_processors())
+    found = why_not_faster(record, usable_processors(), packed_s)
     if found is not None and (found.kind, found.function) not in _said:
         _said.add((found.kind, found.function))
         terminal.say(found.text, sys.stderr)

@@ -187,6 +187,7 @@ class Mapping:
         self.arrived: list[Any] = []
         """Results that come before the next one of `results`, the first one last."""
         self._count = 0
+        self._packed_s = 0.0
         self._unread: Iterator[tuple[Any, ...]] | None = None
         self._error: Exception | None = None
         """Why no more calls could be added. It is raised after the results before it."""
@@ -198,9 +199,10 @@ class Mapping:
         iterables, self._iterables = self._iterables, []
         try:
             if self._buffered is None:
-                calls = mapped_arguments(iterables)
+                calls, before_s = mapped_arguments(iterables), runtime.process_time()
                 for first in range(0, len(calls), _MOST_ROWS * self._chunksize):
                     self._add(calls[first : first + _MOST_ROWS * self._chunksize])
+                self._packed_s = runtime.process_time() - before_s
                 self.close()
             else:
                 self._unread = zip(*iterables, strict=False)
@@ -242,7 +244,7 @@ class Mapping:
                             yield _exception_of(chunk.pop()) if type(chunk[-1]) is Caught else chunk.pop()
                 self._rows.popleft()
                 if isinstance(run, MapRun) and not self._rows:
-                    advise(run.record)
+                    advise(run.record, self._packed_s)
             if self._error is not None:
                 raise self._error
         finally:

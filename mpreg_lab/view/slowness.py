@@ -27,10 +27,14 @@ class Slowness(NamedTuple):
     text: str
 
 
-def why_not_faster(record: RunRecord, processors: int) -> Slowness | None:
-    """Return the main cause, if all steps have ended and the record shows one."""
+def why_not_faster(record: RunRecord, processors: int, packed_s: float = 0.0) -> Slowness | None:
+    """Return the main cause, if all steps have ended and the record shows one.
+
+    Args:
+        packed_s: The processor time that the program took to copy and pack the arguments.
+    """
     table = record.table
-    if record.now_s < SHORTEST_S or len(table) < 2 or None in table.ended_s or record.status is RunStatus.FAILED:
+    if record.now_s + packed_s < SHORTEST_S or len(table) < 2 or None in table.ended_s or record.status is RunStatus.FAILED:
         return None
     starts, ends = ([s for s in column if s is not None] for column in (table.started_s, table.ended_s))
     if not starts or len(starts) != len(ends):
@@ -41,7 +45,7 @@ def why_not_faster(record: RunRecord, processors: int) -> Slowness | None:
         return found
     if len(table) > _MOST_ROWS:
         return None
-    return _moved_data(table, ran_s) or (None if is_parallel else _one_step(table, span_s))
+    return _moved_data(table, ran_s, packed_s) or (None if is_parallel else _one_step(table, span_s))
 
 
 def _ran_s(table: StepTable, row: int) -> float:
@@ -68,8 +72,8 @@ def _took_turns(table: StepTable, span_s: float, ran_s: float) -> Slowness | Non
     return Slowness("threads", function, text)
 
 
-def _moved_data(table: StepTable, ran_s: float) -> Slowness | None:
-    """Nodes had steps with large values for longer than these ran."""
+def _moved_data(table: StepTable, ran_s: float, packed_s: float) -> Slowness | None:
+    """The program and the nodes were busy with large values for longer than the steps ran."""
     sizes = {row: (usage.in_bytes or 0) + (usage.out_bytes or 0) for row, usage in table.usage.items()}
     if (moved_bytes := sum(sizes.values())) < _LEAST_BYTES:
         return None
@@ -80,11 +84,11 @@ def _moved_data(table: StepTable, ran_s: float) -> Slowness | None:
             held[node].append((sent_s, known_s or ended_s))
             ran[node].append((started_s, ended_s))
     # Before its first step, a node may have imported libraries.
-    moved_s = sum(_covered_s(held[node], min(ran[node])[0]) - _covered_s(ran[node], 0.0) for node in ran)
+    moved_s = packed_s + sum(_covered_s(held[node], min(ran[node])[0]) - _covered_s(ran[node], 0.0) for node in ran)
     if moved_s < max(SHORTEST_S, ran_s):
         return None
     text = (
-        f"Moving {moved_bytes / 1e6:,.0f} MB between processes took the nodes {duration(moved_s)}, and computing "
+        f"Moving {moved_bytes / 1e6:,.0f} MB between processes took {duration(moved_s)}, and computing "
         f"{duration(ran_s)}. Let one function load and reduce the data, as in "
         "parallel_map(lambda path: summarize(read(path)), paths), or use threads: cluster = LocalCluster(2)"
     )

@@ -74,3 +74,10 @@ def test_a_cause_is_written_once_to_standard_error_unless_progress_is_off(capsys
 
         out, err = capsys.readouterr()
         assert (out, err.count("\n")) == ("", lines)
+
+
+def test_the_time_for_packing_the_arguments_counts_as_moving_data():
+    record = record_of(*side_by_side(Usage(0.1, in_bytes=200 * MB), seconds=0.1))
+
+    assert why_not_faster(record, 2) is None
+    assert why_not_faster(record, 2, packed_s=2).text.startswith("Moving 400 MB between processes took 2")
