@@ -33,8 +33,8 @@ def why_not_faster(record: RunRecord, processors: int, packed_s: float = 0.0) ->
     Args:
         packed_s: The processor time that the program took to copy and pack the arguments.
     """
-    table = record.table
-    if record.now_s + packed_s < SHORTEST_S or len(table) < 2 or None in table.ended_s or record.status is RunStatus.FAILED:
+    table, total_s = record.table, record.now_s + packed_s
+    if total_s < SHORTEST_S or len(table) < 2 or None in table.ended_s or record.status is RunStatus.FAILED:
         return None
     starts, ends = ([s for s in column if s is not None] for column in (table.started_s, table.ended_s))
     if not starts or len(starts) != len(ends):
@@ -88,8 +88,8 @@ def _moved_data(table: StepTable, ran_s: float, packed_s: float) -> Slowness | N
     if moved_s < max(SHORTEST_S, ran_s):
         return None
     text = (
-        f"Moving {moved_bytes / 1e6:,.0f} MB between processes took {duration(moved_s)}, and computing "
-        f"{duration(ran_s)}. Let one function load and reduce the data, as in "
+        f"Moving at least {moved_bytes / 1e6:,.0f} MB between processes took {duration(moved_s)}, "
+        f"and computing {duration(ran_s)}. Let one function load and reduce the data, as in "
         "parallel_map(lambda path: summarize(read(path)), paths), or use threads: cluster = LocalCluster(2)"
     )
     return Slowness("data", table.functions[max(sizes, key=sizes.__getitem__)], text)

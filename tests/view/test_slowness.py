@@ -80,4 +80,4 @@ def test_the_time_for_packing_the_arguments_counts_as_moving_data():
     record = record_of(*side_by_side(Usage(0.1, in_bytes=200 * MB), seconds=0.1))
 
     assert why_not_faster(record, 2) is None
-    assert why_not_faster(record, 2, packed_s=2).text.startswith("Moving 400 MB between processes took 2")
+    assert why_not_faster(record, 2, packed_s=2).text.startswith("Moving at least 400 MB between processes took 2")
