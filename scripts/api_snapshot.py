@@ -210,7 +210,7 @@ def commands() -> Snapshot:
 
 def command_line() -> Snapshot:
     """Describe the commands of `mpreg-lab`."""
-    from mpreg_lab.cli import _parser
+    from mpreg_lab.cli.commands import _parser
 
     return dict(_described_parser(_parser()))
 

@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from importlib import import_module
 from types import ModuleType
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from mpreg_lab import LocalCluster
+if TYPE_CHECKING:
+    from mpreg_lab import DaskCluster, LocalCluster
 
 Functions = Mapping[str, tuple[Callable[..., Any], ...]]
 """The functions that require each resource; "" for any node."""
@@ -62,7 +63,7 @@ def load(name: str) -> ModuleType:
     return import_module(f"{__name__}.{name.replace('-', '_')}")
 
 
-def offer(cluster: LocalCluster, functions: Functions) -> None:
+def offer(cluster: LocalCluster | DaskCluster, functions: Functions) -> None:
     """Register the functions of an example on a cluster."""
     for resource, offered in functions.items():
         for function in offered:

@@ -18,7 +18,7 @@ from .charts import FAULT_MARK, fault_before, latency, timeline, when
 from .failures import FailureGroup, failure_groups
 from .graph import Fold, boxes, edges_between, folds, group_status
 from .layout import Edge, layers, neighbours
-from .reasons import reasons_line
+from .reasons import reasons_line, untracked_line
 from .state import headline, partial_line, took
 from .style import ANSI, MARK, clip, counted, duration, line, listed
 from .tables import labelled_results
@@ -32,6 +32,8 @@ _PRINTED = 20
 """The maximum number of lines of output per step."""
 _BLOCKS = " ▏▎▍▌▋▊▉█"
 _HEIGHTS = " ▁▂▃▄▅▆▇█"
+_LOG_WIDTH, _LOG_TRACE = 2000, 200
+"""In a log: the maximum length of a line, and number of lines of a traceback."""
 _CHARTED = 2000
 """Runs with more steps have no timeline."""
 
@@ -56,6 +58,19 @@ def run_text(record: RunRecord, results: Mapping[str, object], width: int = 80, 
     ]
     text = "\n\n".join("\n".join(lines) for lines in sections if lines)
     return text if colour else _COLOUR.sub("", text)
+
+
+def closing_text(record: RunRecord, results: Mapping[str, object]) -> str:
+    """Render what a log lacks at its end: tracebacks, results and remarks. Empty if there are none."""
+    sections = [
+        *(_error(record, group, _LOG_WIDTH, _LOG_TRACE) for group in failure_groups(record)),
+        *(
+            _result(name, result_preview(value), _LOG_WIDTH)
+            for name, value in islice(labelled_results(record, results).items(), 20)
+        ),
+        [*filter(None, (partial_line(record), untracked_line(record.table.cache.values())))],
+    ]
+    return _COLOUR.sub("", "\n\n".join("\n".join(lines) for lines in sections if lines))
 
 
 def progress_text(record: RunRecord, width: int) -> str:
@@ -139,7 +154,7 @@ def _faults(record: RunRecord, width: int) -> list[str]:
     return [_painted("Faults", "2"), *(clip(text, width) for text in lines), *more]
 
 
-def _error(record: RunRecord, group: FailureGroup, width: int) -> list[str]:
+def _error(record: RunRecord, group: FailureGroup, width: int, most: int = 20) -> list[str]:
     step = StepRecord(record.table, group.steps[0])
     assert step.failure is not None
     kind, where = line(step.failure.type_name), "" if step.node is None else f" on {line(step.node)}"
@@ -147,7 +162,7 @@ def _error(record: RunRecord, group: FailureGroup, width: int) -> list[str]:
     head += f", after {blame}" if (blame := fault_before(record, step)) else ""
     trace = plain(step.failure.traceback).rstrip().splitlines()
     message = plain(f"{kind}: {step.failure.message}").splitlines()
-    return [head, *(f"  {clip(text, width - 2)}" for text in (*(trace[-20:] or message[:20]), *group.others))]
+    return [head, *(f"  {clip(text, width - 2)}" for text in (*(trace[-most:] or message[:most]), *group.others))]
 
 
 def _result(name: str, preview: Preview, width: int) -> list[str]:

@@ -4,53 +4,45 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import importlib
-import importlib.util
-import linecache
 import os
 import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from importlib.machinery import SourceFileLoader
+from collections.abc import Sequence
 from pathlib import Path
 from types import ModuleType
-from typing import Any, NamedTuple, NoReturn
+from typing import NoReturn
 from unicodedata import normalize
 
 from mpreg_lab import __version__, files, terminal, tutorials
 from mpreg_lab.client.aio import AsyncClient
-from mpreg_lab.client.run import Run
-from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.base_cluster import status_text
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.cluster.spec import default_slots, memory_limit_bytes, resource_names
-from mpreg_lab.cluster.standalone import StandaloneNode, read_token, run_node
+from mpreg_lab.cluster.standalone import StandaloneNode, run_node
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.usage import measure_process
-from mpreg_lab.errors import MpregError, NotationError, require
-from mpreg_lab.examples import EXAMPLES, Functions, load, offer
+from mpreg_lab.errors import MpregError, require
+from mpreg_lab.examples import EXAMPLES, load, offer
 from mpreg_lab.protocol.messages import Described
-from mpreg_lab.protocol.mpreg import plain
-from mpreg_lab.system import console, loops
+from mpreg_lab.system import loops
 from mpreg_lab.system.machine import tune_memory_for_steps
 from mpreg_lab.system.processes import is_root
 from mpreg_lab.transport.tls import Tls
-from mpreg_lab.transport.tokens import trimmed, without_tokens
 from mpreg_lab.transport.websocket import url_of
 from mpreg_lab.types import Secret
 from mpreg_lab.workflow.text import plain as plain_text
 
+from .functions import load_offered
+from .run import run_file, show
+from .usage import ExitCode, Terminated, UsageError, complain, ignore_closed_pipe, tls_of, token_of
+
 _ROOT_OPTION = re.compile(r"--(notebook-dir|\w+\.(root|notebook)_dir)\b")
 
 
-class UsageError(Exception):
-    """The command line is invalid. Prints one line and exits with code 2."""
-
-
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run a command. Return 0 on success, 1 if a workflow failed, and 2 if the command line is invalid."""
+    """Run a command, and return its exit code. See ExitCode."""
     terminal.never_fail_to_encode()
     try:
         words = list(sys.argv[1:] if arguments is None else arguments)
@@ -62,28 +54,22 @@ def main(arguments: Sequence[str] | None = None) -> int:
             raise UsageError(
                 f"unrecognized arguments: {' '.join(rest)}. mpreg-lab {options.command} --help lists the options"
             )
-        code: int = options.act(options)
+        outcome = int(options.act(options))
         print(end="", flush=True)
-        return code
+        return outcome
     except UsageError as error:
-        _complain(str(error))
-        return 2
+        complain(str(error))
+        return ExitCode.USAGE.value
     except MpregError as error:
-        _complain(str(error))
-        return 1
-    except KeyboardInterrupt:
-        _complain("interrupted; the run was cancelled")
-        return 130
+        complain(str(error))
+        return ExitCode.FAILURE.value
+    except KeyboardInterrupt as error:
+        code = ExitCode.TERMINATED if isinstance(error, Terminated) else ExitCode.INTERRUPTED
+        complain(f"{code.name.lower()}; the run was cancelled")
+        return code.value
     except OSError as error:
-        if not console.is_broken_pipe(error):
-            raise
-        # The program that reads our output (head, less) has closed the pipe. Python would report an error at exit.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        ignore_closed_pipe(error)
         return 0
-
-
-def _complain(message: str) -> None:
-    terminal.say(f"mpreg-lab: {without_tokens(message, _token_of_environment())}", sys.stderr)
 
 
 def _refuse_token_argument(arguments: Sequence[str], options: argparse.Namespace) -> None:
@@ -106,37 +92,7 @@ def _demo(options: argparse.Namespace) -> int:
         return 0
     with LocalCluster(example.nodes(), name="demo", processes=EXAMPLES[options.name].processes) as cluster:
         offer(cluster, example.FUNCTIONS)
-        return _show(cluster.submit(example.workflow()))
-
-
-def _text_of(file: str) -> str:
-    path = files.user_path(file)
-    try:
-        if file != "-" and (not path.exists() or path.is_dir()):
-            raise UsageError(f"cannot run {file}: it {'is a directory' if path.is_dir() else 'does not exist'}")
-        return files.read_stdin() if file == "-" else files.read_text(path)
-    except OSError as exc:
-        raise UsageError(f"cannot run {file}: {exc.strerror}") from exc
-    except files.NotTextError as exc:
-        raise UsageError(f"{file} is not a text file: {exc}") from exc
-
-
-def _run(options: argparse.Namespace) -> int:
-    text = _text_of(options.file)
-    offered = load_offered(options.functions) if options.functions else None
-    workflow = _parsed(text, options.file, vars(offered.module) if offered else {})
-    show = _print_json if options.json else _show
-    if options.connect:
-        if offered is not None:
-            raise UsageError("--functions cannot be used with --connect: that cluster has its own functions")
-        with Client(options.connect, token=_token(options), tls=_tls(options)) as client:
-            return show(client.submit(workflow, timeout=options.timeout))
-    if options.token_file or options.ca:
-        raise UsageError("--token-file and --ca require --connect")
-    with LocalCluster(_nodes(offered), name="run") as cluster:
-        if offered is not None:
-            offer(cluster, offered.functions)
-        return show(cluster.submit(workflow, timeout=options.timeout))
+        return show(cluster.submit(example.workflow()))
 
 
 def _node(options: argparse.Namespace) -> int:
@@ -174,7 +130,7 @@ def _status(options: argparse.Namespace) -> int:
     width = min(120, shutil.get_terminal_size((80, 24)).columns)
 
     async def described() -> Described:
-        async with AsyncClient(options.url, token=_token(options), tls=_tls(options)) as client:
+        async with AsyncClient(options.url, token=token_of(options), tls=tls_of(options)) as client:
             return await client.describe()
 
     print(status_text(asyncio.run(described()), width))
@@ -214,108 +170,7 @@ def _lab_arguments(directory: str, words: Sequence[str]) -> tuple[str | None, li
     return directory, jupyter
 
 
-# --- functions -----------------------------------------------------------------------------------------------------
-
-
-class Offered(NamedTuple):
-    """A module and its functions, by the resource that a node must hold, or "" for any node."""
-
-    module: ModuleType
-    functions: Functions
-
-
-def load_offered(name: str) -> Offered:
-    """Import a module or run a Python file, and return its functions.
-
-    The name can be followed by a colon and an object: a function, a list of functions, or a mapping from resources to
-    functions. By default, it is the module's FUNCTIONS or, if missing, all public functions that the module defines.
-
-    Raises:
-        UsageError: If the module cannot be imported, or has no such functions.
-    """
-    drive, rest = os.path.splitdrive(name)
-    module_name, _, wanted = rest.partition(":")
-    module_name, wanted = drive + module_name, normalize("NFKC", wanted)
-    module = _load(module_name)
-    if not wanted and not hasattr(module, "FUNCTIONS"):
-        return Offered(module, {"": _public(module)})
-    found = getattr(module, wanted or "FUNCTIONS", None)
-    given = found if isinstance(found, Mapping) else {"": found}
-    offered = {str(resource): tuple(f) if isinstance(f, Iterable) else (f,) for resource, f in given.items()}
-    functions = [function for group in offered.values() for function in group]
-    if not functions or not all(map(callable, functions)):
-        raise UsageError(
-            f"{name!r} offers no functions: {wanted or 'FUNCTIONS'} must be a function, a list of functions, or a "
-            f"mapping from resources to functions, not {found!r:.40}"
-        )
-    return Offered(module, offered)
-
-
-def _load(name: str) -> ModuleType:
-    try:
-        return _run_file(files.user_path(name)) if name.lower().endswith(".py") else _import(name)
-    except (ImportError, OSError, SyntaxError, ValueError) as exc:
-        raise UsageError(f"cannot load functions from {name!r}: {exc}") from exc
-
-
-def _import(name: str) -> ModuleType:
-    if "" not in sys.path and str(Path.cwd()) not in sys.path:
-        sys.path.insert(0, "")  # Installed commands do not import from the current directory by default.
-    return importlib.import_module(name)
-
-
-def _run_file(path: Path) -> ModuleType:
-    """Run a file as a module. As with `python FILE`, it can import the modules in its folder."""
-    source, file = files.read_python(path), str(path.absolute())
-    if (folder := str(path.resolve().parent)) not in sys.path:
-        sys.path.insert(0, folder)
-    # Tracebacks cannot read UTF-16. Without a modification time, linecache does not look for the file.
-    linecache.cache[file] = (len(source), None, [f"{line}\n" for line in source.split("\n")], file)
-    spec = importlib.util.spec_from_file_location(path.stem, file, loader=SourceFileLoader(path.stem, file))
-    assert spec is not None
-    module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
-    exec(compile(source, file, "exec", dont_inherit=True), vars(module))  # noqa: S102  # the user's own file
-    return module
-
-
-def _public(module: ModuleType) -> tuple[Callable[..., Any], ...]:
-    own = (value for name, value in vars(module).copy().items() if not name.startswith("_") and name != "nodes")
-    return tuple(value for value in own if callable(value) and getattr(value, "__module__", "") == module.__name__)
-
-
 # --- helpers ------------------------------------------------------------------------------------------------------
-
-
-def _show(run: Run) -> int:
-    from mpreg_lab.view.text import progress_text, run_text
-
-    width = min(100, shutil.get_terminal_size((80, 24)).columns)
-    colour = not os.environ.get("NO_COLOR") and console.enable_control_codes()
-    if colour:
-        erase = ""
-        while not run.join(0.1):
-            text = terminal.readable(progress_text(run.record, width))
-            print(f"{erase}{text}", flush=True)
-            erase = f"\x1b[{1 + text.count(chr(10))}F\x1b[J"
-        print(end=erase)
-    run.join()
-    if run.exception is not None and not run.record.failed:
-        raise run.exception
-    print(terminal.readable(run_text(run.record, run.results, width=width, colour=colour)))
-    return 0 if run.exception is None else 1
-
-
-def _print_json(run: Run) -> int:
-    run.join()
-    if run.exception is not None and not run.record.failed:
-        raise run.exception
-    for step in run.record.failed:
-        assert step.failure is not None
-        _complain(f"step {step.name!r}: {step.failure.type_name}: {step.failure.message}")
-    if run.exception is not None:
-        return 1
-    terminal.write_json(plain(run.results))
-    return 0
 
 
 def _example(name: str) -> ModuleType:
@@ -325,41 +180,12 @@ def _example(name: str) -> ModuleType:
     return load(name)
 
 
-def _parsed(text: str, file: str, namespace: Mapping[str, object]) -> Any:
-    from mpreg_lab.workflow.notation import format_error, parse_workflow
-
-    try:
-        return parse_workflow(text, namespace).workflow
-    except NotationError as error:
-        raise UsageError(f"{file}: {format_error(error)}") from error
-
-
-def _token(options: argparse.Namespace) -> Secret | None:
-    """Return the token of a cluster. It is never an argument, because all users of the machine can list those."""
-    if options.token_file:
-        return read_token(Path(options.token_file))
-    return _token_of_environment()
-
-
-def _token_of_environment() -> Secret | None:
-    return trimmed(os.environ.get("MPREG_TOKEN", "")) or None
-
-
-def _tls(options: argparse.Namespace) -> Tls | None:
-    return Tls(ca=options.ca) if options.ca else None
-
-
 def _node_token(options: argparse.Namespace) -> tuple[Secret | None, Path | None]:
     """Return the token of the node's cluster, or None and the file for the token of a new cluster."""
     path = files.user_path(options.token_file) if options.token_file else None
     if path is not None and options.join is None and not path.exists():
         return None, path
-    return _token(options), None
-
-
-def _nodes(offered: Offered | None) -> Any:
-    nodes = getattr(offered.module, "nodes", None) if offered else None
-    return nodes() if callable(nodes) else 3
+    return token_of(options), None
 
 
 def _seconds(text: str) -> float:
@@ -378,6 +204,13 @@ def _slots(text: str) -> int:
     return int(text)
 
 
+def _setting(text: str) -> tuple[str, str]:
+    name, sign, value = text.partition("=")
+    if not sign or not name.isidentifier():
+        raise argparse.ArgumentTypeError(f"expected NAME=VALUE, such as DAY=2026-01-31, not {text!r:.60}")
+    return normalize("NFKC", name), value
+
+
 class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         raise UsageError(f"{message}. {self.prog} --help lists the options")
@@ -393,14 +226,28 @@ def _parser() -> argparse.ArgumentParser:
     demo.add_argument("name", nargs="?", default="bootstrap", metavar="NAME", help="default: %(default)s")
     demo.add_argument("--list", action="store_true", help="list the examples")
     demo.set_defaults(act=_demo)
-    run = commands.add_parser("run", help="run a workflow from a file")
+    run = commands.add_parser(
+        "run",
+        help="run a workflow from a file",
+        epilog="Exit codes: 0 success, 1 failure, 2 invalid command or workflow, 3 partial results.",
+    )
     run.add_argument("file", metavar="FILE", help="a workflow with one line per step; - reads standard input")
     run.add_argument("--json", action="store_true", help="only print the results, as JSON")
     run.add_argument("--functions", metavar="MODULE", help="a module or .py file with the functions, nodes() and data")
+    run.add_argument(
+        "--set", action="append", type=_setting, metavar="NAME=VALUE", help="set a variable; can be repeated"
+    )
+    run.add_argument("--processes", action="store_true", help="run the nodes in processes, one per processor")
+    run.add_argument("--dask", metavar="ADDRESS", help="run it on Dask: the address of the scheduler")
     run.add_argument("--connect", metavar="URL", help="run it on an existing cluster: the URL of any node")
     run.add_argument("--timeout", type=_seconds, metavar="SECONDS", help="cancel the run after this time")
+    run.add_argument("--store", metavar="FOLDER", help="keep runs and cached results there (default: MPREG_STORE)")
+    run.add_argument("--cache", action="store_true", help="run only the steps that are outdated")
+    run.add_argument("--dry-run", action="store_true", help="only say which steps would run, and why")
+    run.add_argument("--check", action="store_true", help="compute the cached steps again; fail if a result differs")
+    run.add_argument("--report", metavar="FILE", help="write a report as HTML, or as JSON if FILE ends with .json")
     _add_secrets(run)
-    run.set_defaults(act=_run)
+    run.set_defaults(act=run_file)
     node = commands.add_parser("node", help="start a node, which joins a cluster or starts a new one")
     node.add_argument("--join", metavar="URL", help="join this cluster: the URL of any node, which may start later")
     node.add_argument("--resources", metavar="A,B", default="", help="the resources that the node holds")

@@ -1,0 +1,255 @@
+"""`mpreg-lab run`: a workflow from a file, as a job. See docs/jobs.md."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import signal
+import sys
+import threading
+import time
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from types import ModuleType
+from typing import NoReturn
+
+from mpreg_lab import files, terminal
+from mpreg_lab.client.run import Run
+from mpreg_lab.client.sync import Client
+from mpreg_lab.cluster.dask import DaskCluster
+from mpreg_lab.cluster.local import LocalCluster
+from mpreg_lab.errors import NotationError
+from mpreg_lab.examples import offer
+from mpreg_lab.protocol.mpreg import plain
+from mpreg_lab.system import console
+from mpreg_lab.view.log import RunLog
+from mpreg_lab.view.state import headline, took
+from mpreg_lab.view.style import line
+from mpreg_lab.view.text import closing_text, progress_text, run_text
+from mpreg_lab.workflow.cache_options import with_cache
+from mpreg_lab.workflow.model import Workflow
+from mpreg_lab.workflow.notation import format_error, parse, parse_workflow
+from mpreg_lab.workflow.plan import did_you_mean
+
+from .functions import Offered, load_offered
+from .settings import value_of
+from .usage import ExitCode, Terminated, UsageError, complain, ignore_closed_pipe, tls_of, token_of
+
+_Target = Client | DaskCluster | LocalCluster
+
+_CANCEL_S = 30.0
+"""How long an interrupted job waits for the end of its run, so that its report is complete."""
+_CONFLICTS = (
+    ("functions", "connect", "that cluster has its own functions"),
+    *((flag, "connect", "that cluster is already set up") for flag in ("processes", "dask", "store")),
+    ("processes", "dask", "Dask has its own workers"),
+    ("check", "dry-run", "a check runs the functions, and a dry run does not"),
+    *((flag, other, "it has no results") for flag in ("json", "report") for other in ("dry-run", "check")),
+)
+
+
+def run_file(options: argparse.Namespace) -> int:
+    """Run the command, and return its exit code."""
+    _check_options(options)
+    text, settings = _text_of(options.file), dict(options.set or ())
+    offered = load_offered(options.functions, settings) if options.functions else None
+    with _as_program(offered) as variables, _terminating_like_ctrl_c():
+        workflow = _parsed(text, options.file, variables, settings)
+        workflow = with_cache(workflow) if options.cache else workflow
+        with _target(options, offered) as target:
+            if offered is not None and not isinstance(target, Client):
+                offer(target, offered.functions)
+            if options.dry_run:
+                terminal.say(repr(target.outdated(workflow)))
+                return ExitCode.SUCCESS
+            if options.check:
+                check = target.check_cache(workflow, timeout=options.timeout)
+                terminal.say(repr(check))
+                return ExitCode.FAILURE if check.different else ExitCode.SUCCESS if check.same else ExitCode.PARTIAL
+            run = target.submit(workflow, timeout=options.timeout)
+            run.cell = text, {}
+            return _follow(run, options)
+
+
+def _check_options(options: argparse.Namespace) -> None:
+    for flag, other, reason in _CONFLICTS:
+        if vars(options)[flag] and vars(options)[other.replace("-", "_")]:
+            raise UsageError(f"--{flag} cannot be used with --{other}: {reason}")
+    if (options.token_file or options.ca) and not options.connect:
+        raise UsageError("--token-file and --ca require --connect")
+    if options.report is not None:
+        path = files.user_path(options.report)
+        if path.is_dir() or not path.parent.is_dir():
+            problem = "it is a directory" if path.is_dir() else "its directory does not exist"
+            raise UsageError(f"cannot write the report {options.report}: {problem}")
+        options.report = path.absolute()  # Steps on threads can change the directory.
+    store = os.environ.get("MPREG_STORE") if options.store is None else options.store
+    if (options.cache or options.check) and not (store or options.connect):
+        complain("without --store FOLDER, the cache starts empty and is lost when this command ends")
+
+
+def _text_of(file: str) -> str:
+    path = files.user_path(file)
+    try:
+        if file != "-" and (not path.exists() or path.is_dir()):
+            raise UsageError(f"cannot run {file}: it {'is a directory' if path.is_dir() else 'does not exist'}")
+        if path.suffix.lower() == ".ipynb":
+            raise UsageError(f"cannot run {file}: it is a notebook. Run it with papermill, or copy its workflow cell")
+        return files.read_stdin() if file == "-" else files.read_text(path)
+    except OSError as exc:
+        raise UsageError(f"cannot run {file}: {exc.strerror}") from exc
+    except files.NotTextError as exc:
+        raise UsageError(f"{file} is not a text file: {exc}") from exc
+
+
+@contextmanager
+def _as_program(offered: Offered | None) -> Iterator[dict[str, object]]:
+    """Give the workflow a `__main__` like that of a notebook after `from MODULE import *`, and yield its variables.
+
+    Steps then find functions such as `pd.read_csv`, and expressions have the same cache keys as in a cell.
+    """
+    own, program = sys.modules["__main__"], ModuleType("__main__")
+    if offered is not None:
+        variables = vars(offered.module).items()
+        vars(program).update({name: value for name, value in variables if name not in vars(program)})
+    sys.modules["__main__"] = program
+    try:
+        yield vars(program)
+    finally:
+        sys.modules["__main__"] = own
+
+
+@contextmanager
+def _terminating_like_ctrl_c() -> Iterator[None]:
+    """Let SIGTERM, which `timeout`, systemd and batch systems send, cancel and save the run."""
+
+    def terminate(*_: object) -> NoReturn:
+        raise Terminated
+
+    is_free = (
+        threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
+    )
+    if is_free:
+        signal.signal(signal.SIGTERM, terminate)
+    try:
+        yield
+    finally:
+        if is_free:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+def _parsed(text: str, file: str, variables: dict[str, object], settings: Mapping[str, str]) -> Workflow:
+    """Return the workflow. Settings that the module has not taken are added to the variables."""
+    if text.lstrip().startswith("%%"):
+        raise UsageError(f"{file}: remove the line of the magic, and pass options such as --cache to this command")
+    try:
+        for name in [name for name in settings if name not in variables]:
+            if name not in (used := parse(text, variables).free_names):
+                known = sorted({*used, *(other for other in variables if not other.startswith("_"))})
+                hint = f". {did_you_mean(name, known, 'Variables: ')}" if known else ""
+                raise UsageError(f"--set {name}: neither the workflow nor its module has such a variable{hint}")
+            variables[name] = value_of(name, settings[name])
+        return parse_workflow(text, variables).workflow
+    except NotationError as error:
+        raise UsageError(f"{file}: {format_error(error)}") from error
+
+
+def _target(options: argparse.Namespace, offered: Offered | None) -> _Target:
+    if options.connect:
+        return Client(options.connect, token=token_of(options), tls=tls_of(options))
+    if options.dask is not None:
+        return DaskCluster(options.dask, name="run", store=options.store)
+    given = getattr(offered.module, "nodes", None) if offered else None
+    nodes = given() if callable(given) else -1 if options.processes else 3
+    return LocalCluster(nodes, name="run", processes=options.processes, store=options.store)
+
+
+# --- output -------------------------------------------------------------------------------------------------------
+
+
+def _follow(run: Run, options: argparse.Namespace) -> int:
+    """Wait for a run and print it. Write the report, however the run ends."""
+    try:
+        code = _print_json(run) if options.json else show(run) if sys.stdout.isatty() else _log(run, options.file)
+    finally:
+        run.cancel()
+        is_reported = options.report is None or _report(run, options.report)
+    return code if is_reported else ExitCode.FAILURE
+
+
+def show(run: Run) -> int:
+    """Show a run for a terminal, and return the exit code."""
+    width = min(100, shutil.get_terminal_size((80, 24)).columns)
+    colour = not os.environ.get("NO_COLOR") and console.enable_control_codes()
+    if colour:
+        erase = ""
+        while not run.join(0.1):
+            text = terminal.readable(progress_text(run.record, width))
+            print(f"{erase}{text}", flush=True)
+            erase = f"\x1b[{1 + text.count(chr(10))}F\x1b[J"
+        print(end=erase)
+    code = _exit_code(run)
+    print(terminal.readable(run_text(run.record, run.results, width=width, colour=colour)))
+    return code
+
+
+def _log(run: Run, file: str) -> int:
+    log, began_s = RunLog(), time.monotonic()
+
+    def write(lines: Iterable[str]) -> None:
+        now = time.strftime("%Y-%m-%d %H:%M:%S")
+        _write("".join(f"{now} {text}\n" for text in lines))
+
+    write([f"started {'standard input' if file == '-' else line(file, 500)}"])
+    try:
+        while not run.join(0.5):
+            write(log.news(run.record.copy(), time.monotonic() - began_s))
+    except KeyboardInterrupt:
+        run.cancel()
+        run.join(_CANCEL_S)
+        raise
+    finally:
+        record = run.record.copy()
+        write(log.news(record, time.monotonic() - began_s))
+        if closing := closing_text(record, run.shown_results()):
+            _write(f"\n{closing}\n\n")
+        write([f"ended after {took(record)}, {headline(record)}" if run.done else f"ended, {headline(record)}"])
+    return _exit_code(run)
+
+
+def _write(text: str) -> None:
+    try:
+        print(terminal.readable(text), end="", flush=True)
+    except OSError as error:
+        ignore_closed_pipe(error)  # The job goes on without its log.
+
+
+def _print_json(run: Run) -> int:
+    code = _exit_code(run)
+    for step in run.record.failed:
+        assert step.failure is not None
+        complain(f"step {step.name!r}: {step.failure.type_name}: {step.failure.message}")
+    if code is not ExitCode.FAILURE:
+        terminal.write_json(plain(run.results))
+    return code
+
+
+def _exit_code(run: Run) -> ExitCode:
+    """Wait for a run. Raise its exception if that is not one of a step, which the output has."""
+    run.join()
+    if run.exception is None:
+        return ExitCode.PARTIAL if run.partial else ExitCode.SUCCESS
+    if all(step.fallback is not None for step in run.record.failed):
+        raise run.exception
+    return ExitCode.FAILURE
+
+
+def _report(run: Run, path: os.PathLike[str]) -> bool:
+    run.join(_CANCEL_S)
+    try:
+        (run.to_json if os.fspath(path).lower().endswith(".json") else run.to_html)(path)
+    except OSError as error:
+        complain(f"cannot write the report {path}: {error.strerror}")
+        return False
+    return True

@@ -1,0 +1,63 @@
+"""What all commands share: their errors and exit codes, and the token and certificates of a cluster."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from enum import IntEnum
+from pathlib import Path
+
+from mpreg_lab import terminal
+from mpreg_lab.cluster.standalone import read_token
+from mpreg_lab.system import console
+from mpreg_lab.transport.tls import Tls
+from mpreg_lab.transport.tokens import trimmed, without_tokens
+from mpreg_lab.types import Secret
+
+
+class ExitCode(IntEnum):
+    """How a command has ended. The codes of signals are those that shells use."""
+
+    SUCCESS = 0
+    FAILURE = 1
+    USAGE = 2
+    PARTIAL = 3
+    INTERRUPTED = 130
+    TERMINATED = 143
+
+
+class Terminated(KeyboardInterrupt):
+    """The process has received SIGTERM."""
+
+
+class UsageError(Exception):
+    """The command line is invalid. Prints one line and exits with code 2."""
+
+
+def complain(message: str) -> None:
+    """Write a message to standard error."""
+    terminal.say(f"mpreg-lab: {without_tokens(message, _token_of_environment())}", sys.stderr)
+
+
+def ignore_closed_pipe(error: OSError) -> None:
+    """Discard further output if the error means that its reader (head, less) has ended. Otherwise, raise the error."""
+    if not console.is_broken_pipe(error):
+        raise error
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def token_of(options: argparse.Namespace) -> Secret | None:
+    """Return the token of a cluster. It is never an argument, because all users of the machine can list those."""
+    if options.token_file:
+        return read_token(Path(options.token_file))
+    return _token_of_environment()
+
+
+def _token_of_environment() -> Secret | None:
+    return trimmed(os.environ.get("MPREG_TOKEN", "")) or None
+
+
+def tls_of(options: argparse.Namespace) -> Tls | None:
+    """Return the authorities that a client trusts. None: those of the system."""
+    return Tls(ca=options.ca) if options.ca else None

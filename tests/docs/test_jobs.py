@@ -1,0 +1,91 @@
+"""The job of docs/jobs.md, from a terminal, beside an open notebook, and in papermill."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import nbformat
+import pytest
+from nbformat.v4 import new_code_cell, new_notebook
+
+from tests.docs.pages import ROOT, blocks
+
+STEPS, WORKFLOW, JOB, _, START, PAPERMILL = (block.text for block in blocks(ROOT / "docs" / "jobs.md"))
+KERNEL = {"kernelspec": {"name": "python3", "display_name": "Python", "language": "python"}}
+
+
+def words(command: str) -> list[str]:
+    program, *arguments = shlex.split(command.removeprefix("$ ").partition(">>")[0])
+    return [sys.executable, "-m", program.replace("-", "_"), *arguments]
+
+
+@pytest.fixture
+def shops(tmp_path: Path) -> Path:
+    (tmp_path / "steps.py").write_text(STEPS)
+    (tmp_path / "nightly.mpreg").write_text(WORKFLOW)
+    (tmp_path / "data").mkdir()
+    for shop in ("east", "north", "west"):
+        (tmp_path / "data" / f"{shop}.csv").write_text("amount\n50\n200\n")
+    return tmp_path
+
+
+def papermill(folder: Path, *cells: str) -> tuple[int, list[nbformat.NotebookNode]]:
+    parameters = new_code_cell("MINIMUM = 0", metadata={"tags": ["parameters"]})
+    notebook = new_notebook(cells=[parameters, *map(new_code_cell, cells)], metadata=KERNEL)
+    nbformat.write(notebook, folder / "shops.ipynb")
+    command = words(PAPERMILL)
+    command[1:3] = "-c", "import tests.kernel_ports, papermill.cli; papermill.cli.papermill()"
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    ran = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+    assert (folder / "shops-out.ipynb").exists(), ran.stderr
+    return ran.returncode, nbformat.read(folder / "shops-out.ipynb", 4).cells
+
+
+def printed(cells: list[nbformat.NotebookNode]) -> str:
+    return "".join(output.get("text", "") for cell in cells for output in cell.get("outputs", ()))
+
+
+@pytest.mark.slow
+def test_a_job_and_an_open_notebook_reuse_the_results_of_each_other(shops: Path):
+    workflow = f"{WORKFLOW}\nmean = sum(row['revenue'] for row in rows) / shops"
+    (shops / "nightly.mpreg").write_text(workflow)
+    job = (
+        "import pathlib, subprocess\n"
+        "pathlib.Path('data/north.csv').write_text('amount\\n550\\n')\n"
+        f"job = subprocess.run({words(JOB)!r}, capture_output=True, text=True)\n"
+        "print(job.stdout, job.stderr, 'exit code', job.returncode)"
+    )
+    cell = f"%%mpreg_workflow -o run\n{workflow}"
+
+    code, cells = papermill(shops, START, cell, job, cell, "print(run, run['mean'])")
+
+    assert code == 0, cells[0].source
+    assert "rows: 1 done, 2 cached" in printed(cells)
+    assert "(data/north.csv changed)" in printed(cells)
+    assert "exit code 0" in printed(cells)
+    assert "(7 steps: 7 cached) 350.0" in printed(cells)
+    assert "north,550" in (shops / "revenue.csv").read_text()
+    assert "shops = save(rows)" in (shops / "nightly.html").read_text(encoding="utf-8")
+
+
+@pytest.mark.slow
+def test_papermill_passes_parameters_saves_pictures_and_stops_at_a_failure(shops: Path):
+    code, cells = papermill(
+        shops,
+        "%load_ext mpreg_lab\n%mpreg start\ndef share(n):\n    return MINIMUM / n",
+        "%%mpreg_workflow -o run\nshares = [share(n) | on_error(None) for n in (4, 0)]",
+        "print(run['shares'], run.partial)",
+        "%%mpreg_workflow\nnothing = share(0)",
+        "print('not reached')",
+    )
+
+    partial, failed = (cell for cell in cells if cell.source.startswith("%%"))
+    assert code == 1
+    assert "[25.0, None] True" in printed(cells)
+    assert "not reached" not in printed(cells)
+    assert "image/svg+xml" in str(partial.outputs)
+    assert "division by zero" in failed.outputs[-1].evalue
