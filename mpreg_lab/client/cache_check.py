@@ -253,8 +253,9 @@ def _hints(cluster: Starter, step: Step) -> tuple[str, ...]:
     for _, function in functions_of(step):
         names.update(function.split(".") if isinstance(function, str) else ())
         found = cluster.latest(FunctionName(function)) if isinstance(function, str) else function
-        for each in parts_without_data(found).references:
-            names |= mentions(each.__code__).names if type(each) is FunctionType else set()
+        with suppress(Exception):  # It reads objects of the user. The difference is reported without a hint too.
+            for each in parts_without_data(found).references:
+                names |= mentions(each.__code__).names if type(each) is FunctionType else set()
     return tuple([cause for cause, suggesting in _HINTS.items() if not names.isdisjoint(suggesting)])
 
 

@@ -18,7 +18,7 @@ from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint, combined, finge
 from mpreg_lab.values.libraries import is_library, module_of
 from mpreg_lab.values.parts import CODE, Part, Parts
 from mpreg_lab.values.reducers import attributes_of
-from mpreg_lab.workflow.attributes import attribute_of
+from mpreg_lab.workflow.attributes import attribute_of, name_of
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, function_name
 
@@ -39,6 +39,8 @@ _MOST_SETTINGS = 200
 _OF_PLAIN_VALUES = ("datetime", "pathlib", "uuid")
 _SETTINGS, _ADDRESS = "\nsettings", f"\naddress in {os.getpid()} {id(_MODIFIABLE)}"
 """Addresses are only compared with those of the same program."""
+_UNREADABLE = "\nunreadable", True
+"""The only entry of a version that could not be read. It has the reason in place of a digest."""
 _WRAPPED = {property: "fget", staticmethod: "__func__", classmethod: "__func__", cached_property: "func"}
 
 
@@ -67,14 +69,22 @@ def functions_of(step: Step) -> Iterator[tuple[str, object]]:
 
 def version_of(function: object, latest: Latest) -> Version:
     """Return the version of a function, or of the one with this name. Empty if it is not in this process."""
-    is_name = isinstance(function, str)
-    parts = parts_without_data(latest(FunctionName(str(function))) if is_name else function)
+    name = function if isinstance(function, str) else None
+    found = function if name is None else latest(FunctionName(name))
+    try:
+        return _version_of(parts_without_data(found), name)
+    except Exception as error:  # noqa: BLE001 - it reads objects of the user, and the run must start in any case
+        why = f"`{name or name_of(found)}` may have changed (reading its variables raises {type(error).__name__})"
+        return {_UNREADABLE: (why.encode(errors="replace"), 0)}
+
+
+def _version_of(parts: Parts, function: str | None) -> Version:
     version: Version = {}
     for part in parts.found:
         if (id(part.owner), part.attribute) not in parts.assigned:
-            name = str(function) if is_name and part.owner is None else part.name
+            name = function if function and part.owner is None else part.name
             version.setdefault((name, part.attribute == CODE), _state_of(part))
-            if is_name and part.is_variable and not _is_code(part.value) and type(part.value) not in CONSTANTS:
+            if function and part.is_variable and not _is_code(part.value) and type(part.value) not in CONSTANTS:
                 digest, is_complete = _settings_in(part.value)
                 version.setdefault((name + _SETTINGS, False), (digest, id(part.value)))
                 if not is_complete:
@@ -92,15 +102,14 @@ def note_unmodified(known: Versions, latest: Latest) -> None:
 
 
 def parts_without_data(function: object) -> Parts:
-    """Return the code that a function can reach, and its small constants."""
-    try:
-        return Parts(_read) if function is None else Parts(_read).add("the function", function)
-    except Exception:  # noqa: BLE001 - it reads objects of the user, and the run must start in any case
-        return Parts(_read)
+    """Return the code that a function can reach, and its small constants. Objects of the user can raise exceptions."""
+    return Parts(_read) if function is None else Parts(_read).add("the function", function)
 
 
 def what_changed(then: Version, now: Version) -> str:
     """Return a text such as "`clean` changed". Empty: nothing that both versions have has changed."""
+    if unreadable := now.get(_UNREADABLE) or then.get(_UNREADABLE):
+        return unreadable[0].decode()
     changed = [
         (not is_code, name)
         for (name, is_code), (digest, address) in then.items()

@@ -12,6 +12,7 @@ from mpreg_lab import runtime
 from mpreg_lab.values.differences import warn_once
 from mpreg_lab.values.libraries import is_library, is_own_module, module_of
 from mpreg_lab.values.parts import variables_of
+from mpreg_lab.workflow.attributes import attribute_of
 
 _MOST_FUNCTIONS = 10_000
 _MOST_HELPERS = 50
@@ -102,8 +103,9 @@ def _variables(function: FunctionType, owner: object) -> Iterator[tuple[str, Any
 def _noun(value: object, used: tuple[str, ...]) -> str:
     """Return what a value is, if only one thread at a time can use it. `used`: the attributes that the code names."""
     kind = type(value)
+    has = partial(attribute_of, kind)
     if issubclass(kind, io.IOBase):
         return "" if getattr(value, "name", None) in ("<stdout>", "<stderr>", "stdout", "stderr") else "open file"
-    if hasattr(kind, "execute") and (hasattr(kind, "fetchall") or hasattr(kind, "rollback")):
-        return "" if "cursor" in used and hasattr(kind, "cursor") else "connection"  # Each cursor has its own rows.
-    return "connection" if hasattr(kind, "recv") and hasattr(kind, "fileno") else ""
+    if has("execute") and (has("fetchall") or has("rollback")):
+        return "" if "cursor" in used and has("cursor") else "connection"  # Each cursor has its own rows.
+    return "connection" if has("recv") and has("fileno") else ""

@@ -164,6 +164,20 @@ def test_changed_data_is_named_without_the_cache(notebook, first, use, edit, why
         assert failed.rerun(from_outdated=True)["b"] == 2
 
 
+def test_a_function_that_cannot_be_read_is_named_without_the_cache(notebook):
+    with LocalCluster(1) as cluster:
+        notebook.cell("class Meta(type):\n    def __getattr__(cls, name): return {}[name]")
+        notebook.cell("class Odd(metaclass=Meta): a = 1\nK = Odd()")
+        notebook.cell("def value(): return K.a\ndef last(x): return x / ZERO\nZERO = 0")
+        failed = cluster.run(parse_workflow("a = value()\nb = last(a)", notebook.names).workflow, check=False)
+        assert list(failed.errors) == ["b"]
+        notebook.cell("ZERO = 1\ndef value(): return 2 * K.a")
+
+        with pytest.warns(UserWarning, match="outdated results of a: `value` may have changed.*KeyError"):
+            failed.rerun(from_failed=True)
+        assert failed.rerun(from_outdated=True)["b"] == 2
+
+
 def test_equal_definitions_and_what_steps_modify_are_no_changes(notebook):
     counting = """
 count = 0
