@@ -516,7 +516,9 @@ class AsyncClient:
         contexts[run.id] = run.queue.contexts
         run.at_end(partial(contexts.pop, run.id, None))
         workflow = Workflow((), name=run.record.name)
-        submit = Submit(run.id, workflow, (), (), timeout_s=run.timeout, keep=True, local=local, open=True)
+        submit = Submit(
+            run.id, workflow, (), (), timeout_s=run.timeout, keep=True, local=local, open=True, continues=run.continues
+        )
         self._session.submit_soon(run, submit, ())
         return local is None
 

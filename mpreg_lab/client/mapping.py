@@ -181,6 +181,7 @@ class Mapping:
         self._open_run = client.open_run()
         self._progress = Progress(self._name, grows=buffersize is not None)
         self._run: RowRun | None = None
+        self._first_run = None if self._open_run is None else self._open_run.id
         self._group = StepName(self._name)
         self._rows: deque[tuple[RowRun, range]] = deque()
         """The steps whose results have not been yielded."""
@@ -385,6 +386,7 @@ class Mapping:
                 self._group = self._run.queue.unique(self._name)
             return self._run
         self._run = run = MapRun(self.owner, self._name)
+        run.continues, self._first_run = self._first_run, self._first_run or run.id
         self._client.aio.runs.add(run)
         self._client.calls.add(run)
         self._progress.add(run)

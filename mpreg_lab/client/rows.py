@@ -55,6 +55,8 @@ class RowRun(Run):
     _queue_type = RowQueue
     is_listed = True
     """Whether the history and the store can have the run."""
+    continues: RunId | None = None
+    """See `Submit.continues`."""
 
     def __init__(self, owner: RowOwner, name: str, *, timeout: float | None = None) -> None:
         self._outside: MutableMapping[tuple[RunId, StepName], Row] = {}

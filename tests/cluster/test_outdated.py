@@ -366,6 +366,19 @@ def test_draws_are_separate_in_a_map_that_needs_several_runs(analyst, monkeypatc
     assert (len(set(first)), second) == (12, first)
 
 
+def test_draws_are_separate_in_long_maps_that_take_turns(analyst, monkeypatch):
+    monkeypatch.setattr(mapping, "MOST_CALLS", 2)
+    analyst.define(DRAW)
+
+    # Each begins when the earlier ones are in their second run. The entry node forgets the draws of the first two.
+    maps = []
+    for number in range(10):
+        results = analyst.cluster.map("total", [number] * 6, buffersize=1)
+        maps.append((results, [next(results) for _ in range(3)]))
+
+    assert [len({*first, *results}) for results, first in maps] == [6] * 10
+
+
 def test_the_steps_of_a_group_are_separate_draws(analyst):
     analyst.define(DRAW)
     workflow = Workflow([Step(name, "total", (1,)) for name in "abc"], groups=[Group("draws", "abc")])

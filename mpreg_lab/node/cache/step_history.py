@@ -58,7 +58,8 @@ class StepHistory:
         self.claims: dict[str, Claim] = {}
         """For each cache key, the last call of these runs that has set out to compute the result."""
         self._numbers: OrderedDict[str, Numbers] = OrderedDict()
-        self._maps: OrderedDict[str, Draws] = OrderedDict()
+        self._maps: OrderedDict[RunId, Draws] = OrderedDict()
+        """The draws of the last maps, by their first runs."""
         self.drawing = runtime.Lock()
         """For all draws. Worker threads take them too."""
 
@@ -98,13 +99,20 @@ class StepHistory:
             if len(self._numbers) > _MOST_REPEATED_CALLS:
                 self._numbers.popitem(last=False)
 
-    def draws_of_map(self, name: str, *, continues: bool) -> Draws:
-        """Return the draws of a `map`. A long one continues in further runs."""
-        last = self._maps.pop(name, None)
-        self._maps[name] = last if continues and last is not None else Draws(self.numbers)
+    def draws_of_map(self, first: RunId, name: str) -> Draws | None:
+        """Return the draws of a `map` for one of its further runs. None if they are not known any more."""
+        if first in self._maps:
+            self._maps.move_to_end(first)
+            return self._maps[first]
+        notes = self.runs.get(first)
+        return None if notes is None else notes.draws_of(name)
+
+    def new_map(self, first: RunId) -> Draws:
+        """Return the draws for the first run of a `map`."""
+        draws = self._maps[first] = Draws(self.numbers)
         if len(self._maps) > _MOST_MAPS:
             self._maps.popitem(last=False)
-        return self._maps[name]
+        return draws
 
     def clear(self) -> None:
         """Forget the lines that are in memory."""
@@ -132,19 +140,25 @@ class RunNotes:
 
     Args:
         is_current: Returns whether a node has this attempt of the step with this key.
+        continues: See `Submit.continues`.
     """
 
     def __init__(
-        self, history: StepHistory, run: RunId, record: RunRecord, is_current: Callable[[int, int], bool]
+        self,
+        history: StepHistory,
+        run: RunId,
+        record: RunRecord,
+        is_current: Callable[[int, int], bool],
+        continues: RunId | None = None,
     ) -> None:
         self._history, self._run, self._record = history, run, record
-        self.is_current = is_current
+        self.is_current, self._continues = is_current, continues
         self.claimed: list[str] = []
         self._last: dict[StepName, Line | None] = {}
         self._now: dict[StepName, Line] = {}
         self._new: set[StepName] = set()
         self._groups = {step: group.name for group in record.groups for step in group.steps}
-        self._draws: dict[str, Draws] = {}
+        self._draws: dict[str, Draws | None] = {}
         self._rows: dict[str, int] = {}
         self._only_looks_up = True
         history.runs[run] = _runs_here[run] = self
@@ -160,7 +174,8 @@ class RunNotes:
             self._record.table.cache.setdefault(key, CacheNote(key=cache_key))  # For a rerun of this run.
             if name := self._fan_out(step):
                 with self._history.drawing:
-                    self._draws_of(name).reserve(step.removeprefix(name), cache_key)
+                    if (draws := self.draws_of(name)) is not None:
+                        draws.reserve(step.removeprefix(name), cache_key)
 
     def draw(self, claim: Claim) -> Claimed:
         """Give a call of a fan-out its cache key. It can be called on any thread, without the lock."""
@@ -172,22 +187,26 @@ class RunNotes:
             return row < claim.key and not table.status[row].ended
 
         with self._history.drawing:
-            position = claim.step.removeprefix(name)
-            key = self._draws_of(name).key_for(position, claim.cache_key, runtime.monotonic(), is_ahead)
+            if (draws := self.draws_of(name)) is None:
+                return Claimed(claim.u)  # The name of the step is then part of its key, which no other draw has.
+            key = draws.key_for(claim.step.removeprefix(name), claim.cache_key, runtime.monotonic(), is_ahead)
         return Claimed(claim.u, running=not key, cache_key=key)
 
-    def _fan_out(self, step: StepName) -> str:
-        return fan_out_of(step) or self._groups.get(step, "")
-
-    def _draws_of(self, name: str) -> Draws:
+    def draws_of(self, name: str) -> Draws | None:
+        """Return the draws of a fan-out. None: it is the rest of a `map` whose earlier draws are not known."""
         if name not in self._draws:
-            if name == self._record.name and not self._only_looks_up:
+            if self._continues is not None:
+                self._draws[name] = self._history.draws_of_map(self._continues, name)
+            elif name == self._record.name and not self._only_looks_up:
                 steps = (step for step in self._record.table.names if fan_out_of(step) == name)
                 first = f"{name}[0]"
-                self._draws[name] = self._history.draws_of_map(name, continues=next(steps, first) != first)
+                self._draws[name] = self._history.new_map(self._run) if next(steps, first) == first else None
             else:
                 self._draws[name] = Draws(self._history.numbers)
         return self._draws[name]
+
+    def _fan_out(self, step: StepName) -> str:
+        return fan_out_of(step) or self._groups.get(step, "")
 
     def take(self, outcome: CallReturned | CallFailed, steps: Sequence[Step]) -> None:
         """Note the outcome of a call, before the scheduler receives it."""
@@ -213,7 +232,7 @@ class RunNotes:
         del history.runs[self._run]
         _runs_here.pop(self._run, None)
         with history.drawing:
-            for draws in self._draws.values():
+            for draws in filter(None, self._draws.values()):
                 for key, numbers in draws.changed():
                     history.keep_numbers(key, numbers)
         for key in self.claimed:

@@ -93,7 +93,7 @@ class RunCalls:
         self._notes: RunNotes | None = None
         """None: no step has used the cache."""
         self._is_local = is_local
-        self._is_open = submit.open
+        self._is_open, self._continues = submit.open, submit.continues
         self._arguments = LazyColumn(submit.arguments)
         self._late: dict[int, Callable[[], tuple[FunctionName, Payload] | None]] = {}
         """See `NewSteps.late`."""
@@ -131,7 +131,9 @@ class RunCalls:
 
     def _cache_notes(self) -> RunNotes:
         scheduler = self._scheduler
-        self._notes = self._notes or RunNotes(self._history, self.id, scheduler.record, scheduler.is_current)
+        self._notes = self._notes or RunNotes(
+            self._history, self.id, scheduler.record, scheduler.is_current, self._continues
+        )
         return self._notes
 
     def drop_arguments(self, ended: Iterable[int]) -> None:
