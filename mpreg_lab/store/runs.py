@@ -188,8 +188,16 @@ class Store:
         """Remove one run. Nothing happens if it is not in the store.
 
         Raises:
-            StoreError: If the run is in progress.
+            StoreError: If the run is in progress, or only its record is left.
+            TypeError: If it is no run.
         """
+        if not hasattr(run, "id"):
+            if not hasattr(run, "record"):
+                raise TypeError(f"remove() needs a run, such as cluster.runs[0] or store.runs[0], not {run!r:.60}")
+            raise StoreError(
+                "only the record of this run is left: it is not in the store, or cannot be loaded. To remove a saved "
+                "run, take it from store.runs"
+            )
         with self._existing() as db:
             if db is not None:
                 if run.id in self._in_progress(db):

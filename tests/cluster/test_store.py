@@ -484,6 +484,20 @@ def test_runs_can_be_listed_sized_and_removed(tmp_path: Path, here: Functions):
     assert list((store.folder / "values").iterdir()) == []
 
 
+def test_removing_what_is_no_saved_run_is_an_error(tmp_path: Path, here: Functions):
+    store = Store(tmp_path / "store")
+    with cluster_with(store, here) as cluster:
+        cluster.run(Workflow([Step("data", "load", (3,))]))
+    with cluster_with(store, here) as cluster:
+        store.remove(cluster.runs[0])
+        gc.collect()
+
+        with pytest.raises(StoreError, match=r"not in the store.*store\.runs"):
+            store.remove(cluster.runs[0])
+        with pytest.raises(TypeError, match=r"needs a run.*not 0"):
+            store.remove(0)
+
+
 def test_a_run_in_progress_is_not_removed(tmp_path: Path, here: Functions):
     store = Store(tmp_path / "store")
     with cluster_with(store, here) as cluster:
