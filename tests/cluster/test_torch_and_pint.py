@@ -113,6 +113,32 @@ def test_a_step_has_the_grad_mode_and_the_default_dtype_of_its_caller(torch, clu
     assert (changed, cluster.submit(settings).result()) == ((False, torch.float64), (True, torch.float32))
 
 
+def test_a_step_has_the_autocast_of_its_caller(torch, cluster):
+    def product(_):
+        return (torch.ones(1, 1) @ torch.ones(1, 1)).dtype
+
+    for dtype in (torch.bfloat16, torch.float16):
+        with torch.autocast("cpu", dtype):
+            assert {cluster.submit(product, 0).result(), *cluster.map(product, range(40))} == {dtype}
+
+    assert cluster.submit(product, 0).result() == torch.float32
+    with torch.autocast("cpu"):
+        default = product(0)
+    assert cluster.submit(lambda: torch.autocast("cpu")(product)(0)).result() == default
+
+
+def test_autocast_does_not_keep_the_weights_of_an_earlier_step(torch):
+    weight = torch.ones(1, 1, requires_grad=True)
+
+    def doubled():
+        found = (weight @ torch.ones(1, 1)).item()
+        weight.data *= 2
+        return found
+
+    with LocalCluster(1, slots=1) as cluster:
+        assert [torch.autocast("cpu")(cluster.submit)(doubled).result() for _ in range(3)] == [1, 2, 4]
+
+
 def test_a_quantity_keeps_its_registry(cluster):
     units = pytest.importorskip("pint").UnitRegistry()
 
@@ -131,4 +157,23 @@ def test_gradients_that_stay_in_a_node_process_cause_a_warning(torch, capfd):
         cluster.submit(names["learn"]).result()
 
     assert names["model"].bias.grad is None
+    assert "'model' has changed while learn() ran" in "".join(capfd.readouterr())
+
+
+def test_a_model_that_does_not_list_its_parameters_causes_the_warning_too(torch, capfd):
+    names = {"__name__": "__main__", "torch": torch}
+    source = """
+class Model(torch.nn.Linear):
+    def parameters(self, group): return [getattr(self, group)]
+model = Model(2, 1)
+def predict(): return model(torch.ones(2)).item()
+def learn(): model(torch.ones(2)).sum().backward()
+"""
+    exec(source, names)
+    with LocalCluster(1, processes=True, slots=1) as cluster:
+        cluster.submit(names["predict"]).result()
+        assert "has changed" not in "".join(capfd.readouterr())
+
+        cluster.submit(names["learn"]).result()
+
     assert "'model' has changed while learn() ran" in "".join(capfd.readouterr())

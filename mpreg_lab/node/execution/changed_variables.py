@@ -11,7 +11,8 @@ from typing import Any
 
 from mpreg_lab.values.class_rules import rules_of
 from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint, ReadOnce, fingerprint, only_references
-from mpreg_lab.values.parts import Parts
+from mpreg_lab.values.libraries import is_library
+from mpreg_lab.values.parts import DEFAULTS, Part, Parts
 from mpreg_lab.values.variables import record
 
 _CONTAINERS = (list, dict, set, deque, bytearray)
@@ -42,6 +43,7 @@ class ChangedVariables:
             return None
         large = self._large.setdefault(key, set())
         found = Parts(_without_data).follow(function).found
+        found += [each for part in found if part.attribute == DEFAULTS for each in _variables_in(part)]
         watched = [part for part in found if part.is_variable and _is_watched(part.value) and part.name not in large]
         watched = [part for part in watched if (function.__name__, part.name) not in self._warned]
         read = ReadOnce()
@@ -67,6 +69,20 @@ def _key(code: CodeType) -> int:
     return hash((code.co_filename, code.co_firstlineno, code.co_code))
 
 
+def _variables_in(defaults: Part) -> list[Part]:
+    """Return the mutable defaults and the attributes of a function as variables. In plain Python, calls share them."""
+    function, known = defaults.owner, defaults.fingerprint
+    if is_library(function.__globals__.get("__name__")):
+        return []
+    code, attributes = function.__code__, vars(function)
+    values = dict(zip(code.co_varnames[: code.co_argcount][::-1], (function.__defaults__ or ())[::-1], strict=False))
+    values |= function.__kwdefaults__ or {}
+    return [
+        *[Part(name, values, name, value, known) for name, value in values.items() if type(value) not in CONSTANTS],
+        *[Part(f"{function.__name__}.{key}", attributes, key, item, known) for key, item in attributes.copy().items()],
+    ]
+
+
 def _digest(value: Any) -> bytes:
     return fingerprint(_state(value)).digest
 
@@ -76,8 +92,8 @@ def _state(value: Any) -> Any:
         return value
     try:
         return repr(modifications(value))
-    except Exception:  # noqa: BLE001 - runs code of the value's class, and the step must not fail for a warning
-        return None
+    except Exception:  # noqa: BLE001 - runs code of the value's class, whose content is then compared instead
+        return value
 
 
 def _is_watched(value: Any) -> bool:

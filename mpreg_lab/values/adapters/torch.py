@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import warnings
 from collections.abc import Mapping
+from functools import cache
 from typing import Any
 
 from mpreg_lab.values.class_rules import Rules
@@ -177,6 +178,8 @@ def settings(torch: Any) -> dict[str, Any]:
     found: dict[str, Any] = {} if torch.is_grad_enabled() else {"grad": False}
     if (dtype := torch.get_default_dtype()) is not torch.float32:
         found["dtype"] = str(dtype).removeprefix("torch.")
+    for device in filter(torch.is_autocast_enabled, _autocast_devices(torch)):
+        found[f"autocast {device}"] = str(torch.get_autocast_dtype(device)).removeprefix("torch.")
     return found
 
 
@@ -187,3 +190,16 @@ def use_settings(torch: Any, wanted: Mapping[str, Any], *, owns_process: bool) -
     dtypes = {"float16": torch.float16, "bfloat16": torch.bfloat16, "float64": torch.float64}
     if owns_process and torch.get_default_dtype() is not (dtype := dtypes.get(wanted.get("dtype", ""), torch.float32)):
         torch.set_default_dtype(dtype)
+    for device, (key, default) in _autocast_devices(torch).items():
+        if key in wanted or torch.is_autocast_enabled(device):
+            torch.set_autocast_enabled(device, key in wanted)
+            torch.set_autocast_dtype(device, getattr(torch, wanted.get(key, default)))
+            torch.clear_autocast_cache()  # It has copies of weights, which may have changed since an earlier step.
+
+
+@cache
+def _autocast_devices(torch: Any) -> dict[str, tuple[str, str]]:
+    """Return the devices with `torch.autocast`, each with its key in the settings and its default dtype."""
+    is_available = getattr(torch.amp, "is_autocast_available", lambda _: False)  # It exists since PyTorch 2.4.
+    defaults = {"cpu": "bfloat16", "cuda": "float16", "mps": "float16", "xpu": "float16"}
+    return {device: (f"autocast {device}", dtype) for device, dtype in defaults.items() if is_available(device)}

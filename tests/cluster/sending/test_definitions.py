@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import os
+import re
 import sys
 import threading
 import time
@@ -275,6 +276,25 @@ def test_a_function_that_changes_a_global_variable_is_a_warning():
 
     assert steps["quiet"].printed == ""
     assert "'seen' has changed while add() ran" in steps["add"].printed
+
+
+def test_a_function_that_changes_its_default_or_its_attribute_is_a_warning(capfd: pytest.CaptureFixture[str]):
+    notebook = Notebook()
+    notebook.run("def count(x, *, rows=[]): count.calls += 1; rows.append(x)\ncount.calls = 0")
+    with LocalCluster(1, processes=True) as cluster:
+        assert list(cluster.map(lambda x, known=[1], n=2: x * n + len(known), range(40)))[-1] == 79
+        assert "has changed" not in "".join(capfd.readouterr())
+
+        list(cluster.map(lambda x, seen=[]: seen.append(x) or len(seen), range(40)))
+        cluster.submit(lambda x, memo={}: memo.setdefault(x, 1), 1).result()
+        cluster.submit(notebook.names["count"], 1).result()
+
+    assert set(re.findall(r"'(.+?)' has changed", "".join(capfd.readouterr()))) == {
+        "seen",
+        "memo",
+        "rows",
+        "count.calls",
+    }
 
 
 def test_a_node_that_starts_while_a_function_is_corrected_has_the_new_version(monkeypatch: pytest.MonkeyPatch):
