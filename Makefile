@@ -75,7 +75,7 @@ javascript: $(READY) $(NODE_READY)
 
 notebooks: $(READY)
 	$(VENV)/bin/python scripts/notebooks.py --check
-	# The tests of tutorial 10 are quicker without the plugin that runs notebooks.
+	# The tests of tutorial 12 are quicker without the plugin that runs notebooks.
 	PYTEST_ADDOPTS="$$PYTEST_ADDOPTS -p no:nbval" $(PYTEST) -p nbval.plugin -p tests.kernel_ports --nbval --nbval-sanitize-with notebooks/nbval_sanitize.cfg -q notebooks
 
 test: $(READY) $(NODE_READY)

@@ -29,13 +29,13 @@ LIBRARIES = ["anywidget", "cloudpickle", "ipython", "micropip", "msgspec", "nest
 FROM_THE_INTERNET = ["matplotlib", "pandas"]
 """Libraries that PyPI does not offer for browsers. The page loads them from the website of Pyodide on first use."""
 UNSUITABLE = {
-    "03_loops_and_futures",
-    "05_processes_and_big_data",
-    "08_four_real_workflows",
-    "10_testing_your_own_workflows",
-    "11_speaking_mpreg_from_anywhere",
-    "12_batches",
-    "13_only_what_is_outdated",
+    "02_loops_and_futures",
+    "04_only_what_is_outdated",
+    "05_batches",
+    "07_processes_and_big_data",
+    "10_four_real_workflows",
+    "12_testing_your_own_workflows",
+    "13_speaking_mpreg_from_anywhere",
 }
 """Tutorials that need processes, sockets or a store, which do not exist in a browser."""
 FIRST = "lab/index.html?path=notebooks/00_five_nodes.ipynb"

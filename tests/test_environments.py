@@ -71,7 +71,7 @@ def test_dask_clusters_work_with_the_lowest_version_of_distributed(tmp_path: Pat
 
 def test_tutorials_run_with_the_libraries_of_colab(tmp_path: Path):
     home = environment(tmp_path / "colab", "notebook", *COLAB, "nbclient")
-    notebooks = [ROOT / "notebooks" / name for name in ("01_first_workflow.ipynb", "07_resources_and_routing.ipynb")]
+    notebooks = [ROOT / "notebooks" / name for name in ("01_first_workflow.ipynb", "09_resources_and_routing.ipynb")]
     inside = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
 
     done = subprocess.run(
