@@ -151,8 +151,8 @@ execute: $(READY)
 
 # Creates the screenshots of the README and the manual again.
 images: $(READY)
-	$(RUN) pytest -q tests/browser/test_first_workflow.py
-	for name in workflow results timeline latency step; do cp build/screenshots/first_$$name.png docs/images/; done
+	$(RUN) pytest -q tests/browser/test_first_workflow.py tests/browser/test_loops.py
+	for name in loop workflow results timeline latency step; do cp build/screenshots/first_$$name.png docs/images/; done
 
 # The guide, in build/docs: notebooks, pages and API, and the tutorials in JupyterLite.
 docs: $(READY) $(NODE_READY)

@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 from tests.browser.lab import ROOT, Lab, notebook_of
 
 NOTEBOOK = ROOT / "notebooks" / "01_first_workflow.ipynb"
-WORKFLOW, FAILING, FAN_OUT = (
+WORKFLOW, _, CACHED, FAN_OUT, FAILING, PLACED = (
     index
     for index, cell in enumerate(nbformat.read(NOTEBOOK, 4).cells)
     if cell.cell_type == "code" and cell.source.startswith("%%mpreg_workflow") and "gpu" not in cell.source
@@ -31,6 +31,9 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
     expect(view.get_by_role("tabpanel")).to_contain_text("Adelie")
     lab.screenshot("first_results", view)
 
+    expect(lab.output(CACHED).locator(".mpreg-run")).to_contain_text("format_report changed")
+
+    view = lab.output(PLACED).locator(".mpreg-run")
     view.get_by_role("tab", name="Timeline").click()
     for node in ("ingest", "process", "output"):
         expect(view.get_by_role("tabpanel")).to_contain_text(node)
@@ -63,7 +66,7 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
     # A failed step is named with its line, without frames of this package.
     output = lab.output(FAILING)
     expect(output.locator(".mpreg-headline")).to_contain_text("2 done, 1 failed, 1 skipped")
-    expect(output).to_contain_text("ValueError in step mass on node process")
+    expect(output).to_contain_text(re.compile(r"ValueError in step mass on node node-\d"))
     expect(output).to_contain_text('line 3: mass   = strict_mean(rows, "Body Mass (g)")')
     expect(output).to_contain_text("penguin 4: Body Mass (g) is 'NA'")
     expect(output).not_to_contain_text("mpreg_lab/")

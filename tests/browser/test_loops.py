@@ -44,6 +44,16 @@ PARALLEL = [
     ("value", 12, "values = mpreg_lab.apply(sales, value, axis=1)"),
     ("summary", 4, 'shops = mpreg_lab.apply(sales.groupby("shop"), summary)'),
 ]
+ENDLESS = """
+%env MPREG_PROGRESS=on
+import time
+
+texts = range(5000)
+
+def score(text):
+    time.sleep(3600 if text == texts[-1] else 0.005)
+"""
+"""The last item does not end, so the loop is still in progress however slow the page is."""
 COMPARE = """
 assert counts == plain_counts
 pd.testing.assert_series_equal(values, plain_values, check_exact=True)
@@ -76,3 +86,15 @@ def test_a_loop_and_two_applies_show_progress_and_give_the_results_of_plain_pyth
 
     assert lab.finished()
     expect(lab.output(5)).to_contain_text("[0, 1, 2, 3, 4, 5] 99.0 [8.0, 9.0, 10.0, 11.0]")
+
+
+def test_a_long_loop_shows_its_count_and_rate(lab: Lab):
+    loop = "from mpreg_lab import parallel_map\n\nscores = parallel_map(score, texts)"
+    lab.open("long.ipynb", notebook_of([ENDLESS, loop]))
+    lab.start_all()
+    line = lab.output(1).locator(".mpreg-wait")
+
+    expect(line).to_contain_text(re.compile(r"score: \d,\d{3} of 5,000 done.* per s"))
+    lab.screenshot("first_loop", lab.cell(1))
+    line.get_by_role("button", name="Cancel").click()
+    assert not lab.finished()
