@@ -1188,13 +1188,14 @@ async def test_interrupting_a_launch_at_any_point_leaves_no_open_pipes():
 
 @pytest.mark.skipif(not shared_memory.available(), reason="only on Linux")
 def test_a_node_keeps_a_received_result_only_if_several_steps_need_it(cluster: LocalCluster):
-    for function in (bytes, len, shared_sizes):
+    for function in (bytes, len, shared_sizes, count_rows):
         cluster.register(function, name=function.__name__)
     results = [Step("once", "bytes", (70_000_000,), node="left"), Step("twice", "bytes", (80_000_000,), node="left")]
-    used = [Step(f"length {i}", "len", (Ref(name),), node="right") for i, name in enumerate(("once", "twice", "twice"))]
+    used = [Step(f"length {i}", "len", (Ref(name),), node="right") for i, name in enumerate(("once", "twice"))]
     kept = Step("kept", "shared_sizes", tuple(Ref(step.name) for step in used), node="right")
+    used_again = Step("used again", "count_rows", (Ref("twice"), Ref("kept")), node="right")
 
-    run = cluster.run(Workflow([*results, *used, kept]))
+    run = cluster.run(Workflow([*results, *used, kept, used_again]))
 
     assert 70 not in run["kept"]
     assert 80 in run["kept"]
