@@ -667,8 +667,8 @@ class RunOwner:
     def open(self, run: RowRun) -> bool:
         return self._client._open(run)
 
-    def send_changes(self, run: RowRun) -> None:
-        self._session.send_changes_soon(run.id)
+    def send_changes(self, run: RowRun, delay_s: float = 0.0) -> None:
+        self._session.send_changes_soon(run.id, delay_s)
 
     def fetch(self, run: RunId, step: StepName) -> Future[Payload]:
         if self._loop.is_closed():

@@ -30,6 +30,9 @@ from .run import Run
 
 _MESSAGE_BYTES = 16 << 20
 """Calls are sent together up to this size."""
+_BACKLOG = 16
+"""While so many steps have not ended, new rows gather: a message for each would take longer than submitting it."""
+_GATHER_S = 0.05
 NO_ARGUMENTS = Payload(((), {}))
 
 Late = Callable[[], tuple[FunctionName, Payload] | None]
@@ -81,6 +84,9 @@ class Route(Protocol):
     def send_soon(self) -> None:
         """Call `take_changes` soon, on a thread that is not interrupted, and send the messages."""
 
+    def send_after(self, delay_s: float) -> None:
+        """Same as `send_soon`, after some time."""
+
 
 class RowQueue:
     """Adds, supplies and drops the rows of a run, and closes it. Can be used from any thread.
@@ -128,7 +134,7 @@ class RowQueue:
         self._held: list[object] = []
         """Rows and runs whose results must exist until the entry node has received the next message."""
         self._sent = 0
-        self._is_requested = self._must_close = False
+        self._is_requested = self._is_gathering = self._must_close = False
 
     # --- state ---
 
@@ -162,6 +168,8 @@ class RowQueue:
         if self.unfinished.pop(key, None) is None:
             return  # Another thread was faster.
         self.contexts.pop(key, None)
+        if self._is_gathering and len(self.unfinished) < _BACKLOG:
+            self.flush()
         if (row := self.rows.pop(key, None)) is not None:
             if row.inputs and self.record.table.status[key].succeeded:
                 row.inputs = ()
@@ -203,7 +211,11 @@ class RowQueue:
                 self._begin()
             self._new.append(row)
             self._added_row()
-        self.flush()
+        if len(self.unfinished) < _BACKLOG:
+            self.flush()
+        elif not self._is_gathering:
+            self._is_gathering = True
+            self._route.send_after(_GATHER_S)
         return True
 
     def _added_row(self) -> None:
@@ -447,7 +459,7 @@ class RowQueue:
     def take_changes(self) -> list[tuple[Append, list[object]]]:
         """Return the messages for the changes since the last call, each with what must exist until it has arrived."""
         with self.lock:
-            self._is_requested = False
+            self._is_requested = self._is_gathering = False
             if self._new:
                 self.number()
             if not (self._added or self._supplied or self._dropped or self._released or self._must_close):

@@ -40,7 +40,7 @@ class RowOwner(Owner, Protocol):
     def open(self, run: RowRun) -> bool:
         """Start the run on the entry node. Return whether that node is in another process."""
 
-    def send_changes(self, run: RowRun) -> None:
+    def send_changes(self, run: RowRun, delay_s: float = 0.0) -> None:
         """Call `run.queue.take_changes` soon, on a thread that is not interrupted, and send the messages."""
 
 
@@ -200,6 +200,10 @@ class RowRun(Run):
     def send_soon(self) -> None:
         """See Route."""
         self._owner.send_changes(self)
+
+    def send_after(self, delay_s: float) -> None:
+        """See Route."""
+        self._owner.send_changes(self, delay_s)
 
     @property
     def refusal(self) -> Exception | None:

@@ -417,9 +417,11 @@ class Session:
 
     # --- open runs ---
 
-    def send_changes_soon(self, run_id: RunId) -> None:
+    def send_changes_soon(self, run_id: RunId, delay_s: float = 0.0) -> None:
         """Send what has changed in an open run. Can be called from any thread."""
-        if self.is_direct:
+        if delay_s:
+            call_soon(self.loop, self.loop.call_later, delay_s, self.send_changes, run_id)
+        elif self.is_direct:
             self._start_soon(partial(self.send_changes, run_id))
         else:
             call_soon(self.loop, self.send_changes, run_id)
