@@ -6,13 +6,13 @@ from mpreg_lab.types import FunctionName
 
 from .model import Step
 
-BATCH_S = 0.04
+BATCH_S = 0.15
 """The duration of a batch. Sending it and its results takes about a millisecond."""
-MOST_STEPS = 2048
-_LONGEST_STEP_S = 0.01
+MOST_STEPS = 4096
+_LONGEST_STEP_S = 0.03
 _LONGEST_IN_CHAIN_S = 0.0005
 """Longer steps gain more from a chain, in which their results do not travel."""
-_WINDOW_S = 0.1
+_WINDOW_S = 0.3
 
 
 def can_be_batched(step: Step) -> bool:

@@ -112,6 +112,16 @@ def test_fan_outs_and_bursts_of_futures_form_batches(cluster, sizes):
     assert [future.result() for future in futures] == list(range(1, MANY + 1))
 
 
+def test_calls_gather_behind_a_backlog_and_still_reach_a_free_node(tmp_path):
+    gate = tmp_path / "gate"
+    with LocalCluster({"a": [], "b": []}, slots=1) as cluster:
+        backlog = [cluster.options(node="a").submit(until, gate.exists) for _ in range(40)]
+
+        assert [cluster.options(node="b").submit(square, x).result(30) for x in (2, 3)] == [4, 9]
+        assert not any(future.done() for future in backlog)
+        gate.touch()
+
+
 def test_each_call_of_a_batch_has_its_own_name_output_and_failure(cluster, capsys):
     def work(x):
         if x % 7 == 3:

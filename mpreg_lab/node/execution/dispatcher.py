@@ -27,6 +27,8 @@ _OFTEN = 0.2
 """If a larger share of the calls of a function takes longer, each of its calls gets a thread."""
 TICK_S = 0.02
 """The interval between reports of running calls."""
+_CALM_TICK_S = 0.08
+"""The same while only batches run. Each tick takes the GIL from them."""
 _TOGETHER_S = 0.001
 """After this time, a thread reports the outcomes of its calls."""
 _SENT_TOGETHER_S = 0.004
@@ -111,16 +113,18 @@ class Dispatcher:
         self._busy.pop(executor, None)
         self.brief = None  # This batch may never start, because the threads end when the last node stops.
 
-    def _tick_later(self) -> None:
-        self.lock.loop.call_later(TICK_S, self._tick)
+    def _tick_later(self, delay_s: float = TICK_S) -> None:
+        self.lock.loop.call_later(delay_s, self._tick)
 
     def _tick(self) -> None:
         with self.lock:
             if self.brief is not None:
                 self.brief.check_duration()
+            calm = []
             for executor, left in list(self._busy.items()):
-                executor.report_running()
+                has_only_batches = executor.report_running()
                 if executor.unfinished:
+                    calm.append(has_only_batches)
                     continue
                 if left:
                     self._busy[executor] = left - 1
@@ -128,7 +132,7 @@ class Dispatcher:
                     del self._busy[executor]
             self._ticking = bool(self._busy)
             if self._ticking:
-                self._tick_later()
+                self._tick_later(_CALM_TICK_S if calm and all(calm) else TICK_S)
 
 
 class Batch:

@@ -52,8 +52,10 @@ _IDLE_TICKS = 2
 """If no call ends during this many reports, the waiting jobs are handed back."""
 _REPORT_TICKS = 5
 """The output and progress of running calls is part of every fifth report."""
-_LONG_BATCH_S = 0.1
+_LONG_BATCH_S = 0.25
 """The results of a batch are reported at its end, or after this time."""
+_SLOW_IN_BATCH_S = 0.08
+"""After this time, a call no longer holds up the others of its batch."""
 _INTERRUPT_AGAIN_S = 0.01
 _ENDS = (CallReturned, CallFailed)
 
@@ -400,20 +402,26 @@ class Executor:
             self._woken = True
             self._lock.send(self._flush_on_loop)
 
-    def report_running(self) -> None:
-        """Report the calls that have started since the last report, and the output of those that are running."""
+    def report_running(self) -> bool:
+        """Report the calls that have started since the last report, and the output of those that are running.
+
+        Returns:
+            Whether there are jobs, and all of them are batches that advance. They need fewer reports.
+        """
         self._ticks += 1
         if self._ticks % _REPORT_TICKS == 0:
             self._memory.check()
         now_s = runtime.monotonic()
-        for job in self._started_jobs():
+        jobs, advancing = self._started_jobs(), 0
+        for job in jobs:
             running = job.current
             if type(calls := job.calls) is BatchCalls:
-                is_slow = running is not None and now_s - running[1] >= TICK_S
+                is_slow = running is not None and now_s - running[1] >= _SLOW_IN_BATCH_S
                 if is_slow or now_s - calls.unreported_s >= _LONG_BATCH_S:
                     self._take_done(job, calls)
                 if not is_slow:
-                    continue  # A report of each tick would cost a tenth of the time of a batch.
+                    advancing += 1
+                    continue
                 self._split(job, calls)
             if running is None:
                 continue
@@ -426,7 +434,7 @@ class Executor:
                 if news is not None and job.current == running:
                     self._outbox.append((job, CallReported(running[0].key, running[0].attempt, *news), now_s))
         self._flush()
-        self._idle_ticks = self._idle_ticks + 1 if self.ended == self._ended_before else 0
+        self._idle_ticks = self._idle_ticks + 1 if self.ended == self._ended_before and not advancing else 0
         self._ended_before = self.ended
         if self._idle_ticks >= _IDLE_TICKS and self._waiting and self._used >= self._slots:
             # A step waits behind one that takes a little longer on purpose.
@@ -435,6 +443,7 @@ class Executor:
             ]
             if not self._idle_ticks * TICK_S / 2 < min(usual_s, default=0.0) < ONE_AHEAD_S:
                 self._hand_back()
+        return 0 < advancing == len(jobs)
 
     # --- calls ---
 

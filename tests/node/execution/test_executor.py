@@ -14,11 +14,12 @@ import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.errors import RemoteError, UnknownFunctionError, UnserialisableResultError
+from mpreg_lab.node.execution.batches import BatchCalls
 from mpreg_lab.node.execution.caller import INLINE_BYTES
 from mpreg_lab.node.execution.executor import Executor
 from mpreg_lab.node.execution.jobs import Job
 from mpreg_lab.node.functions import FunctionTable
-from mpreg_lab.protocol.messages import Call, CallFailed, CallHandedBack, CallReturned, CallStarted
+from mpreg_lab.protocol.messages import Call, CallBatch, CallFailed, CallHandedBack, CallReturned, CallStarted
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref
@@ -592,4 +593,21 @@ async def test_calls_that_wait_behind_a_slow_one_are_handed_back_if_one_node_sen
     assert await bench.ended() == [CallHandedBack(second.key, 1, number=0)]
     gate.set()
     assert [outcome.key for outcome in await bench.ended(2)] == [first.key, third.key]
+    bench.executor.stop()
+
+
+async def test_calls_that_wait_behind_a_batch_of_brief_calls_stay(monkeypatch):
+    monkeypatch.setattr("mpreg_lab.node.execution.executor._SLOW_IN_BATCH_S", 3600)
+    bench, begun, gate = Bench(slots=1), threading.Event(), threading.Event()
+    first, behind = bench.call(lambda: begun.set() or gate.wait(30)), bench.call(here)
+    batch = BatchCalls(first, CallBatch([first.key, 7], [first.step, StepName("s7")], b"", {0: first}), [(), ()])
+    bench.executor.submit(Job(RUN, batch, {}, pack=False, origin=NodeName("a")))
+    bench.executor.submit(Job(RUN, (behind,), {}, pack=False, origin=NodeName("a")))
+    await asyncio.to_thread(begun.wait, 30)
+
+    with bench.executor._lock:
+        assert [bench.executor.report_running() for _ in range(10)] == [True] * 10
+    gate.set()
+
+    assert CallHandedBack not in map(type, await bench.ended(3))
     bench.executor.stop()
