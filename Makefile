@@ -113,7 +113,7 @@ RELEASES ?= 7.0
 kernels: $(READY)
 	$(VENV)/bin/python scripts/kernels.py $(RELEASES)
 
-# Needs Wine and micromamba, see docs/platforms.md. `make windows PARTS="tests oracle"` selects parts; CI runs `quick`.
+# Needs Wine and micromamba, see docs/tested.md. `make windows PARTS="tests oracle"` selects parts; CI runs `quick`.
 windows: $(READY)
 	$(VENV)/bin/python scripts/windows.py check $(PARTS)
 
