@@ -13,12 +13,12 @@ import sys
 import types
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextvars import Context, copy_context
-from functools import cache, lru_cache
+from functools import lru_cache
 from typing import Any
 
 from mpreg_lab.types import RunId
 from mpreg_lab.values.class_rules import adapter
-from mpreg_lab.values.libraries import imported
+from mpreg_lab.values.libraries import PLAIN_OPTIONS, changed_options, imported
 
 from .program import program
 
@@ -30,7 +30,8 @@ for each step, by its key."""
 
 _OWN_VARIABLES = "mpreg_"
 """The prefix of the context variables of this package. They describe the caller, such as its step or its open run."""
-_PLAIN = (bool, int, float, str, type(None))
+_PER_THREAD = ("torch", "sklearn")
+"""The libraries that keep settings for each thread. Their order is part of cache keys."""
 _DECIMAL_FIELDS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp")
 _NONE: Options = types.MappingProxyType({})
 
@@ -42,7 +43,7 @@ class CallerContext:
         pandas: The options of pandas that differ from their defaults. They apply to a whole process.
     """
 
-    __slots__ = ("_has_decimal", "_settings", "_sklearn", "_torch", "_variables", "pandas")
+    __slots__ = ("_has_decimal", "_per_thread", "_settings", "_variables", "pandas")
 
     def __init__(self) -> None:
         self._variables = Context()
@@ -53,26 +54,22 @@ class CallerContext:
                 self._variables.run(variable.set, value.copy())
             elif not variable.name.startswith(_OWN_VARIABLES):
                 self._variables.run(variable.set, value)
-        sklearn = _sklearn()
-        self._sklearn: Options | None = None if sklearn is None else sklearn.get_config()
-        torch = imported("torch")
-        self._torch: Options = _NONE if torch is None else adapter("torch").settings(torch)
-        self.pandas = pandas_options()
+        self._per_thread: dict[str, Options] = {}
+        for name in _PER_THREAD:
+            if name in sys.modules:
+                self._per_thread[name] = adapter(name).settings()
+        self.pandas: Options = adapter("pandas").options() if "pandas" in sys.modules else _NONE
         self._settings: str | None = None
 
     def enter_thread(self) -> None:
         """Give the current thread the settings that libraries keep for each thread."""
-        if (torch := imported("torch")) is not None:
-            adapter("torch").use_settings(torch, self._torch, owns_process=not program.is_here)
-        if (sklearn := _sklearn()) is not None:
-            config = self._sklearn or sklearn._global_config
-            if getattr(sklearn._threadlocal, "global_config", None) != config:  # `get_config` would copy it.
-                # `set_config` imports a module, which fails while another step is importing scikit-learn.
-                sklearn._threadlocal.global_config = {**sklearn._global_config, **config}
+        for name in _PER_THREAD:
+            if name in sys.modules:
+                adapter(name).use_settings(self._per_thread.get(name, _NONE), owns_process=not program.is_here)
 
     def enter(self) -> Context:
         """Prepare the current thread for a step. Return context variables that only this step has."""
-        if "sklearn._config" in sys.modules or "torch" in sys.modules:
+        if "sklearn" in sys.modules or "torch" in sys.modules:
             self.enter_thread()
         variables = self._variables.copy()
         if self._has_decimal:
@@ -91,9 +88,8 @@ class CallerContext:
         """The settings of libraries that differ from their defaults, as JSON. Empty: there are none."""
         if self._settings is None:
             found: dict[str, Options] = self._variables.copy().run(_read_variables) if self._variables else {}
-            found["pandas"], found["torch"] = self.pandas, self._torch
-            if self._sklearn is not None and (sklearn := _sklearn()) is not None:
-                found["sklearn"] = _changed(self._sklearn, sklearn._global_config)
+            found["pandas"] = self.pandas
+            found |= {name: _plain(options) for name, options in self._per_thread.items()}
             changed = {name: options for name, options in found.items() if options}
             self._settings = json.dumps(changed) if changed else ""
         return self._settings
@@ -147,19 +143,7 @@ def _copy_decimal_context() -> None:
     decimal.setcontext(decimal.getcontext().copy())
 
 
-def _sklearn() -> Any:
-    """Return the module with the configuration of scikit-learn. None if it has not been imported completely."""
-    return imported("sklearn._config")
-
-
 # --- for other processes ------------------------------------------------------------------------------------------
-
-
-def _changed(options: Options, defaults: Options) -> dict[str, Any]:
-    """Return the options that differ from their defaults, except those that JSON cannot represent."""
-    if options == defaults:
-        return {}
-    return {name: value for name, value in options.items() if isinstance(value, _PLAIN) and value != defaults.get(name)}
 
 
 def _decimal_options(context: decimal.Context) -> dict[str, Any]:
@@ -183,21 +167,15 @@ _DECIMAL_DEFAULTS = _decimal_options(
 def _read_variables() -> dict[str, Options]:
     """Return the settings that the current context variables hold."""
     found = {"decimal": _changed_decimal_options(repr(decimal.getcontext()))}
-    if (numpy := imported("numpy")) is not None:
-        for name, read in (("numpy errors", numpy.geterr), ("numpy printing", numpy.get_printoptions)):
-            found[name] = _changed(read(), _defaults(read))
+    if imported("numpy") is not None:
+        found |= adapter("numpy").settings()
     return found
 
 
 @lru_cache(maxsize=16)
 def _changed_decimal_options(_: str) -> Options:
     """Return the changed options of the current decimal context. The argument is its repr, which is faster to read."""
-    return _changed(_decimal_options(decimal.getcontext()), _DECIMAL_DEFAULTS)
-
-
-@cache
-def _defaults(read: Callable[[], Options]) -> Options:
-    return Context().run(read)
+    return changed_options(_decimal_options(decimal.getcontext()), _DECIMAL_DEFAULTS)
 
 
 @lru_cache(maxsize=64)
@@ -205,11 +183,8 @@ def _received(settings: str) -> CallerContext:
     """Return the context that `CallerContext.settings` describes. Imports the libraries that have settings."""
     found: dict[str, Options] = json.loads(settings or "{}")
     context = Context().run(_with_variables, found)
-    context._sklearn, context.pandas = None, found.get("pandas", _NONE)
-    context._torch = found["torch"] if "torch" in found and _library("torch") is not None else _NONE
-    if "sklearn" in found and _library("sklearn") is not None:
-        defaults = _sklearn()._global_config
-        context._sklearn = {name: found["sklearn"].get(name, default) for name, default in defaults.items()}
+    context.pandas = found.get("pandas", _NONE)
+    context._per_thread = {name: found[name] for name in _PER_THREAD if name in found and _library(name) is not None}
     return context
 
 
@@ -218,9 +193,8 @@ def _with_variables(found: Mapping[str, Options]) -> CallerContext:
         options = {**_DECIMAL_DEFAULTS, **found["decimal"]}
         options["traps"] = [getattr(decimal, name) for name in options["traps"].split()]
         decimal.setcontext(decimal.Context(**options))
-    for name, setter in (("numpy errors", "seterr"), ("numpy printing", "set_printoptions")):
-        if name in found and (numpy := _library("numpy")) is not None:
-            getattr(numpy, setter)(**found[name])
+    if any(name.startswith("numpy ") for name in found) and _library("numpy") is not None:
+        adapter("numpy").use_settings(found)
     return CallerContext()
 
 
@@ -232,48 +206,5 @@ def _library(name: str) -> Any:
         return None
 
 
-# --- pandas -------------------------------------------------------------------------------------------------------
-
-_last_pandas: tuple[Options, Options] = (_NONE, _NONE)
-"""A copy of all options when they were last read, and those that differed from their defaults."""
-
-
-def pandas_options() -> Options:
-    """Return the options of pandas that differ from their defaults, by their full names."""
-    global _last_pandas  # comparing takes a tenth of the time of reading
-    config = sys.modules.get("pandas._config.config")
-    if config is None or (tree := vars(config).get("_global_config")) is None:
-        return _NONE
-    before, changed = _last_pandas
-    if tree != before:
-        before = _copy_of(tree)
-        defaults = {name: option.defval for name, option in config._registered_options.copy().items()}
-        changed = _changed({name: _at(before, name, default) for name, default in defaults.items()}, defaults)
-        _last_pandas = before, changed
-    return changed
-
-
-def set_pandas_options(wanted: Options) -> None:
-    """Set these options of pandas, and reset all others. pandas must have been imported."""
-    config = sys.modules["pandas._config.config"]
-    now = pandas_options()
-    for name in now.keys() | wanted.keys():
-        # `set_option` would repeat the warnings about deprecated options that the caller has seen.
-        if (option := config._registered_options.get(name)) is not None:
-            value = wanted.get(name, option.defval)
-            if value != now.get(name, option.defval):
-                group, key = config._get_root(name)
-                group[key] = value
-                if option.cb is not None:
-                    option.cb(name)
-
-
-def _copy_of(tree: Options) -> dict[str, Any]:
-    return {name: _copy_of(value) if type(value) is dict else value for name, value in dict(tree).items()}
-
-
-def _at(tree: Options, name: str, default: Any) -> Any:
-    *groups, key = name.split(".")
-    for group in groups:
-        tree = tree.get(group, _NONE)
-    return tree.get(key, default)
+def _plain(options: Options) -> dict[str, Any]:
+    return {name: value for name, value in options.items() if isinstance(value, PLAIN_OPTIONS)}

@@ -11,17 +11,16 @@ import logging
 import re
 import sys
 import warnings
-from collections.abc import Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Iterable
 from types import FrameType
 from typing import Any
 
 from mpreg_lab.patches import after_import
 from mpreg_lab.step_context import is_in_step
+from mpreg_lab.values.class_rules import adapter
 from mpreg_lab.values.libraries import imported
 
 _UNUSED_LEVEL = -7
-_OF_THE_FRONTEND = ("backend", "backend_fallback", "interactive")
 
 _last: tuple[object, str] = None, ""
 """What the settings were last read from, and their text."""
@@ -31,7 +30,7 @@ def read() -> str:
     """Return the settings of this process as JSON. Takes a few microseconds if they are unchanged."""
     global _last  # it mirrors state of the process
     root, matplotlib = logging.root, imported("matplotlib")
-    parameters = {} if matplotlib is None else dict.copy(matplotlib.rcParams)
+    parameters = {} if matplotlib is None else adapter("matplotlib").parameters()
     # Walking all loggers would take too long for each call. Setting any level clears the cache of each.
     has_same_levels = _UNUSED_LEVEL in vars(root).get("_cache", ())
     handlers = (
@@ -45,7 +44,7 @@ def read() -> str:
             "loggers": _read_loggers(),
             "disabled": root.manager.disable,
             "warnings": [_read_filter(*each) for each in sources[0]],
-            "matplotlib": {} if matplotlib is None else _read_parameters(parameters, matplotlib.rcParamsDefault),
+            "matplotlib": {} if matplotlib is None else adapter("matplotlib").changed_parameters(parameters),
             "display": sources[3],
         }
         _last = sources, json.dumps(settings)
@@ -90,15 +89,6 @@ def _read_filter(action: str, message: Any, category: Any, module: Any, line: in
     return action, *patterns, list(map(_name_of, kinds)), line
 
 
-def _read_parameters(parameters: Mapping[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
-    changed = {}
-    for name, value in parameters.items():
-        with suppress(TypeError, ValueError):  # It is an object, such as a path effect.
-            if name not in _OF_THE_FRONTEND and value != dict.get(defaults, name):
-                changed[name] = json.loads(json.dumps(repr(value) if name == "axes.prop_cycle" else value))
-    return changed
-
-
 def _name_of(kind: type) -> str:
     return f"{kind.__module__}.{kind.__qualname__}"
 
@@ -133,9 +123,7 @@ class Follower:
 
     def _set_parameters(self, matplotlib: Any) -> None:
         self._matplotlib, wanted = matplotlib, self._settings["matplotlib"]
-        for name in {*self._parameters, *wanted}:
-            with suppress(KeyError, ValueError):  # A library that is not imported here has defined it.
-                matplotlib.rcParams[name] = wanted[name] if name in wanted else matplotlib.rcParamsDefault[name]
+        adapter("matplotlib").use_parameters(matplotlib, wanted, self._parameters)
         self._parameters = wanted
 
 

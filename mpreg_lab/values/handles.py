@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import mmap
 import re
-import sys
 import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from pathlib import Path
 from types import FunctionType
 from typing import Any, Literal
 
@@ -30,6 +28,11 @@ def packing_for(place: Literal["cache", "file"]) -> Iterator[None]:
         yield
     finally:
         _kept_for.reset(token)
+
+
+def is_packed_for_later() -> bool:
+    """Whether `packing_for` is in effect."""
+    return _kept_for.get() is not None
 
 
 def may_name_files(head: bytes | memoryview) -> bool:
@@ -83,7 +86,7 @@ def is_shared_ctypes(value: Any) -> bool:
 def is_mapped(array: Any) -> bool:
     """Whether the items of an array are in a file or in memory that other processes can see."""
     while array is not None:
-        user, array = array, _owner(array)
+        user, array = array, owner_of(array)
         if isinstance(array, mmap.mmap):
             return getattr(user, "mode", None) != "c"
         if is_shared_ctypes(array):
@@ -91,43 +94,6 @@ def is_mapped(array: Any) -> bool:
     return False
 
 
-def _owner(view: Any) -> Any:
+def owner_of(view: Any) -> Any:
+    """Return the object whose memory an array or a memoryview uses. None: it has its own."""
     return view.obj if type(view) is memoryview else getattr(view, "base", None)
-
-
-def reduce_mapped(array: Any) -> tuple[Any, ...] | None:
-    """Pickle a `numpy.memmap`, or a view of one, as its place in its file. None if there is no such file."""
-    numpy, whole = sys.modules["numpy"], array
-    while whole is not None and not isinstance(_owner(whole), mmap.mmap):
-        whole = _owner(whole)
-    if not isinstance(whole, numpy.memmap) or whole.filename is None or whole.mode == "c" or not array.size:
-        return None
-    if _kept_for.get() is not None:
-        if array.flags.writeable:
-            reduce_resource(array)  # Later steps may write to the file.
-        return None
-    try:
-        found = Path(whole.filename).stat()
-        if found.st_size != whole.base.size():
-            return None  # The file was replaced.
-    except (OSError, ValueError):
-        return None
-    offset = whole.offset + array.ctypes.data - whole.ctypes.data
-    layout = array.shape, array.dtype, offset, array.strides
-    return mapped_array, (str(whole.filename), found.st_ino, array.flags.writeable, type(array), layout)
-
-
-def mapped_array(path: str, inode: int, writable: bool, kind: type, layout: tuple[Any, Any, int, Any]) -> Any:
-    """Map a part of a file again."""
-    numpy = sys.modules["numpy"]  # It was imported for the dtype.
-    if not Path(path).exists() or Path(path).stat().st_ino != inode:
-        raise FileNotFoundError(
-            f"the file {path!r} of a memory-mapped array was deleted or replaced, or is on another machine. To send "
-            "the items instead, use numpy.array(values)"
-        )
-    shape, dtype, offset, strides = layout
-    whole = numpy.memmap(path, mode="r+" if writable else "r")
-    array = numpy.ndarray(shape, dtype, whole, offset, strides).view(kind)
-    if isinstance(array, numpy.memmap):
-        vars(array).update(vars(whole), offset=offset)
-    return array

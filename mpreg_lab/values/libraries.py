@@ -7,6 +7,7 @@ import importlib.util
 import os
 import sys
 import sysconfig
+from collections.abc import Mapping
 from importlib.machinery import ModuleSpec
 from pathlib import Path
 from types import ModuleType
@@ -29,10 +30,25 @@ def is_library(module: str | None) -> bool:
     return found is not None and _is_installed(getattr(found, "__spec__", None))
 
 
+PLAIN_OPTIONS = (bool, int, float, str, type(None))
+"""The values of options that other processes receive."""
+
+
 def imported(name: str) -> Any:
     """Return a module of a library without importing it. None also while it is being imported, and lacks attributes."""
     module = sys.modules.get(name)
     return None if getattr(getattr(module, "__spec__", None), "_initializing", False) else module
+
+
+def changed_options(options: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options that differ from their defaults, except those that JSON cannot represent."""
+    if options == defaults:
+        return {}
+    return {
+        name: value
+        for name, value in options.items()
+        if isinstance(value, PLAIN_OPTIONS) and value != defaults.get(name)
+    }
 
 
 def module_of(definition: Any) -> str:

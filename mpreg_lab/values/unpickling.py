@@ -46,6 +46,7 @@ _MOVED = {
 """The modules that the pickles of earlier releases can name, and their current names."""
 _MOVED_FUNCTIONS = {
     "array_as": "mpreg_lab.values.adapters.numpy",
+    "mapped_array": "mpreg_lab.values.adapters.numpy",
     "restore_figure": "mpreg_lab.values.adapters.matplotlib",
 }
 """The functions that have left these modules, and their current modules."""

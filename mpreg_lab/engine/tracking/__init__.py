@@ -1,10 +1,11 @@
 """Finds the files that a cached step depends on, and tells later whether they have changed.
 
 `FileWatch` encloses a call. It starts with the paths that the values of the call name (`named.py`), and receives what
-the call does through Python (`hooks.py`) and through libraries that open files in native code (`native.py`).
-`ledger.py` turns this into states, `states.py` compares them with the file system, and `digests.py` avoids reading a
-file twice. `memoized.py` and `kept.py` add the files behind values that earlier calls have left in memory.
-`companions.py` knows formats of several files, `remote.py` checks URLs, and `unseen.py` finds what is not tracked.
+the call does through Python (`hooks.py`) and through libraries that open files in native code (`native.py`,
+`duckdb.py`). `ledger.py` turns this into states, `states.py` compares them with the file system, and `digests.py`
+avoids reading a file twice. `memoized.py` and `kept.py` add the files behind values that earlier calls have left in
+memory. `companions.py` knows formats of several files, `remote.py` checks URLs, and `unseen.py` finds what is not
+tracked.
 """
 
 from .digests import keep_digests_in

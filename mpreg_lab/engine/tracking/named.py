@@ -13,11 +13,10 @@ from pathlib import PurePath
 from types import FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 
-import msgspec
-
+from mpreg_lab.values.class_rules import adapter
 from mpreg_lab.values.libraries import is_library, is_of_library, module_of
 
-from .native import literals_in
+from .duckdb import literals_in
 from .states import status_of
 
 _MOST_ITEMS, _MOST_TEXTS = 20_000, 1_000
@@ -28,6 +27,7 @@ _ATTACHES = re.compile(r"""(^|;)\s*attach\s+(database\s+)?($|[?:@$%{]|(['"])(?![
 """Finds ATTACH with a path that is not in the text."""
 _NO_PATHS = frozenset((int, float, bool, complex, bytes, type(None), FunctionType, ModuleType))
 _OF_DATA = ("numpy", "pandas", "polars", "pyarrow", "scipy", "sklearn", "mpreg_lab")
+_WITH_LAZY_TABLES = ("polars", "pyarrow")
 _IN_NO_PATH = re.compile("[\0\ud800-\udc7f\udd00-\udfff]")
 
 
@@ -97,31 +97,12 @@ class Named:
             self.memoized += () if hasattr(value, "__qualname__") and is_of_library(value) else [value]
             return [value.__wrapped__]
         package = module_of(kind).partition(".")[0]
-        if package == "polars" and kind.__name__ == "LazyFrame":
-            self._add_plan(value)
-        elif package == "pyarrow" and kind.__name__ in ("FileSystemDataset", "ParquetDataset"):
-            self.sources += value.files
-        elif package == "pyarrow" and kind.__name__ == "ParquetFileFragment":
-            self.sources.append(value.path)
+        if package in _WITH_LAZY_TABLES:
+            sources = adapter(package).sources(value)
+            self.sources += sources or ()
+            self.has_unknown_sources |= sources is None
         is_opaque = package in _OF_DATA or (package in sys.stdlib_module_names and kind is not SimpleNamespace)
         if issubclass(kind, type) or (is_opaque and is_library(package)):
             return ()
         state = object.__getstate__(value)
         return state if type(state) is tuple else [state]
-
-    def _add_plan(self, frame: Any) -> None:
-        """Add the paths of a lazy frame of polars. Its plan is a header of ASCII characters and MessagePack."""
-        try:
-            plan = frame.serialize()
-            start = re.search(rb"[\x80-\x8f\xde]", plan)
-            todo = [(msgspec.msgpack.decode(plan[start.start() if start else 0 :]), False)] if b"Paths" in plan else []
-        except Exception:  # noqa: BLE001 - runs code of the user's functions in the plan
-            self.has_unknown_sources = True
-            return
-        for item, is_path in todo:
-            if type(item) is dict:
-                todo += [(inner, is_path or key == "Paths") for key, inner in item.items()]
-            elif type(item) is list:
-                todo += [(inner, is_path) for inner in item if type(inner) is not int]
-            elif is_path and type(item) is str:
-                self.sources.append(item)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable
 
-from mpreg_lab.values.libraries import imported
 from mpreg_lab.values.library_names import Use
 from mpreg_lab.values.parts import Parts
 
@@ -34,21 +33,11 @@ _OPENS_FILE = re.compile(
     re.I,
 )
 """Functions of libraries that open files in native code."""
-_OF_DUCKDB = ("sql", "query", "execute", "from_query", "read_csv", "read_json", "read_parquet", "from_parquet")
 
 
 def native_readers(uses: Iterable[Use]) -> list[str]:
     """Return the libraries with which a call seems to open files unseen."""
     return sorted({name.partition(".")[0] for name, _ in uses if _OPENS_FILE.fullmatch(name)})
-
-
-def bypasses_of_duckdb(parts: Parts) -> list[str]:
-    """Return "DuckDB" if the call has one of its functions under a name of its own. That one is not patched."""
-    if (duckdb := imported("duckdb")) is None or not any("duckdb" in name for name in parts.libraries):
-        return []
-    offered = [getattr(duckdb, name, duckdb.sql) for name in _OF_DUCKDB]
-    addresses = {id(each) for function in offered for each in (function, getattr(function, "__wrapped__", function))}
-    return ["DuckDB"] * any(id(part.value) in addresses for part in parts.found)
 
 
 def unseen_inputs(parts: Parts, uses: Collection[Use], texts: Iterable[str]) -> list[str]:

@@ -14,15 +14,15 @@ from mpreg_lab.patches import Patches
 from mpreg_lab.protocol.file_states import Observed
 from mpreg_lab.system.paths import NATIVE_TESTS
 from mpreg_lab.values.bytecode import mentions
-from mpreg_lab.values.libraries import is_library, module_of
+from mpreg_lab.values.libraries import is_library
 from mpreg_lab.values.library_names import library_names
 from mpreg_lab.values.parts import Parts
 
-from . import hooks, native
+from . import duckdb, hooks, native
 from .ledger import Inputs, Ledger
 from .memoized import Memoized
 from .named import Named
-from .unseen import bypasses_of_duckdb, native_readers, unseen_inputs
+from .unseen import native_readers, unseen_inputs
 
 _OBSERVED = frozenset(
     (
@@ -33,7 +33,7 @@ _OBSERVED = frozenset(
 )
 """The packages whose use of files is seen, except for the functions in _UNSEEN."""
 _UNSEEN = frozenset(("read_hdf", "to_hdf", "HDFStore", "open_input_file", "open_input_stream", "get_file_info"))
-_patches = Patches(hooks.PATCHES | native.PATCHES)
+_patches = Patches(hooks.PATCHES | native.PATCHES | duckdb.PATCHES)
 
 
 class FileWatch:
@@ -81,7 +81,7 @@ class FileWatch:
         uses, words = library_names(parts), [text for each in everything for text in each.words]
         ledger.untracked.update(dict.fromkeys(unseen_inputs(parts, uses, words)))
         if not self._declared:
-            ledger.native_readers = native_readers(uses) + bypasses_of_duckdb(parts)
+            ledger.native_readers = native_readers(uses) + duckdb.bypasses(parts)
         for named in everything:
             for path in named.sources:
                 ledger.read_all(path, own=True)
@@ -144,5 +144,4 @@ def _can_read_unseen(parts: Parts, codes: list[CodeType]) -> bool:
     """Whether a call uses a library that can open files in native code, and is not observed."""
     if not parts.libraries <= _OBSERVED or any(not _UNSEEN.isdisjoint(mentions(code).names) for code in codes):
         return True
-    # A function that was imported from DuckDB by its name can be the original one.
-    return any(callable(part.value) and "duckdb" in module_of(part.value) for part in parts.found)
+    return duckdb.may_be_bypassed(parts)

@@ -16,13 +16,14 @@ from functools import wraps
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.caller_context import Options, set_pandas_options
+from mpreg_lab.engine.caller_context import Options
 from mpreg_lab.engine.per_node_values import Attempt
 from mpreg_lab.engine.process_settings import is_importing
 from mpreg_lab.errors import NoStepError
 from mpreg_lab.patches import Patch, after_import
 from mpreg_lab.step_context import current_step
 from mpreg_lab.system.environment import DIRECTORY_SETTERS, key_of, set_variable, variables
+from mpreg_lab.values.class_rules import adapter
 
 from .module_copies import modules
 
@@ -98,7 +99,7 @@ class ProcessState:
             if not self._running or pandas != self._pandas:
                 self._pandas = pandas
                 if self._has_pandas:
-                    set_pandas_options(pandas)
+                    adapter("pandas").use_options(pandas)
             self._running[step] = None
             changes = [(part, next(iter(steps))) for part, steps in self._changed.items()]
         for part, by in changes:
@@ -141,7 +142,7 @@ class ProcessState:
     def _pandas_imported(self, _: object) -> None:
         with self._lock:
             self._has_pandas = True
-            set_pandas_options(self._pandas)
+            adapter("pandas").use_options(self._pandas)
 
     # --- changes ---
 

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import copyreg
 import io
+import json
+import sys
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Any
 
 from mpreg_lab.values.class_rules import Rules
@@ -44,3 +48,30 @@ class _Png:
 
     def __reduce__(self) -> Any:
         return type(None), ()
+
+
+# --- parameters -----------------------------------------------------------------------------------------------------
+
+_OF_THE_FRONTEND = ("backend", "backend_fallback", "interactive")
+
+
+def parameters() -> dict[str, Any]:
+    """Return a copy of `rcParams`. Its own methods would choose a backend."""
+    return dict.copy(sys.modules["matplotlib"].rcParams)
+
+
+def changed_parameters(found: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those of `parameters` that differ from their defaults, as JSON represents them."""
+    changed, defaults = {}, sys.modules["matplotlib"].rcParamsDefault
+    for name, value in found.items():
+        with suppress(TypeError, ValueError):  # It is an object, such as a path effect.
+            if name not in _OF_THE_FRONTEND and value != dict.get(defaults, name):
+                changed[name] = json.loads(json.dumps(repr(value) if name == "axes.prop_cycle" else value))
+    return changed
+
+
+def use_parameters(matplotlib: Any, wanted: Mapping[str, Any], before: Iterable[str]) -> None:
+    """Apply the result of `changed_parameters`, and reset the other parameters that were set before."""
+    for name in {*before, *wanted}:
+        with suppress(KeyError, ValueError):  # A library that is not imported here has defined it.
+            matplotlib.rcParams[name] = wanted[name] if name in wanted else matplotlib.rcParamsDefault[name]

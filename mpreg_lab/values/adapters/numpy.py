@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import copyreg
+import mmap
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from functools import partial
+from contextvars import Context
+from functools import cache, partial
+from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -21,7 +24,8 @@ from mpreg_lab.values.copying import (
     copy_object,
     share,
 )
-from mpreg_lab.values.handles import is_mapped, reduce_mapped
+from mpreg_lab.values.handles import is_mapped, is_packed_for_later, owner_of, reduce_resource
+from mpreg_lab.values.libraries import changed_options
 from mpreg_lab.values.mappings import place_of, writable
 from mpreg_lab.values.reducers import PICKLING, attributes_of, overrides, set_attributes
 from mpreg_lab.values.shared_memory import SHARED_BYTES, written
@@ -64,7 +68,7 @@ def _reduce_array(array: Any) -> Any:
     """Keep the file of a memory map, the byte order, and the attributes of subclasses. The result is writable."""
     numpy = sys.modules["numpy"]
     kind = type(array)
-    if array.base is not None and kind in (numpy.ndarray, numpy.memmap) and (mapped := reduce_mapped(array)):
+    if array.base is not None and kind in (numpy.ndarray, numpy.memmap) and (mapped := _reduce_mapped(array)):
         return mapped
     if kind is not numpy.ndarray:
         attributes = ({}, {}) if kind is numpy.memmap else attributes_of(array)
@@ -145,3 +149,67 @@ def _owns_memory(array: Any) -> bool:
         return bool(array.flags.owndata)
     is_only_view = sys.getrefcount(array.base) <= ONE_PLACE
     return is_only_view and type(array.base) is numpy.ndarray and bool(array.base.flags.owndata)
+
+
+# --- memory maps ----------------------------------------------------------------------------------------------------
+
+
+def _reduce_mapped(array: Any) -> tuple[Any, ...] | None:
+    """Pickle a `numpy.memmap`, or a view of one, as its place in its file. None if there is no such file."""
+    numpy, whole = sys.modules["numpy"], array
+    while whole is not None and not isinstance(owner_of(whole), mmap.mmap):
+        whole = owner_of(whole)
+    if not isinstance(whole, numpy.memmap) or whole.filename is None or whole.mode == "c" or not array.size:
+        return None
+    if is_packed_for_later():
+        if array.flags.writeable:
+            reduce_resource(array)  # Later steps may write to the file.
+        return None
+    try:
+        found = Path(whole.filename).stat()
+        if found.st_size != whole.base.size():
+            return None  # The file was replaced.
+    except (OSError, ValueError):
+        return None
+    offset = whole.offset + array.ctypes.data - whole.ctypes.data
+    layout = array.shape, array.dtype, offset, array.strides
+    return mapped_array, (str(whole.filename), found.st_ino, array.flags.writeable, type(array), layout)
+
+
+def mapped_array(path: str, inode: int, writable: bool, kind: type, layout: tuple[Any, Any, int, Any]) -> Any:
+    """Map a part of a file again."""
+    numpy = sys.modules["numpy"]  # It was imported for the dtype.
+    if not Path(path).exists() or Path(path).stat().st_ino != inode:
+        raise FileNotFoundError(
+            f"the file {path!r} of a memory-mapped array was deleted or replaced, or is on another machine. To send "
+            "the items instead, use numpy.array(values)"
+        )
+    shape, dtype, offset, strides = layout
+    whole = numpy.memmap(path, mode="r+" if writable else "r")
+    array = numpy.ndarray(shape, dtype, whole, offset, strides).view(kind)
+    if isinstance(array, numpy.memmap):
+        vars(array).update(vars(whole), offset=offset)
+    return array
+
+
+# --- settings -------------------------------------------------------------------------------------------------------
+
+
+def settings() -> dict[str, Mapping[str, Any]]:
+    """Return the settings in the current context variables that differ from their defaults, by their kinds."""
+    numpy = sys.modules["numpy"]
+    readers = ("numpy errors", numpy.geterr), ("numpy printing", numpy.get_printoptions)
+    return {name: changed_options(read(), _defaults(read)) for name, read in readers}
+
+
+def use_settings(wanted: Mapping[str, Mapping[str, Any]]) -> None:
+    """Apply the result of `settings` to the current context variables."""
+    numpy = sys.modules["numpy"]
+    for name, use in (("numpy errors", numpy.seterr), ("numpy printing", numpy.set_printoptions)):
+        if name in wanted:
+            use(**wanted[name])
+
+
+@cache
+def _defaults(read: Callable[[], Mapping[str, Any]]) -> Mapping[str, Any]:
+    return Context().run(read)

@@ -6,11 +6,13 @@ import gc
 import sys
 import weakref
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
+from types import MappingProxyType
 from typing import Any
 
 from mpreg_lab.values.class_rules import Rules, package_of
 from mpreg_lab.values.copying import Memo, are_constant, copy_item, copy_object, share
+from mpreg_lab.values.libraries import changed_options
 
 _SMALL_BYTES = 1 << 16
 _BYTES_PER_USER = 1 << 12
@@ -182,3 +184,52 @@ def _references_in_dict() -> int:
 
 
 _IN_DICT = _references_in_dict()
+
+
+# --- options --------------------------------------------------------------------------------------------------------
+
+Options = Mapping[str, Any]
+_NONE: Options = MappingProxyType({})
+_last: tuple[Options, Options] = (_NONE, _NONE)
+"""A copy of all options when they were last read, and those that differed from their defaults."""
+
+
+def options() -> Options:
+    """Return the options of pandas that differ from their defaults, by their full names."""
+    global _last  # comparing takes a tenth of the time of reading
+    config = sys.modules.get("pandas._config.config")
+    if config is None or (tree := vars(config).get("_global_config")) is None:
+        return _NONE
+    before, changed = _last
+    if tree != before:
+        before = _copy_of(tree)
+        defaults = {name: option.defval for name, option in config._registered_options.copy().items()}
+        changed = changed_options({name: _at(before, name, default) for name, default in defaults.items()}, defaults)
+        _last = before, changed
+    return changed
+
+
+def use_options(wanted: Options) -> None:
+    """Set these options of pandas, and reset all others. pandas must have been imported."""
+    config = sys.modules["pandas._config.config"]
+    now = options()
+    for name in now.keys() | wanted.keys():
+        # `set_option` would repeat the warnings about deprecated options that the caller has seen.
+        if (option := config._registered_options.get(name)) is not None:
+            value = wanted.get(name, option.defval)
+            if value != now.get(name, option.defval):
+                group, key = config._get_root(name)
+                group[key] = value
+                if option.cb is not None:
+                    option.cb(name)
+
+
+def _copy_of(tree: Options) -> dict[str, Any]:
+    return {name: _copy_of(value) if type(value) is dict else value for name, value in dict(tree).items()}
+
+
+def _at(tree: Options, name: str, default: Any) -> Any:
+    *groups, key = name.split(".")
+    for group in groups:
+        tree = tree.get(group, _NONE)
+    return tree.get(key, default)

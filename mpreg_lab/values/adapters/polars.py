@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from typing import Any
 from weakref import WeakValueDictionary
+
+import msgspec
 
 from mpreg_lab.values.class_rules import Rules, package_of
 from mpreg_lab.values.copying import (
@@ -72,3 +75,24 @@ def _contents(value: Any) -> tuple[Any, ...] | None:
 
 
 _NUMBERS = {"Float32", "Float64", *(f"{sign}Int{bits}" for sign in ("", "U") for bits in (8, 16, 32, 64))}
+
+
+def sources(value: Any) -> list[str] | None:
+    """Return the paths that a lazy frame reads when it is used. None: they cannot be found."""
+    if type(value).__name__ != "LazyFrame":
+        return []
+    try:
+        plan = value.serialize()  # A header of ASCII characters, and MessagePack.
+        start = re.search(rb"[\x80-\x8f\xde]", plan)
+        todo = [(msgspec.msgpack.decode(plan[start.start() if start else 0 :]), False)] if b"Paths" in plan else []
+    except Exception:  # noqa: BLE001 - runs code of the user's functions in the plan
+        return None
+    found = []
+    for item, is_path in todo:
+        if type(item) is dict:
+            todo += [(inner, is_path or key == "Paths") for key, inner in item.items()]
+        elif type(item) is list:
+            todo += [(inner, is_path) for inner in item if type(inner) is not int]
+        elif is_path and type(item) is str:
+            found.append(item)
+    return found

@@ -42,3 +42,11 @@ def _contents(value: Any) -> tuple[Any, ...] | None:
         for chunk in chunks:
             writer.write_batch(pyarrow.record_batch([chunk], schema=schema))
     return (memoryview(stream.getvalue()),)
+
+
+def sources(value: Any) -> list[str]:
+    """Return the paths that a dataset or a fragment reads when it is used."""
+    name = type(value).__name__
+    if name in ("FileSystemDataset", "ParquetDataset"):
+        return list(value.files)
+    return [value.path] if name == "ParquetFileFragment" else []

@@ -10,6 +10,7 @@ from typing import Any
 
 from mpreg_lab.values.class_rules import Rules
 from mpreg_lab.values.copying import Memo, copy_item, copy_object, share
+from mpreg_lab.values.libraries import imported
 from mpreg_lab.values.reducers import CopyWarning
 
 
@@ -173,8 +174,10 @@ def _contents(tensor: Any) -> tuple[Any, ...] | None:
 # --- settings -----------------------------------------------------------------------------------------------------
 
 
-def settings(torch: Any) -> dict[str, Any]:
+def settings() -> dict[str, Any]:
     """Return the settings of the current thread that differ from their defaults."""
+    if (torch := imported("torch")) is None:
+        return {}
     found: dict[str, Any] = {} if torch.is_grad_enabled() else {"grad": False}
     if (dtype := torch.get_default_dtype()) is not torch.float32:
         found["dtype"] = str(dtype).removeprefix("torch.")
@@ -183,8 +186,10 @@ def settings(torch: Any) -> dict[str, Any]:
     return found
 
 
-def use_settings(torch: Any, wanted: Mapping[str, Any], *, owns_process: bool) -> None:
+def use_settings(wanted: Mapping[str, Any], *, owns_process: bool) -> None:
     """Apply the result of `settings` to the current thread. The default dtype is the same for all threads."""
+    if (torch := imported("torch")) is None:
+        return
     if torch.is_grad_enabled() != wanted.get("grad", True):
         torch.set_grad_enabled(wanted.get("grad", True))
     dtypes = {"float16": torch.float16, "bfloat16": torch.bfloat16, "float64": torch.float64}

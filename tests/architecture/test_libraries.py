@@ -1,0 +1,64 @@
+"""Knowledge of a library is in its file in `values/adapters`. General modules do not name it."""
+
+import ast
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.architecture.imports import read_tree
+
+ROOT = Path(__file__).parents[2] / "mpreg_lab"
+LIBRARY = r"(duckdb|matplotlib|numpy|pandas|pint|polars|pyarrow|sklearn|torch)"
+ABOUT_LIBRARIES = ("values.adapters.", "engine.tracking.duckdb.", "engine.tracking.native.", "engine.pyplot.")
+"""These may use internals. Tracking needs the ledger, which is above the level of the adapters."""
+USERS = ("view.", "notebook.", "examples.", "testing.", "cluster.pandas_apply.", "client.saved_run.")
+"""These show values, or compute with the public functions of libraries."""
+MAY_NAME = {
+    # They call adapters.
+    *("values.class_rules", "engine.caller_context", "engine.process_settings", "node.execution.process_state"),
+    # They have tables of names, with rows for several libraries.
+    *("browser", "system.paths", "engine.generators", "engine.output", "values.indirect_parts", "values.payload"),
+    *("values.lazy_attributes", "values.reducers"),
+    *("engine.tracking.hooks", "engine.tracking.named", "engine.tracking.watch"),
+    # They recognize a public class, usually the array of NumPy.
+    *("client.cache_check", "client.kept_arguments", "cluster.joblib_backend", "cluster.sending.variables"),
+    *("node.execution.batches", "protocol.codec", "values.fingerprint", "values.mappings", "workflow.parameters"),
+}
+PATCHED = {"matplotlib._pylab_helpers"}
+"""The private modules in the tables of patches."""
+
+
+def mentions(text: str) -> set[str]:
+    """Return the names of libraries in code, each with the attribute that follows it. Prose does not count."""
+    found = set()
+    for node in ast.walk(ast.parse(text)):
+        if isinstance(node, ast.Constant) and isinstance(node.value, str):
+            found.add(node.value.replace("\\.", "."))
+        elif isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
+            found.add(f"{node.value.id}.{node.attr}")
+    return {name for name in found if re.fullmatch(rf"{LIBRARY}(\.\S*)?", name)}
+
+
+@pytest.fixture(scope="module")
+def named() -> dict[str, set[str]]:
+    modules = [module for module in read_tree(ROOT).values() if re.search(LIBRARY, module.text)]
+    return {
+        module.name: mentions(module.text) for module in modules if not f"{module.name}.".startswith(ABOUT_LIBRARIES)
+    }
+
+
+def test_no_further_module_names_a_library(named):
+    naming = {name for name, found in named.items() if found and not f"{name}.".startswith(USERS)}
+
+    assert naming - MAY_NAME == set(), "add a function to mpreg_lab/values/adapters"
+
+
+def test_no_general_module_names_a_private_part_of_a_library(named):
+    assert {name for found in named.values() for name in found if re.search(r"\._[^_]", name)} == PATCHED
+
+
+def test_code_counts_and_prose_does_not():
+    code = '"""Uses pandas."""\nimported("sklearn._config")\ntorch._C.f()\nprint("numpy is missing")'
+
+    assert mentions(code) == {"sklearn._config", "torch._C"}
