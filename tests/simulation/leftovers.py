@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from mpreg_lab.node.execution.calls import NodeCalls
 from mpreg_lab.node.node import Node
 
 from .computing import LARGE_BYTES, MARK
@@ -42,6 +43,8 @@ def leftovers(*roots: object) -> dict[str, str]:
 
 def _parts(value: object) -> Iterable[Any]:
     if isinstance(value, (type, ModuleType)) or (type(value) is Node and value.stopped):
+        return ()
+    if type(value) is NodeCalls and value.executor._stopped:  # A simulated connection leads to it without its node.
         return ()
     if type(value) is FunctionType:
         return value.__closure__ or ()
