@@ -33,3 +33,9 @@ def test_a_deleted_future_keeps_its_result_for_a_workflow_whose_steps_overtake_t
     found = hunt("--seed", "5064")
 
     assert found.returncode == 0, found.stdout + found.stderr
+
+
+def test_a_result_that_is_read_while_its_node_leaves_comes_from_the_copy():
+    found = hunt("--seed", "6612261512")
+
+    assert found.returncode == 0, found.stdout + found.stderr

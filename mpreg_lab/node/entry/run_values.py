@@ -172,6 +172,10 @@ class RunValues:
         try:
             return await self._sender.fetch(value.node, value.run, value.step)
         except ConnectionError as exc:
+            with self._lock:
+                has_moved = key in self.results.values and self.at_hand(key) != value
+            if has_moved:  # Its node has handed it over before it left, or another node has a copy.
+                return await self.result(step)
             raise NodeLostError(
                 f"the result of step {step!r} was lost with node {value.node!r}: {exc}. Run the step again: "
                 f"run.rerun(from_step={step!r})",
