@@ -189,7 +189,7 @@ def test_a_failed_workflow_shows_the_failure_and_exits_with_1(tmp_path: Path):
          "--token-file and --ca require --connect"),
         (["run", "flow.mpreg"],
          "step 'x': no node has a function 'frobnicate'. Functions: echo, echos. "
-         "Define it first (in a notebook, run its cell), or register it: @cluster.function"),
+         "Define it in a module, and pass that with --functions"),
         (["run", "."], "cannot run .: it is a directory"),
         (["lab", "flow.mpreg", "--allow-root"],
          "cannot copy the tutorials to flow.mpreg: File exists. Pass another directory"),

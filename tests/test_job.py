@@ -229,11 +229,36 @@ def test_invalid_options_are_named_before_a_step_runs(job: Job):
         (["--processes", "--dask", "nowhere"], "--processes cannot be used with --dask"),
         (["--report", "missing/report.html"], "does not exist"),
         (["--report", "."], "is a directory"),
+        (["--report", "./flow"], "would overwrite flow"),
+        (["--report", "job_steps.py"], "would overwrite job_steps.py"),
     ]:
         code, out, err = job("a = invert(1)", *words)
 
         assert (code, out) == (2, ""), words
         assert fact in err
+
+
+def test_json_is_alone_on_standard_output(job: Job):
+    Path("job_steps.py").write_text(
+        "import subprocess, sys\nprint('loading')\n"
+        "def convert():\n    return subprocess.call([sys.executable, '-c', 'print(\"converting\")'])"
+    )
+
+    with started("a = convert()", "--json") as process:
+        out, err = process.communicate()
+
+    assert (process.returncode, out) == (0, '{"a": 0}\n')
+    assert {"loading", "converting"} <= set(err.split())
+
+
+@pytest.mark.parametrize("functions", ["job_steps.py", "job_steps"])
+def test_a_module_that_fails_is_named_with_its_line(job: Job, functions: str):
+    Path("job_steps.py").write_text("import json\nSETTINGS = json.loads('')")
+
+    code, _, err = job("a = echo(1)", functions=functions)
+
+    assert code == 2
+    assert "job_steps.py, line 2" in err
 
 
 def test_a_pasted_magic_and_a_notebook_get_advice(job: Job, capsys):

@@ -32,6 +32,7 @@ from mpreg_lab.system.processes import is_root
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.transport.websocket import url_of
 from mpreg_lab.types import Secret
+from mpreg_lab.workflow.plan import DEFINE
 from mpreg_lab.workflow.text import plain as plain_text
 
 from .functions import load_offered
@@ -61,7 +62,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         complain(str(error))
         return ExitCode.USAGE.value
     except MpregError as error:
-        complain(str(error))
+        complain(str(error).replace(DEFINE, "Define it in a module, and pass that with --functions"))
         return ExitCode.FAILURE.value
     except KeyboardInterrupt as error:
         code = ExitCode.TERMINATED if isinstance(error, Terminated) else ExitCode.INTERRUPTED

@@ -7,6 +7,7 @@ import importlib.util
 import linecache
 import os
 import sys
+import traceback
 from collections.abc import Callable, Iterable, Mapping
 from importlib.abc import InspectLoader
 from importlib.machinery import ModuleSpec, SourceFileLoader
@@ -63,7 +64,9 @@ def _load(name: str, settings: Mapping[str, str]) -> ModuleType:
     try:
         return _run_file(files.user_path(name), settings) if name.lower().endswith(".py") else _import(name, settings)
     except (ImportError, OSError, SyntaxError, ValueError) as exc:
-        raise UsageError(f"cannot load functions from {name!r}: {exc}") from exc
+        lines = [frame for frame in traceback.extract_tb(exc.__traceback__) if frame.name == "<module>"]
+        where = f" ({Path(lines[0].filename).name}, line {lines[0].lineno})" if lines else ""
+        raise UsageError(f"cannot load functions from {name!r}: {exc}{where}") from exc
 
 
 def _import(name: str, settings: Mapping[str, str]) -> ModuleType:

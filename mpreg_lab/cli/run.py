@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, redirect_stdout, suppress
 from types import ModuleType
 from typing import NoReturn
 
@@ -52,6 +52,16 @@ _CONFLICTS = (
 def run_file(options: argparse.Namespace) -> int:
     """Run the command, and return its exit code."""
     _check_options(options)
+    answers: list[object] = []
+    with _output_to_stderr() if options.json else ExitStack():
+        code = _run(options, answers)
+    for answer in answers:
+        terminal.write_json(answer)
+    return code
+
+
+def _run(options: argparse.Namespace, answers: list[object]) -> int:
+    """Run the job, and return its exit code. With `--json`, add its results to `answers`."""
     text, settings = _text_of(options.file), dict(options.set or ())
     offered = load_offered(options.functions, settings) if options.functions else None
     with _as_program(offered) as variables, _terminating_like_ctrl_c():
@@ -69,7 +79,7 @@ def run_file(options: argparse.Namespace) -> int:
                 return ExitCode.FAILURE if check.different else ExitCode.SUCCESS if check.same else ExitCode.PARTIAL
             run = target.submit(workflow, timeout=options.timeout)
             run.cell = text, {}
-            return _follow(run, options)
+            return _follow(run, options, answers)
 
 
 def _check_options(options: argparse.Namespace) -> None:
@@ -83,6 +93,10 @@ def _check_options(options: argparse.Namespace) -> None:
         if path.is_dir() or not path.parent.is_dir():
             problem = "it is a directory" if path.is_dir() else "its directory does not exist"
             raise UsageError(f"cannot write the report {options.report}: {problem}")
+        for source in filter(None, (options.file, options.functions)):
+            with suppress(OSError):  # The report is new, or the source is no file.
+                if path.samefile(files.user_path(source)):
+                    raise UsageError(f"cannot write the report {options.report}: it would overwrite {source}")
         options.report = path.absolute()  # Steps on threads can change the directory.
     store = os.environ.get("MPREG_STORE") if options.store is None else options.store
     if (options.cache or options.check) and not (store or options.connect):
@@ -168,10 +182,24 @@ def _target(options: argparse.Namespace, offered: Offered | None) -> _Target:
 # --- output -------------------------------------------------------------------------------------------------------
 
 
-def _follow(run: Run, options: argparse.Namespace) -> int:
+@contextmanager
+def _output_to_stderr() -> Iterator[None]:
+    """Keep standard output free of what the module prints, and of the output of programs and native code in steps."""
+    print(end="", flush=True)
+    with ExitStack() as restore:
+        with suppress(OSError):  # One of the streams is closed.
+            own = os.dup(1)
+            restore.callback(os.close, own)
+            os.dup2(2, 1)
+            restore.callback(os.dup2, own, 1)
+        restore.enter_context(redirect_stdout(sys.stderr))
+        yield
+
+
+def _follow(run: Run, options: argparse.Namespace, answers: list[object]) -> int:
     """Wait for a run and print it. Write the report, however the run ends."""
     try:
-        code = _print_json(run) if options.json else show(run) if sys.stdout.isatty() else _log(run, options.file)
+        code = _answer(run, answers) if options.json else show(run) if sys.stdout.isatty() else _log(run, options.file)
     finally:
         run.cancel()
         is_reported = options.report is None or _report(run, options.report)
@@ -225,13 +253,13 @@ def _write(text: str) -> None:
         ignore_closed_pipe(error)  # The job goes on without its log.
 
 
-def _print_json(run: Run) -> int:
+def _answer(run: Run, answers: list[object]) -> int:
     code = _exit_code(run)
     for step in run.record.failed:
         assert step.failure is not None
         complain(f"step {step.name!r}: {step.failure.type_name}: {step.failure.message}")
     if code is not ExitCode.FAILURE:
-        terminal.write_json(plain(run.results))
+        answers.append(plain(run.results))
     return code
 
 
