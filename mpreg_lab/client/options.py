@@ -87,10 +87,15 @@ def _fields(options: Mapping[str, Any]) -> dict[str, Any]:
         field = _SHORT.get(name, name)
         if name == "on" and not isinstance(value, str) and exceptions_in(value):
             raise TypeError("in options(), `on` names a node. For the exceptions to retry, write retry_on=...")
+        if name == "store":
+            raise TypeError("`store` is an option of the cluster, not of a call. First start LocalCluster(store=...)")
         if field not in _FIELDS:
             near = difflib.get_close_matches(name, [*_FIELDS, *_SHORT], 1)
             hint = f"Did you mean {near[0]!r}?" if near else f"Its options: {', '.join(_FIELDS)}."
-            raise TypeError(f"options() has no option {name!r}. {hint} Arguments of the function belong in submit()")
+            raise TypeError(
+                f"a call has no option {name!r}. {hint} "
+                f"If it is an argument of the function, pass functools.partial(function, {name}=...)"
+            )
         if field in found:
             raise TypeError(f"options() has received {field!r} twice, also as {name!r}. Remove one")
         found[field] = value

@@ -69,6 +69,8 @@ def test_the_newest_cluster_is_used_with_the_options(cluster):
     [
         (lambda: parallel_map([1], abs), "function first"),
         (lambda: parallel_map(abs, [1], retrys=1), "retrys"),
+        (lambda: parallel_map(int, ["7"], base=8), r"partial\(function, base="),
+        (lambda: parallel_map(abs, [1], cache=True, store="runs"), r"LocalCluster\(store="),
         (lambda: apply([1], abs), "parallel_map"),
         (lambda: apply(TABLE, "sum"), "one function"),
         (lambda: apply(TABLE, len, engine="numba"), "engine"),
