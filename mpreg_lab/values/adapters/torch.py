@@ -198,7 +198,7 @@ def use_settings(wanted: Mapping[str, Any], *, owns_process: bool) -> None:
     for device, (key, default) in _autocast_devices(torch).items():
         if key in wanted or torch.is_autocast_enabled(device):
             torch.set_autocast_enabled(device, key in wanted)
-            torch.set_autocast_dtype(device, getattr(torch, wanted.get(key, default)))
+            torch.set_autocast_dtype(device, dtypes.get(wanted.get(key, default), torch.float32))
             torch.clear_autocast_cache()  # It has copies of weights, which may have changed since an earlier step.
 
 
