@@ -280,7 +280,8 @@ def test_sigterm_cancels_the_job_and_the_next_one_continues(job: Job):
     assert process.returncode == 143
     assert "1 done, 1 cancelled" in rest
     assert Run.from_json(Path("report.json").read_text(encoding="utf-8")).status == "cancelled"
-    assert "1 done, 1 cached" in job(workflow, *cache)[1]
+    with started(workflow, *cache) as process:  # In this process, libraries may have other settings.
+        assert "1 done, 1 cached" in process.communicate()[0]
 
 
 def test_a_job_goes_on_when_the_reader_of_its_log_has_ended(job: Job):

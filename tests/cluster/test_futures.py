@@ -46,6 +46,13 @@ class Table:
         self.alive.add(self)
 
 
+class LargeTable(Table):
+    """A batch would keep the pickle of a smaller one."""
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {"number": self.number, "cells": bytes(2000)}
+
+
 def double(x: Any) -> Any:
     return 2 * x
 
@@ -343,11 +350,11 @@ def test_map_is_one_run(cluster: LocalCluster):
 
 
 def test_map_releases_large_results(cluster: LocalCluster):
-    assert [table.number for table in cluster.map(Table, range(20))] == list(range(20))
+    assert [table.number for table in cluster.map(LargeTable, range(20))] == list(range(20))
 
     until(lambda: not Table.alive)
     with pytest.raises(StepNotFinishedError, match=r"map\(\) had returned it"):
-        cluster.runs[-1]["Table[3]"]
+        cluster.runs[-1]["LargeTable[3]"]
     assert cluster.runs[-1].record.summary == "20 steps: 20 done"
 
 
