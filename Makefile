@@ -13,7 +13,7 @@ PYTHON ?= python3
 VENV ?= .venv
 RUN := $(VENV)/bin/python -m
 READY := $(VENV)/installed
-# PyTorch and pint are only for the long checks. Modules count as libraries in a folder with this name.
+# PyTorch and pint are only for the long checks.
 LARGE_LIBRARIES := build/long/site-packages
 NODE_READY := node_modules/installed
 BIOME := $(VENV)/bin/node node_modules/@biomejs/biome/bin/biome

@@ -8,6 +8,7 @@ import os
 import sys
 import sysconfig
 from collections.abc import Mapping
+from contextlib import suppress
 from importlib.machinery import ModuleSpec
 from pathlib import Path
 from types import ModuleType
@@ -27,7 +28,7 @@ def is_library(module: str | None) -> bool:
     if package == _PACKAGE or package in sys.builtin_module_names:
         return True
     found = None if package == "__main__" else sys.modules.get(package)
-    return found is not None and _is_installed(getattr(found, "__spec__", None))
+    return found is not None and is_installed(getattr(found, "__spec__", None))
 
 
 PLAIN_OPTIONS = (bool, int, float, str, type(None))
@@ -65,7 +66,7 @@ def is_always_code(module: str | None) -> bool:
 def would_be_library(module: str) -> bool:
     """Like `is_library`, also for a module that has not been imported."""
     package = module.partition(".")[0]
-    return is_library(package) if package in sys.modules else _is_installed(importlib.util.find_spec(package))
+    return is_library(package) if package in sys.modules else is_installed(importlib.util.find_spec(package))
 
 
 def is_of_library(value: Any) -> bool:
@@ -151,20 +152,32 @@ def version_of(package: str) -> str:
     return " ".join(sorted(set(found)))
 
 
-def _is_installed(spec: ModuleSpec | None) -> bool:
+def is_installed(spec: ModuleSpec | None) -> bool:
+    """Return whether a top-level module or package belongs to Python or a library."""
     if spec is None:
         return False
     if spec.origin in ("built-in", "frozen"):
         return True
-    return _is_folder_of_libraries(spec.origin or next(iter(spec.submodule_search_locations or ()), ""))
+    return _is_installed_at(spec.origin or next(iter(spec.submodule_search_locations or ()), ""))
 
 
 @functools.cache
-def _is_folder_of_libraries(path: str) -> bool:
+def _is_installed_at(path: str) -> bool:
     if not {"site-packages", "dist-packages"}.isdisjoint(Path(path).parts):
         return True
     # In a browser tab, the standard library is a zip file. On Windows, its compiled modules are in a folder beside it.
-    return path.startswith((_STANDARD_LIBRARY, *_STANDARD_FOLDERS))
+    return path.startswith((_STANDARD_LIBRARY, *_STANDARD_FOLDERS)) or _is_recorded(Path(path))
+
+
+def _is_recorded(path: Path) -> bool:
+    """Whether an installer has put a module into another folder, as `pip install --target` does."""
+    top = path.parent if path.name.startswith("__init__.") else path
+    starts = os.fsencode(f"\n{top.name}/"), os.fsencode(f"\n{top.name},")
+    for record in top.parent.glob("*.dist-info/RECORD") if top.name else ():
+        with suppress(OSError):
+            if any(map((b"\n" + record.read_bytes()).__contains__, starts)):
+                return True
+    return False
 
 
 _STANDARD_FOLDERS = (str(Path(os.__file__).parent) + os.sep, str(Path(sys.base_prefix, "DLLs")) + os.sep)

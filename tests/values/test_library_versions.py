@@ -1,13 +1,27 @@
-"""The versions of libraries, which are part of cache keys."""
+"""What counts as a library, and its version, which is part of cache keys."""
 
 import sys
 from importlib import metadata
 from importlib.machinery import PathFinder
 
-from mpreg_lab.values.libraries import version_of
+from mpreg_lab.values.libraries import version_of, would_be_library
 
 
 def test_a_library_that_is_found_twice_has_the_same_version(monkeypatch):
     monkeypatch.setattr(sys, "meta_path", [*sys.meta_path, PathFinder])
 
     assert version_of.__wrapped__("PIL") == metadata.version("pillow")
+
+
+def test_what_an_installer_has_recorded_is_a_library_in_any_folder(tmp_path, monkeypatch):
+    installed = ["placed_package/__init__.py", "placed_module.py", "placed_namespace/part.py"]
+    for name in [*installed, "placed.py", "placed_by_hand/__init__.py", "placed_package-2.5.dist-info/RECORD"]:
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    (info := tmp_path / "placed_package-2.5.dist-info").joinpath("RECORD").write_text(",,\n".join([*installed, ""]))
+    (info / "METADATA").write_text("Name: placed_package\nVersion: 2.5\n")
+    monkeypatch.syspath_prepend(tmp_path)
+
+    names = ["placed_package", "placed_module", "placed_namespace", "placed", "placed_by_hand"]
+    assert [name for name in names if would_be_library(name)] == names[:3]
+    assert [version_of.__wrapped__(name) for name in names[:3]] == ["2.5"] * 3
