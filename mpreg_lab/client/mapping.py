@@ -59,7 +59,7 @@ _LOADED_AT_ONCE = 1024
 _KEPT_BYTES = 1024
 """A run keeps results up to this size after they were yielded."""
 _FOR_CHUNKS = {"resources", "node", "wait_for_s", "limit", "limit_per_node", "limit_key", "cache", "always_run"}
-"""The options that mean the same for a chunk as for each of its calls. Dask and huge maps have chunks."""
+"""The options that mean the same for a chunk as for each of its calls. Huge maps have chunks."""
 _GO_ON = "to get the results of the other items: map(..., return_exceptions=True), or options(on_error=None).map(...)"
 
 
@@ -155,10 +155,10 @@ class Mapping:
         is_for_each_call = not self._options.keys() <= _FOR_CHUNKS or (return_exceptions and self._options.get("cache"))
         # A row takes a kilobyte, so each of millions of items cannot have one at the same time.
         is_huge = chunksize > 1 and buffersize is None and _are_more_than(_MOST_ROWS, iterables)
-        has_chunks = is_ours and not is_for_each_call and (is_huge or not client.has_batches)
+        has_chunks = is_ours and not is_for_each_call and is_huge
         self._chunksize = chunksize if has_chunks else 1
         self._batch_size = index(chunksize) if chunksize > 1 and not has_chunks else 0
-        self._can_add_items = is_ours and client.has_batches and not has_chunks and not client.shares_values
+        self._can_add_items = is_ours and not has_chunks and not client.shares_values
         self._returns_exceptions = return_exceptions
         if return_exceptions:
             # The result of a chunk can contain exceptions, and must not be cached.
@@ -167,7 +167,7 @@ class Mapping:
                 **({"always_run": True} if self._chunksize > 1 and client.caches else {}),
             }
         self._buffered = None if buffersize is None else buffersize * chunksize
-        self._refill = max(chunksize, (self._buffered or 0) // _MANY) if client.has_batches else self._chunksize
+        self._refill = max(chunksize, (self._buffered or 0) // _MANY)
         """How many items are read at once, when there is room for them in the buffer."""
         self._room = 0
         self._max_failures: float | None = None

@@ -82,8 +82,6 @@ class Submitter:
         self.loop, self.aio, self.owns_loop = loop, client, owns_loop
         self.calls: set[CallFuture | Run] = set()
         """The submitted calls that have not ended, or whose callbacks run. A run contains those of `map`."""
-        self.has_batches = True
-        """Whether the cluster sends brief steps in batches."""
         self.caches = False
         """Whether all steps and calls use the cache, except those with `always_run`."""
         self._calls_run: Callable[[], CallsRun | None] = lambda: None

@@ -116,7 +116,6 @@ class DaskCluster(BaseCluster):
         self._open(
             self._launch(), PoolWatch(self.name, launcher), listen, by_code=not launcher.by_reference, cache=cache
         )
-        self.submitter.has_batches = False
 
     async def _launch(self) -> None:
         self._launcher.registry = self._registry

@@ -33,13 +33,14 @@ from mpreg_lab.types import StepName
 from mpreg_lab.values.copying import StepMemo, copied
 from mpreg_lab.values.differences import warn_of_uncopied
 from mpreg_lab.values.handles import is_mapped
-from mpreg_lab.values.libraries import imported
-from mpreg_lab.values.payload import Payload, add_note
+from mpreg_lab.values.libraries import imported, module_of
+from mpreg_lab.values.payload import Payload, Separate, add_note
 from mpreg_lab.view.values import short_text
 from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import ParameterValue
 from mpreg_lab.workflow.parameters import arguments_of, candidate_of
 
+from .dask import DaskCluster
 from .local import Launched, find_cluster
 
 Task = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
@@ -186,6 +187,11 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
 
         # Each task can have its own object for the same method.
         functions = {_identity(function): function for function, _, _ in tasks}
+        if self._remote and isinstance(self._cluster, DaskCluster):
+            for function in functions.values():
+                # The wrapper of scikit-learn has those of the caller.
+                if type(filters := getattr(function, "__dict__", {}).get("warning_filters")) is list:
+                    function.warning_filters = _Filters(filters)  # type: ignore[attr-defined]
         packed = {key: self._cluster._registry.packed_once(function) for key, function in functions.items()}
         tasks = [
             (
@@ -323,6 +329,17 @@ class _Place(int):
 
     def __repr__(self) -> str:
         return "..."
+
+
+class _Filters(list[Any]):
+    """Filters of warnings. A process that lacks the library of a class, such as IPython, needs no filter for it."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _loaded_filters, ([each if module_of(each[2]) == "builtins" else Separate(each, str) for each in self],)
+
+
+def _loaded_filters(filters: list[Any]) -> list[Any]:
+    return [each for each in filters if type(each) is not str]
 
 
 class _Shared:

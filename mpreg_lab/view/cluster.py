@@ -96,7 +96,8 @@ class StatusSummary:
         states = ", ".join(f"{counts[state]} {state}" for state in NodeState if counts[state])
         head = f"{counted(len(self.nodes), 'node')}: {states}" if states else "no nodes"
         cuts = sum(fault.cut for fault in self.status.faults)
-        return f"{head}; {counted(cuts, 'link')} cut" if cuts else head
+        head = f"{head}; {counted(cuts, 'link')} cut" if cuts else head
+        return f"{head}; {line(self.status.notice, 400)}" if self.status.notice else head
 
     def line(self, name: NodeName) -> str:
         """Return the most important information about a node in a few words."""

@@ -138,6 +138,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
         can_change: Whether nodes can be started and stopped from here.
         can_pause: Whether nodes can be paused.
         can_fault: Whether faults can be injected into links.
+        notice: What the user should know besides, such as why an adaptive cluster does not shrink.
     """
 
     name: str
@@ -148,6 +149,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     can_change: bool = False
     can_pause: bool = False
     can_fault: bool = False
+    notice: str = ""
 
     @property
     def states(self) -> dict[NodeName, NodeState]:

@@ -206,6 +206,8 @@ class ReturnedMany(_Event, frozen=True):
     ended_s: Sequence[float]
     values: Sequence[Any]
     total_s: float
+    worker: NodeName | None = None
+    """Where they ran, if they were given to the POOL."""
 
 
 class Raised(_Event, frozen=True):
@@ -652,6 +654,10 @@ class RunScheduler:
 
     def _returned_many(self, event: ReturnedMany) -> None:
         keys, table, results, now_s = event.keys, self._table, self.results, event.now_s
+        if self._node[keys[0]] == POOL and event.worker is not None:
+            taken = compact([key for key in keys if self._node[key] == POOL])
+            fill(self._node, taken, event.worker)
+            fill(table.node, taken, event.worker)
         node, count = self._node[keys[0]], len(keys)
         is_expected = all(read(self._is_sent, keys)) and set(read(self._attempt, keys)) == {1}
         is_special = results.lost or self._lent or table.progress or set(read(self._node, keys)) != {node}

@@ -85,10 +85,10 @@ LIBRARIES = {
     "nest_asyncio2": ("notebook.waiting",),
     "numpy": ("cluster.pandas_apply", "examples.ml_inference", "testing", "view"),
     "pandas": ("cluster.pandas_apply", "notebook", "view"),
-    "pickle": ("errors", "protocol", "values"),
+    "pickle": ("cluster.dask_pool.agent.pipe", "errors", "protocol", "values"),
     "pyodide": ("browser",),
     "pyodide_js": ("browser",),
-    "psutil": ("examples.monitoring", "system.library"),
+    "psutil": ("cluster.dask_pool.agent.host", "examples.monitoring", "system.library"),
     "pytest": ("testing",),
     "pytest_asyncio": ("testing",),
     "shelve": (),
@@ -133,8 +133,13 @@ RUNTIME_USERS = (
 )
 """These parts must use `mpreg_lab.runtime` instead of the libraries in RUNTIME, so that tests can replace it."""
 
-RUNTIME_EXCEPTIONS = {("node.peers.membership", "random"), ("node.peers.roster", "random"), ("system.clock", "time")}
-"""The first two are pure and receive a random generator from their callers. The last provides the runtime's clock."""
+RUNTIME_EXCEPTIONS = {
+    *(("node.peers.membership", "random"), ("node.peers.roster", "random"), ("system.clock", "time")),
+    *[(f"cluster.dask_pool.agent.{module}", "threading") for module in ("held", "host", "pipe")],
+    *(("cluster.dask_pool.agent.host", "queue"), ("cluster.dask_pool.agent.host", "time")),
+}
+"""The first two are pure and receive a random generator from their callers. The third provides the runtime's clock.
+The agent runs on workers of Dask, which lack this package."""
 
 SEES_ONLY = {
     "view": ("view", "workflow.record", "workflow.cache_notes", "workflow.text", "workflow.model", "errors", "types"),

@@ -229,9 +229,7 @@ def test_each_item_is_one_step_whatever_the_chunksize(cluster, buffersize):
     for function, iterables in ((add, (range(10), [one] * 10)), (lambda x: x + 1, (range(10),))):
         assert list(cluster.map(function, *iterables, chunksize=4, buffersize=buffersize)) == list(range(1, 11))
     assert list(cluster.map("doubled", range(10), chunksize=4, buffersize=buffersize)) == list(range(0, 20, 2))
-    assert cluster.runs[-1].wait().record.summary == (
-        "10 steps: 10 done" if cluster.submitter.has_batches else "3 steps: 3 done"
-    )
+    assert cluster.runs[-1].wait().record.summary == "10 steps: 10 done"
 
 
 @pytest.mark.parametrize("buffersize", [None, 3])

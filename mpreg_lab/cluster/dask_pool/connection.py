@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import dask.config
 import distributed
@@ -21,28 +21,44 @@ from mpreg_lab import runtime
 from mpreg_lab.errors import ConnectError
 from mpreg_lab.values.libraries import version_of
 
+from .agent.pipe import Stored
 from .repeated import RepeatedParts
-from .wire import Frame, Stored, Wire, wires
+from .session import Session
+from .wire import Frame, Wire
 
 _CONNECT_S = 10
 _CLOSE_S = 5
 
-_SOURCE = Path(__file__).with_name("agent.py").read_text(encoding="utf-8")
-_NAME = f"mpreg_agent_{hashlib.sha256(_SOURCE.encode()).hexdigest()[:12]}"
+_PACKAGE = Path(__file__).parents[2]
+_FILES = [
+    _PACKAGE / "system" / "bare_children.py",
+    *[Path(__file__).with_name("agent") / f"{name}.py" for name in ("pipe", "internals", "held", "host")],
+]
+_SOURCES = {file.stem: file.read_text("utf-8").replace("from mpreg_lab.system.", "from .") for file in _FILES}
+_NAME = f"mpreg_agent_{hashlib.sha256(repr(_SOURCES).encode()).hexdigest()[:12]}"
 _LOAD = """
 import sys, types
-if name not in sys.modules:
-    module = types.ModuleType(name)
-    exec(compile(source, "<mpreg_lab agent>", "exec"), vars(module))
-    sys.modules[name] = module
+package = sys.modules.setdefault(name, types.ModuleType(name))
+for part, source in sources.items():
+    if not hasattr(package, part):
+        module = types.ModuleType(f"{name}.{part}")
+        module.__package__ = name
+        exec(compile(source, f"<mpreg_lab agent {part}>", "exec"), vars(module))
+        setattr(package, part, sys.modules.setdefault(module.__name__, module))
 """
-exec(_LOAD, {"name": _NAME, "source": _SOURCE})  # noqa: S102  # this package's own module
-agent: Any = sys.modules[_NAME]
-"""The module `agent` under the name that it has on the scheduler and the workers, where pickle must find it."""
+exec(_LOAD, {"name": _NAME, "sources": _SOURCES})  # noqa: S102  # this package's own modules
+
+# The modules of the agent under the names that they have on the scheduler and the workers, where pickle must find them.
+if TYPE_CHECKING:
+    from .agent import held, host, internals
+else:
+    held, host, internals = (sys.modules[f"{_NAME}.{part}"] for part in ("held", "host", "internals"))
+
+__all__ = ["Connection", "held", "host", "internals", "is_in_process", "scheduler_of"]
 
 
 class _InAgent:
-    """Is unpickled as an expression in the module `agent`, also where that has not been loaded."""
+    """Is unpickled as an expression in the agent, also where that has not been loaded."""
 
     name = _NAME
     idempotent = True
@@ -52,7 +68,7 @@ class _InAgent:
 
     def __reduce__(self) -> tuple[Any, ...]:
         text = f"exec(load) or __import__('sys').modules[name].{self._expression}"
-        return eval, (text, {"load": _LOAD, "name": _NAME, "source": _SOURCE})
+        return eval, (text, {"load": _LOAD, "name": _NAME, "sources": _SOURCES})
 
 
 class _OnScheduler(_InAgent, distributed.SchedulerPlugin):
@@ -69,7 +85,7 @@ class Connection:
     Args:
         security: A `distributed.Security`, its arguments as a dict, or None.
         is_near: Whether the workers are on this machine. Values then do not pass through the scheduler.
-        on_event: Called with this connection, and the verb and the arguments of each event of `agent.Relay`.
+        on_event: Called with this connection, and the verb and the arguments of each event of the `Relay`.
 
     Attributes:
         client: The Dask client.
@@ -95,15 +111,15 @@ class Connection:
         """Connect. The events for the present workers have arrived when this returns.
 
         Raises:
-            ConnectError: If no scheduler answers.
+            ConnectError: If no scheduler answers, or the version of Dask does not fit.
         """
         opened = asyncio.Event()
 
         def take(event: tuple[Any, ...]) -> None:
             opened.set() if event[0] == "opened" else self._on_event(self, *event)
 
-        wires[self.session] = self.wire
-        self._closing.callback(wires.pop, self.session)
+        host.programs[self.session] = functools.partial(Session, wire=self.wire)
+        self._closing.callback(host.programs.pop, self.session)
         try:
             await self._knock()
             client = self.client = await distributed.Client(  # type: ignore[no-untyped-call]  # it has no hints
@@ -115,20 +131,24 @@ class Connection:
                 direct_to_workers=self._is_near,
             )
             self._closing.push_async_callback(self._close_client)
-            client.scheduler_comm.interval = agent.BATCH_S
             # Dask cancels all futures when it loses its connection, or when its cluster is restarted.
             self._sentinel = self.future(("session", self.session))
+            if problem := internals.misfit({"client": client, "future": self._sentinel}):
+                raise NotImplementedError(problem)
+            internals.send_promptly(client)
             client.subscribe_topic(self.session, take)
-            await client.register_plugin(_OnScheduler("Relay()"), name=_NAME)
-            await client.register_plugin(_OnWorkers("Sessions()"), name=_NAME)
-            await getattr(client.scheduler, agent.OPEN)(session=self.session, client=client.id)
+            await client.register_plugin(_OnScheduler("internals.Relay()"), name=_NAME)
+            await client.register_plugin(_OnWorkers("host.Host()"), name=_NAME)
+            await getattr(client.scheduler, internals.OPEN)(session=self.session, client=client.id)
             await asyncio.wait_for(opened.wait(), _CONNECT_S)
         except (OSError, TimeoutError, ValueError) as exc:
             raise ConnectError(
                 f"no Dask scheduler answers at {self.address!r}: {exc}. Start one with `dask scheduler`, or launch "
                 "workers on this machine: DaskCluster(3)"
             ) from exc
-        except TypeError as exc:
+        except NotImplementedError as exc:
+            raise ConnectError(f"the Dask cluster at {self.address!r} cannot be used: {exc}") from exc
+        except (TypeError, ImportError) as exc:
             raise ConnectError(
                 f"the Dask scheduler at {self.address!r} does not understand distributed {version_of('distributed')}: "
                 f"{exc}. Install the same version here as there"
@@ -158,16 +178,17 @@ class Connection:
 
     async def lost(self) -> None:
         """Wait until `is_lost`."""
-        await done(self._sentinel)
+        await internals.done(self._sentinel)
 
     def future(self, key: tuple[Any, ...]) -> Any:
         """Return the future of a value that a worker has stored. The value is released with the future."""
         return distributed.Future(key, self.client)
 
-    def submit(self, frames: list[Frame], inputs: list[list[Any]], **options: Any) -> list[Any]:
-        """Submit a task for each chain, after all earlier ones. Return their futures. See `distributed.Client.map`."""
+    def submit(self, tasks: list[tuple[Frame, list[Any], str]], **options: Any) -> list[Any]:
+        """Submit `host.run` with these arguments, after all earlier tasks. Return the futures. See `Client.map`."""
+        columns = map(list, zip(*tasks, strict=True))
         with _any_size():  # With `pure`, Dask would hash the text of all frames, although the keys are given.
-            futures: list[Any] = self.client.map(agent.run, frames, inputs, pure=False, fifo_timeout="0 ms", **options)
+            futures: list[Any] = self.client.map(host.run, *columns, pure=False, fifo_timeout="0 ms", **options)
         return futures
 
     async def store(self, value: Stored) -> Any:
@@ -175,24 +196,23 @@ class Connection:
         key = (f"argument-{runtime.token_hex(4)}", self.session, next(self._numbers))
         if self.takers:
             with suppress(OSError, KeyError):  # The worker has just left.
-                return (await self.client.scatter({key: value}, workers=[*self.takers], timeout=1))[key]
+                return (await self.client.scatter({key: held.Held(value)}, workers=[*self.takers], timeout=1))[key]
         # Without workers, only a task can hold a value. The scheduler then keeps a copy.
         with _any_size():
-            return self.client.submit(list, [*map(bytes, value)], key=key, pure=False)
+            return self.client.submit(held.Held, [*map(bytes, value)], key=key, pure=False)
 
     async def usage(self) -> dict[str, Any]:
         """Return the fields of `members.Usage` for each worker, by address. Raises OSError without a scheduler."""
-        found: dict[str, Any] = await getattr(self.client.scheduler, agent.USAGE)()
+        found: dict[str, Any] = await getattr(self.client.scheduler, internals.USAGE)()
         return found
 
     def tell(self, operation: str, **arguments: Any) -> None:
         """Send a message to the relay, after the tasks that have been submitted."""
-        if self.client.status == "running":
-            self.client._send_to_scheduler({"op": operation, **arguments})
+        internals.tell(self.client, operation, **arguments)
 
     async def open_session(self, worker: str) -> tuple[str, str]:
         """Begin the session on a worker. Return the name of its machine, and why it cannot run steps."""
-        function, archives = _InAgent("open_session"), dict[str, bytes]()
+        function, archives = _InAgent("host.open_session"), dict[str, bytes]()
         needs = await asyncio.to_thread(_needs)
         while True:
             machine, missing, problem = await self._run(worker, function, self.session, needs, archives)
@@ -201,12 +221,12 @@ class Connection:
             archives |= {name: await asyncio.to_thread(_archive_of, name) for name in missing}
 
     async def call(self, worker: str, verb: str, *args: Any) -> Any:
-        """Await a method of the `WorkerSession` on a worker. Raises OSError if the worker cannot be reached."""
+        """Await a method of the `Session` on a worker. Raises OSError if the worker cannot be reached."""
         while True:
             try:
-                return await self._run(worker, agent.call, self.session, verb, *args)
+                return await self._run(worker, host.call, self.session, verb, *args)
             except OSError as error:
-                # A step that holds the GIL keeps its worker from accepting connections. The order was not delivered.
+                # A task that holds the GIL keeps its worker from accepting connections. The order was not delivered.
                 if not str(error).startswith("Timed out"):
                     raise
 
@@ -217,12 +237,6 @@ class Connection:
 def _any_size() -> Any:
     """Suppress the warning about large graphs. Its advice is for those who build them."""
     return dask.config.set({"distributed.admin.large-graph-warning-threshold": "1 PB"})
-
-
-async def done(future: Any) -> None:
-    """Wait until a future of Dask has ended, without fetching its result. `distributed.wait` takes much longer."""
-    while not future.done():
-        await future._state.wait()
 
 
 def scheduler_of(where: object) -> tuple[str | None, Any]:
@@ -250,8 +264,8 @@ def is_in_process(address: str) -> bool:
 
 @functools.cache
 def _needs() -> dict[str, str]:
-    libraries = {name: "" for name in agent.LIBRARIES if importlib.util.find_spec(name) is not None}
-    return {**agent.environment(), **libraries, agent.PACKAGE: agent.digest_of(Path(__file__).parents[2])}
+    libraries = {name: "" for name in host.LIBRARIES if importlib.util.find_spec(name) is not None}
+    return {**host.environment(), **libraries, host.PACKAGE: host.digest_of(_PACKAGE)}
 
 
-_archive_of = functools.cache(agent.archive_of)
+_archive_of = functools.cache(host.archive_of)

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import sys
 import warnings
+import zlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, nullcontext, suppress
 from functools import partial
-from types import FunctionType
+from types import FunctionType, MethodType
 from typing import Any, cast
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 from msgspec.structs import replace
 
@@ -20,8 +21,10 @@ from mpreg_lab.cluster.sending.functions import FunctionRegistry
 from mpreg_lab.cluster.sending.sent_functions import Registration
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import ClusterError, MpregError
+from mpreg_lab.node.execution.journal import Crash
 from mpreg_lab.node.functions import describe
 from mpreg_lab.protocol.messages import FunctionInfo, Member
+from mpreg_lab.system.children import describe_end
 from mpreg_lab.transport.base import Connection as NodeConnection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import POOL, ClusterId, FunctionName, NodeName
@@ -29,15 +32,19 @@ from mpreg_lab.values.bytecode import mentions
 from mpreg_lab.values.fingerprint import only_references
 from mpreg_lab.values.libraries import is_library, module_of, unimportable, would_be_library
 from mpreg_lab.values.parts import Parts
+from mpreg_lab.values.stand_in import StandIn
 
-from .connection import Connection, agent, is_in_process
+from .connection import Connection, host, is_in_process
+from .in_worker import uses_worker
 from .local_workers import LocalWorkers
 from .members import BUILTIN_INFOS, WorkerHandle
+from .own_modules import source_of
 from .pool import DaskPool
 from .router import PoolRouter
 from .wire import Frame
 
 _CHECK_S = 0.01
+_INNER = {partial: "func", MethodType: "__func__"}
 _BLOCKED_S = 1.0
 """How long the program waits for an order on a worker after the last answer of another one."""
 _JOINING_S = 4.0
@@ -88,15 +95,16 @@ class DaskLauncher(Launcher):
         self._preparing: set[asyncio.Future[None]] = set()
         self._infos: dict[FunctionName, tuple[Registration, FunctionInfo]] = {}
         self._libraries: set[str] = set()
-        self._compared = WeakSet[Any]()
+        self._uses_worker = WeakKeyDictionary[Any, bool]()
+        """For the kinds of functions that have been inspected."""
         self._argument_types = WeakSet[type]()
         self._warned: set[tuple[str, str]] = set()
 
     async def open(self) -> None:
         entry = await self._here.start(self._entry_spec)
         self.entries, self._node = (entry,), entry.node
-        self._pool = DaskPool(entry.node, self)
-        entry.node.attach(self._pool)
+        self.pool = DaskPool(entry.node, self)
+        entry.node.attach(self.pool)
         cast(PoolRouter, entry.node.router).can_start = self._can_start
         self._peer = Peer(await self._here.look(entry.member), lambda *_: None, dialled=True)
         self._address = self._where if isinstance(self._where, str) else await self._where.open()
@@ -154,7 +162,7 @@ class DaskLauncher(Launcher):
     async def on_each(self, todo: Mapping[Handle, Awaitable[None]]) -> None:
         """Wait for orders, except on workers that are slower than the others.
 
-        Such a worker is frozen, has a step that holds the GIL, or serves another program, which can all take hours.
+        Such a worker is frozen or has a step that holds the GIL, which can take hours.
         """
         workers = cast(Mapping[WorkerHandle, Awaitable[None]], todo)
         orders = {w: self._node.background.spawn(_after(w.backlog, work)) for w, work in workers.items()}
@@ -200,7 +208,7 @@ class DaskLauncher(Launcher):
     def _on_ready(self, worker: WorkerHandle) -> None:
         if worker.alive and self.connection is not None:
             self.connection.takers.add(worker.address)
-            self._pool.worker_ready(worker)
+            self.pool.worker_ready(worker)
             self._update_router()
 
     def _can_start(self, name: NodeName, function: FunctionName) -> bool:
@@ -236,7 +244,7 @@ class DaskLauncher(Launcher):
     async def _disconnect(self, connection: Connection) -> None:
         if self.connection is connection:
             self.connection = None
-            self._pool.connection_lost(
+            self.pool.connection_lost(
                 f"the Dask scheduler at {self._address} has ended, restarted or become unreachable"
             )
             for address in list(self.all_workers):
@@ -248,19 +256,27 @@ class DaskLauncher(Launcher):
             getattr(self, f"_on_{verb}")(connection, *args)
 
     def _on_started(self, _: Connection, number: int, address: str) -> None:
-        self._pool.started(number, address)
+        self.pool.started(number, address)
 
-    def _on_blocked(self, _: Connection, address: str, number: int) -> None:
-        self._pool.blocked(number, address)
+    def _on_shrinks(self, _: Connection) -> None:
+        self.pool.leave_workers()
 
-    def _on_waits(self, _: Connection, address: str, number: int) -> None:
-        self._pool.go_on(number, address)
+    def _on_imports(self, _: Connection, address: str, number: int, module: str) -> None:
+        async def answer(worker: WorkerHandle) -> None:
+            source = None
+            with suppress(Exception):  # Finders run any code, and the child waits.
+                source = await asyncio.to_thread(source_of, module)
+            with suppress(MpregError):  # The worker has left.
+                await worker.call("source", number, source)
+
+        if address in self.all_workers:
+            self._node.background.spawn(answer(self.all_workers[address]))
 
     def _on_recalled(self, _: Connection, number: int) -> None:
-        self._pool.recalled(number)
+        self.pool.recalled(number)
 
     def _on_outcomes(self, connection: Connection, _: str, number: int, frame: Frame, keys: Iterable[Any]) -> None:
-        self._pool.take_outcomes(connection, number, frame, keys)
+        self.pool.take_outcomes(connection, number, frame, keys)
 
     def _on_message(self, connection: Connection, address: str, frame: Frame) -> None:
         """Pass a message of the cache on a worker to the entry node."""
@@ -278,7 +294,7 @@ class DaskLauncher(Launcher):
 
     # --- workers ---
 
-    def _on_joined(self, connection: Connection, described: tuple[str, str, int, Sequence[Any]]) -> None:
+    def _on_joined(self, connection: Connection, described: tuple[str, str, int, Iterable[Any]]) -> None:
         address, name, threads, resources = described
         spec = NodeSpec(NodeName(name), frozenset(resources), threads)
         worker = self.all_workers[address] = WorkerHandle(spec, address, connection, self._start, self._warn)
@@ -293,6 +309,22 @@ class DaskLauncher(Launcher):
             if not worker.backlog and any(other.is_ready for other in self.all_workers.values()):
                 self._avoid_until(preparing, worker)
 
+    def _on_ended(
+        self, connection: Connection, address: str, code: int, why: str, journal: bytes, prepared_s: Any
+    ) -> None:
+        """Start another child on a worker. The worker still has its results."""
+        if (old := self.all_workers.get(address)) is None:
+            return
+        reason = f"the process of its steps {why or describe_end(code)}"
+        self.pool.child_ended(old, reason, Crash(zlib.decompress(journal)), dict(prepared_s))
+        if not old.is_ready and old.restarts:
+            self._give_up(old, reason)
+            return
+        self._on_left(connection, address)
+        self._on_joined(connection, (address, old.spec.name, old.spec.slots, old.spec.resources))
+        new = self.all_workers[address]
+        new.ended, new.restarts = old.ended, 0 if old.is_ready else old.restarts + 1
+
     def _on_left(self, connection: Connection, address: str) -> None:
         connection.takers.discard(address)
         worker = self.all_workers.pop(address, None)
@@ -302,7 +334,7 @@ class DaskLauncher(Launcher):
                 del self.handles[worker.spec.name]
             self._left[worker.spec.resources] = worker.member
             self._update_router()
-            self._pool.worker_left(worker)
+            self.pool.worker_left(worker)
 
     async def _prepare(self, worker: WorkerHandle) -> None:
         """Give a worker all functions. Its tasks wait until then."""
@@ -312,7 +344,7 @@ class DaskLauncher(Launcher):
                 await self._send_functions(worker)
                 worker.is_ready = True
         except Exception as error:  # noqa: BLE001  # otherwise, its tasks would wait for it forever
-            worker.problem = str(error) or type(error).__name__
+            worker.problem = worker.problem or str(error) or type(error).__name__
         if worker.problem:
             self._give_up(worker, worker.problem)
         elif not worker.backlog:
@@ -359,24 +391,31 @@ class DaskLauncher(Launcher):
         new = [each for name, each in self.functions.items() if self._infos.get(name, (None,))[0] is not each]
         self._update_router()
         for placed in new:
-            await self.compare_libraries(placed.function)
+            await self.inspect(placed.function)
 
-    async def compare_libraries(self, function: Any) -> None:
-        """Warn if workers lack the libraries that a function uses, or have other versions, also when they join."""
+    async def inspect(self, function: Any) -> bool:
+        """Warn if workers lack the libraries that a function uses, or have other versions, also when they join.
+
+        Returns:
+            Whether it must run in the worker. See `in_worker.py`.
+        """
         code = _kind_of(function)
-        if self.by_reference or code in self._compared:
-            return
-        self._compared.add(code)
-        await self._compare(_libraries_of(function))
+        if (found := self._uses_worker.get(code)) is None:
+            parts = Parts(only_references).add("", function)
+            libraries = _libraries_of(parts)
+            found = self._uses_worker[code] = uses_worker(parts, libraries) and not isinstance(code, type)
+            if not self.by_reference:
+                await self._compare(libraries)
+        return found
 
     async def compare_libraries_of(self, values: Iterable[Any]) -> None:
-        """Do the same for the libraries that define the classes of arguments."""
+        """Compare the libraries that define the classes of arguments."""
         if kinds := [kind for kind in set(map(type, values)) if kind not in self._argument_types]:
             self._argument_types.update(kinds)
             await self._compare({name.partition(".")[0] for name in map(module_of, kinds) if is_library(name)})
 
     async def _compare(self, found: set[str]) -> None:
-        if new := found - self._libraries - sys.stdlib_module_names - {agent.PACKAGE}:
+        if new := found - self._libraries - sys.stdlib_module_names - {host.PACKAGE}:
             self._libraries |= new
             ready = [worker for worker in self.all_workers.values() if self.handles.get(worker.spec.name) is worker]
             await self.on_each({worker: worker.compare_libraries(new) for worker in ready})
@@ -423,14 +462,13 @@ async def _after(earlier: asyncio.Future[None] | None, order: Awaitable[None]) -
 
 def _kind_of(function: Any) -> object:
     """Return what determines the libraries of a callable, apart from its variables."""
-    while type(function) is partial:
-        function = function.func
+    while type(function) in (partial, MethodType) or (isinstance(function, StandIn) and function.code):
+        function = function.code[0] if isinstance(function, StandIn) else getattr(function, _INNER[type(function)])
     return function.__code__ if type(function) is FunctionType else type(function)
 
 
-def _libraries_of(function: Any) -> set[str]:
+def _libraries_of(parts: Parts) -> set[str]:
     """Return the installed packages that a function uses, or imports when it is called."""
-    parts = Parts(only_references).add("", function)
     imports = [mentions(each.__code__).imports for each in parts.references if type(each) is FunctionType]
     names = {name.partition(".")[0] for found in imports for level, name, _ in found if not level}
     return parts.libraries | set(filter(would_be_library, names))

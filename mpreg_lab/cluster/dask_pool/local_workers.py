@@ -6,7 +6,7 @@ import asyncio
 import logging
 import math
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import distributed
@@ -17,6 +17,8 @@ from mpreg_lab.engine.output import MATPLOTLIB_BACKEND
 from mpreg_lab.errors import ClusterError
 from mpreg_lab.system import processes as system
 from mpreg_lab.view.cluster_status import Life
+
+from .agent.internals import LocalNanny, LocalWorker, set_status
 
 _CHECK_S = 0.01
 
@@ -83,23 +85,17 @@ class LocalWorkers:
         scheduler = self._cluster.scheduler
         until_s = math.inf if timeout_s is None else runtime.monotonic() + timeout_s
 
-        def set_status(status: str) -> list[Any]:
-            workers = [worker for worker in scheduler.workers.values() if str(worker.name) in names]
-            for worker in workers:
-                scheduler.handle_worker_status_change(status, worker, "mpreg-drains")
-            return workers
-
         for name in names:
             self.resume(name)
         try:
             # Each time, because a worker reports itself as running after it has paused for lack of memory.
-            while any(worker.processing for worker in set_status("closing_gracefully")):
+            while set_status(scheduler, names, "closing_gracefully"):
                 if runtime.monotonic() >= until_s:
                     break
                 await asyncio.sleep(_CHECK_S)
             yield
         finally:
-            set_status("running")  # After an interrupt.
+            set_status(scheduler, names, "running")  # After an interrupt.
 
     async def stop(self, *names: str) -> None:
         """End workers after Dask has moved their results to others, if there are any."""
@@ -142,27 +138,13 @@ class LocalWorkers:
 
     def _control(self, name: str, action: Callable[[int], None]) -> None:
         if (pid := self._cluster.workers[name].pid) is not None:  # Otherwise, Dask is restarting it.
-            action(pid)
+            for each in (pid, *system.descendants(pid)):  # Steps run in its children.
+                with suppress(ProcessLookupError):
+                    action(each)
 
     def _for_dask(self, spec: NodeSpec) -> dict[str, Any]:
         options = {**self._place, "nthreads": spec.slots, "resources": dict.fromkeys(spec.resources, 1)}
         if self.processes:
             options |= {"silence_logs": logging.WARNING, "env": MATPLOTLIB_BACKEND}
             options["memory_limit"] = spec.memory_limit_bytes or "auto"
-        return {"cls": _LocalNanny if self.processes else _LocalWorker, "options": options}
-
-
-class _LocalWorker(distributed.Worker):
-    """A worker in this process. Its end does not wait for functions, which would take up to 30 s."""
-
-    async def close(self, **options: Any) -> Any:  # type: ignore[override]  # all callers use keywords
-        options["executor_wait"] = False
-        return await super().close(**options)
-
-
-class _LocalNanny(distributed.Nanny):
-    """The process of a local worker. Its end does not wait for functions either, which would take 4 s."""
-
-    async def kill(self, timeout: float = 5, reason: str = "nanny-kill") -> None:
-        if self.process is not None:
-            await self.process.kill(timeout, executor_wait=False, reason=reason)
+        return {"cls": LocalNanny if self.processes else LocalWorker, "options": options}

@@ -23,7 +23,6 @@ from mpreg_lab.values.module_state import Place
 from mpreg_lab.values.payload import Payload
 
 from .connection import Connection
-from .turns import Changes
 
 T = TypeVar("T")
 
@@ -33,7 +32,7 @@ _LEAVES_S = 5.0
 
 
 class Usage(NamedTuple):
-    """What the process of a worker uses, for all programs. See `NodeStatus`."""
+    """What a worker and its children use, for all programs. See `NodeStatus`."""
 
     cpu_percent: float
     memory_bytes: int
@@ -43,7 +42,7 @@ class Usage(NamedTuple):
 
 
 class WorkerHandle(Handle):
-    """A worker. It belongs to its Dask cluster, so `stop` leaves it running.
+    """A worker, until it leaves or its child ends. It belongs to its Dask cluster, so `stop` leaves it running.
 
     Args:
         start: The location of the program when it created the cluster.
@@ -56,6 +55,7 @@ class WorkerHandle(Handle):
         running: The number of chains that it has started and not ended.
         ended: The number of calls that have ended.
         is_ready: Whether it has received all functions after joining.
+        restarts: How many of its children in a row have ended before they were ready.
         backlog: The last of its orders that the program has not waited for. It gets no steps until that has ended.
         usage, steps_per_s: None: not measured yet.
     """
@@ -73,7 +73,7 @@ class WorkerHandle(Handle):
         self.spec, self.address = spec, address
         self.machine = self.problem = ""
         self.problems: dict[FunctionName, str] = {}
-        self.running = self.ended = 0
+        self.running = self.ended = self.restarts = 0
         self.is_ready = False
         self.backlog: asyncio.Future[None] | None = None
         self.usage: Usage | None = None
@@ -82,7 +82,7 @@ class WorkerHandle(Handle):
         self._connection, self._start, self._warn = connection, start, warn
         self._infos: dict[FunctionName, FunctionInfo] = dict(BUILTIN_INFOS)
         self._compared: set[str] = set()
-        self._changes = Changes()
+        self._changes: tuple[Any, ...] = ()
         self._left: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._registering = asyncio.Lock()
 
@@ -120,7 +120,7 @@ class WorkerHandle(Handle):
         self.machine, self.problem = await self._unless_left(self._connection.open_session(self.address))
 
     async def call(self, verb: str, *args: Any) -> Any:
-        """Give an order to the `WorkerSession`.
+        """Give an order to the `Session`.
 
         Raises:
             ConnectionLostError: If the worker leaves.
@@ -180,7 +180,8 @@ class WorkerHandle(Handle):
     async def compare_modules(
         self, digests: Mapping[Place, str], *, again: bool = False, deleted: Sequence[Place] = ()
     ) -> Differences:
-        answer = await self.call("compare", tuple(digests.items()), again, tuple(deleted))
+        places = [(tuple(place), digest) for place, digest in digests.items()]
+        answer = await self.call("compare", places, again, [*map(tuple, deleted)])
         return msgspec.msgpack.decode(answer, type=Differences)
 
     async def compare_libraries(self, libraries: Collection[str]) -> None:
@@ -198,17 +199,20 @@ class WorkerHandle(Handle):
                 self._warn(self, f"has {name} {theirs}, and the notebook has {ours}. Results may differ")
 
     async def relocate(self, location: Location) -> None:
+        """Send what the program has changed since it created its cluster. Workers have their own values of the rest."""
         start, now = self._start, Location.here()
-        changes = Changes(
-            None if now.directory == start.directory else now.directory,
-            tuple([entry for entry in now.import_path if entry not in start.import_path]),
-            tuple(sorted(now.since(start).environment.items())),
+        directory = None if now.directory == start.directory else now.directory
+        changes = (
+            directory,
+            [entry for entry in now.import_path if entry not in start.import_path],
+            sorted(now.since(start).environment.items()),
             None if now.umask == start.umask else now.umask,
+            now.settings,
         )
         if changes != self._changes:
             self._changes = changes
-            if not await self.call("relocate", changes):
-                self._warn(self, f"lacks the notebook's working directory {changes.directory}, so steps begin in /")
+            if not await self.call("relocate", *changes):
+                self._warn(self, f"lacks the notebook's working directory {directory}, so steps begin in /")
 
     async def reload_modules(self) -> None:
         if problem := await self.call("reload"):

@@ -1,6 +1,6 @@
 """Executes calls as tasks of Dask, each at most once.
 
-A chain is one task, which Dask may move or repeat. Before it calls a function, it claims its key at the scheduler, and
+A chain or a batch is one task, which Dask may move or repeat. Before it calls a function, it claims its key at the scheduler, and
 only the first claim succeeds. A task that ends without a claim has not started, and is submitted again. Large results
 are values of Dask without a task, so Dask moves and spills them, but never computes them again.
 """
@@ -9,15 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import dataclasses
+import json
 import math
 import re
+import weakref
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import count, islice
 from typing import Any, Protocol
 
-from msgspec.structs import force_setattr
+from msgspec.structs import force_setattr, replace
 
 from mpreg_lab import runtime
 from mpreg_lab.cluster.sending.sent_functions import Registration
@@ -32,10 +35,13 @@ from mpreg_lab.errors import (
     UnknownFunctionError,
     UnserialisableResultError,
 )
+from mpreg_lab.node.execution.batches import unbatched
 from mpreg_lab.node.execution.caller import INLINE_BYTES, INTERNAL
 from mpreg_lab.node.execution.calls import Report
+from mpreg_lab.node.execution.journal import Crash
 from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import (
+    BatchReturned,
     Call,
     CallFailed,
     CallHandedBack,
@@ -43,33 +49,33 @@ from mpreg_lab.protocol.messages import (
     Calls,
     CallStarted,
     CancelCalls,
-    Chain,
     Member,
     Outcome,
+    RemoteResult,
 )
 from mpreg_lab.types import POOL, FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.libraries import unimportable
 from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.values.shared_memory import SHARED_BYTES
 from mpreg_lab.weak_set import WeakSet
+from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.scheduler import lost_in_progress
 
-from .connection import Connection, agent, done
+from .connection import Connection, internals
+from .in_worker import PREFIX
 from .members import BUILTIN_INFOS, WorkerHandle
-from .partners import MOST_PARTNERS, Partners
 from .repeated import keep_a_while
 from .tasks import Task, Value
-from .wire import Frame, payload_of, place_for, stored
+from .wire import Frame, payload_of, stored, with_calls
 
 _BATCH = 500
 """The largest number of tasks in one graph. The loop is blocked while it is built."""
 _REPEATED_BYTES = 2048
 """A value of several tasks is part of each of them up to this size."""
-_IDLE_BYTES = 16 << 20
-"""Results of this total size stay in the memory of the workers although no step waits for them."""
-_PARTNER_BYTES = 4 << 20
-"""Moving a result of this size takes longer than recalling a task."""
+_SAVED_BYTES = 250_000_000
+"""Results of this total size move to this process when an adaptive cluster wants to shrink."""
+_HELD = RemoteResult(POOL, RunId(""), StepName(""))
 _OLDEST = 64
 """How many tasks are looked at to find a backlog."""
 _SHARE = 2.0**-20
@@ -93,7 +99,7 @@ class Members(Protocol):
     @property
     def members(self) -> list[Member]: ...
     async def connected(self) -> Connection: ...
-    async def compare_libraries(self, function: Any) -> None: ...
+    async def inspect(self, function: Any) -> bool: ...
     async def compare_libraries_of(self, values: Iterable[Any]) -> None: ...
 
 
@@ -111,12 +117,7 @@ class DaskPool:
         self._held: list[Task] = []
         """Those that only workers with a backlog can run."""
         self._handed_back: dict[RunId, set[tuple[int, int, NodeName, bool]]] = {}
-        self._idle: deque[tuple[Any, int]] = deque()
-        """The keys and sizes of the idle results that have not been moved to disk, the oldest first."""
-        self._idle_bytes = 0
-        self._partners = Partners(self._partners_of)
-        self._awaited: list[tuple[str, int]] = []
-        """The workers and numbers of tasks that wait until the steps that use their results have been submitted."""
+        self._keep_workers = self._is_saving = False
         self._is_sending = False
         self._numbers = count()
         self._connection: Connection | None = None
@@ -141,7 +142,9 @@ class DaskPool:
                 values[name] = found
         for name in message.discards:
             values.pop(name, None)
-        self._put_aside([values[name] for name in message.idle if name in values])
+        for name in message.idle:
+            if name in values and (idle := values[name].payload) is not None:
+                self._node.memory.idle(idle, run)
         for chain in message.chains:
             inputs = {name: values.get(name) or Value(run, name) for name in chain.inputs}
             for value in inputs.values():
@@ -150,14 +153,17 @@ class DaskPool:
                 run,
                 report,
                 chain,
-                deque(chain.calls),
+                deque(chain.calls if chain.batch is None else ()),
                 inputs,
                 message.settings,
                 now_s,
                 len(unimportable),
                 message.number,
             )
-            for call in chain.calls:
+            if chain.batch is not None:
+                task.items = dict(zip(chain.batch.keys, chain.batch.steps, strict=True))
+                self._by_call.update(dict.fromkeys([(run, key) for key in task.items], task))
+            for call in task.calls:
                 self._by_call[run, call.key] = task
                 for name in call.discards:
                     values.pop(name, None)
@@ -168,17 +174,17 @@ class DaskPool:
         tasks = {task: None for key in keys if (task := self._by_call.get((message.run, key))) is not None}
         dropped = []
         for task in tasks:
+            own = [key for key in task.items if key in keys]
             # The calls after a cancelled one depend on it.
             while any(call.key in keys for call in task.calls):
-                self._forget_call(task, task.calls.pop())
+                own.append(task.calls.pop().key)
+            self._forget(task, own)
             if task.key:
-                last = task.calls[-1] if task.calls else None
-                calls = task.chain.calls[next((i + 1 for i, c in enumerate(task.chain.calls) if c is last), 0) :]
-                dropped.append((task.key, [call.key for call in calls]))
+                dropped.append((task.key, own, task.is_over))
         if dropped and self._connection is not None:
-            self._connection.tell(agent.DROP, tasks=dropped)
+            self._connection.tell(internals.DROP, tasks=dropped)
         for task in tasks:
-            if not task.calls:
+            if task.is_over:
                 self._end(task)
 
     async def await_end(self, node: NodeName, run: RunId, key: int) -> bool:
@@ -196,35 +202,69 @@ class DaskPool:
                 f"Dask no longer has the result of step {step!r}. Compute it again: run.rerun(from_step={step!r})",
                 step=step,
             )
-        if value.payload is not None:
-            return value.payload
+        return await self._fetch(value)
+
+    async def _fetch(self, value: Value) -> Payload:
+        if (payload := value.at_hand) is not None:
+            return payload
         try:
-            return payload_of(await value.future.client.gather(value.future))
+            payload = payload_of((await value.future.client.gather(value.future)).parts())
         except (asyncio.CancelledError, concurrent.futures.CancelledError, Exception) as exc:
             if (current := asyncio.current_task()) is not None and current.cancelling():
                 raise
             why = f"{type(exc).__name__}: {exc}" if value.is_stored else "its worker or the scheduler has ended"
+            if value.payload is not None:  # It was saved in the meantime.
+                return value.payload
             raise ConnectionLostError(why) from None
+        value.fetched = weakref.ref(payload)
+        return payload
 
     def discard(self, run: RunId) -> None:
         self._values.pop(run, None)
         self._handed_back.pop(run, None)
 
-    def _put_aside(self, values: Iterable[Value]) -> None:
-        """Move results that no step waits for to disk, except the newest. Dask would wait until its memory is full."""
-        for value in values:
-            if value.payload is not None:
-                self._node.memory.idle(value.payload, value.run)
-            elif value.is_stored:
-                self._idle.append((value.future.key, value.size_bytes))
-                self._idle_bytes += value.size_bytes
-        keys = []
-        while self._idle_bytes > _IDLE_BYTES:
-            key, size_bytes = self._idle.popleft()
-            self._idle_bytes -= size_bytes
-            keys.append(key)
-        if keys and self._connection is not None:
-            self._connection.tell(agent.SPILL, keys=keys)
+    # --- adaptive clusters ---
+
+    def leave_workers(self) -> None:
+        """Take all values from idle workers unless they are too large, because Dask keeps workers that have any."""
+        if self._by_call or self._is_saving:
+            return
+        self._keep_workers = sum(value.size_bytes for value in self._only_there()) > _SAVED_BYTES
+        self._members.on_load()
+        if not self._keep_workers:
+            self._is_saving = True
+            self._node.background.spawn(self._save_all())
+
+    async def _save_all(self) -> None:
+        try:
+            for value in [value for values in self._values.values() for value in values.values() if value.is_stored]:
+                with suppress(ConnectionLostError):
+                    payload = await self._fetch(value)
+                    if self._by_call:
+                        return  # A task may be about to use it.
+                    value.payload, value.future = payload, None
+                    self._results.discard(value)
+                    self._node.memory.idle(payload, value.run)
+        finally:
+            self._is_saving = False
+
+    def _only_there(self) -> list[Value]:
+        return [value for value in self._results if value.is_stored and value.at_hand is None]
+
+    @property
+    def notice(self) -> str:
+        """Which results keep an adaptive cluster from shrinking, and what to do. Empty: none do. For any thread."""
+        if not self._keep_workers or self._by_call:
+            return ""
+        values = sorted(self._only_there(), key=lambda value: -value.size_bytes)
+        if (size_bytes := sum(value.size_bytes for value in values)) <= _SAVED_BYTES:
+            return ""
+        names = ", ".join(repr(value.step) for value in values[:3])
+        return (
+            f"workers stay for {size_bytes / 1e6:,.0f} MB of results: {names}"
+            + (f" and {len(values) - 3:,} more" if len(values) > 3 else "")
+            + '. To release them, delete their runs and futures and call cluster.runs.clear(), or use keep="returned"'
+        )
 
     # --- submitting ---
 
@@ -251,77 +291,98 @@ class DaskPool:
                 await asyncio.sleep(0)
         finally:
             self._is_sending = False
-            awaited, self._awaited = self._awaited, []
-            if awaited and self._connection is not None:
-                self._connection.tell(agent.GO_ON, session=self._connection.session, tasks=awaited)
 
     async def _send(self, tasks: Sequence[Task]) -> None:
         connection = self._connection = await self._members.connected()
-        if not connection.wire.by_reference:
-            for task in tasks:
+        for task in tasks:
+            await self._inspect(task)
+            if not connection.wire.by_reference:
                 await self._prepare(connection, task)
-        graphs: dict[tuple[Any, ...], list[tuple[Task, list[Any]]]] = {}
+        graphs: dict[tuple[Any, ...], dict[Task, tuple[Frame, list[Any], str]]] = {}
         oldest = islice(self._submitted.values(), _OLDEST)
         has_backlog = any(not (task.worker or task.has_large_inputs) for task in oldest)
         for task in tasks:
-            if not task.calls or not self._has_inputs(task) or (where := self._where(task)) is None:
+            if task.is_over or not self._has_inputs(task) or (where := self._where(task)) is None:
                 continue
-            futures = {name: value.future for name, value in task.inputs.items() if value.is_stored}
-            values = {n: v.payload for n, v in task.inputs.items() if n not in futures and v.payload is not None}
-            items = {n: at for n, at in task.chain.items.items() if n in futures and task.inputs[n].payload is None}
-            held = {name: place_for(futures.pop(name).key if name in items else ()) for name in tuple(futures)}
-            chains = (Chain(tuple([task.marked.get(call.key, call) for call in task.calls])),)
-            parts = [part for call in task.calls for part in task.parts.get(call.key, ())]
-            calls = Calls(task.run, chains, values, held, items, number=task.as_code, settings=task.settings)
-            try:
-                task.frame = connection.wire.dump(calls)
-            except UnserialisableResultError as error:
-                self._end(task)
-                self._node.sender.refuse_calls(POOL, calls, error)
+            if (arguments := self._arguments_for(connection, task)) is None:
                 continue
-            # Steps that use large results come first, so that these results can leave the memory.
-            priority = task.has_large_inputs
-            # Dask would take the resources as a mere preference too.
-            near = () if any(where) else self._preferred(connection, task, has_backlog=has_backlog)
-            graphs.setdefault((*where, near, priority or bool(near)), []).append((task, [*futures.values(), *parts]))
+            # Dask spreads a large group of tasks with few inputs, and cannot know that further inputs will follow. A
+            # task with any preference runs where its inputs are instead. Resources would become a preference too.
+            is_local = has_backlog and task.has_large_inputs and not task.chain.items and not any(where)
+            near = tuple(connection.takers) if is_local else ()
+            # Steps that use large results come first, so that these results can be released.
+            graphs.setdefault((*where, near, task.has_large_inputs), {})[task] = arguments
         for (resources, workers, near, priority), graph in graphs.items():
-            keys = [(_group(task), connection.session, next(self._numbers)) for task, _ in graph]
+            keys = [(_group(task), connection.session, next(self._numbers)) for task in graph]
             submitted = connection.submit(
-                [task.frame for task, _ in graph],
-                [inputs for _, inputs in graph],
+                [*graph.values()],
                 key=keys,
                 resources=dict.fromkeys(resources, _SHARE) or None,
                 workers=list(near or workers) or None,
                 allow_other_workers=bool(near),
                 priority=int(priority),
             )
-            for (task, _), key, future in zip(graph, keys, submitted, strict=True):
+            for task, key, future in zip(graph, keys, submitted, strict=True):
                 task.key, task.future, task.addresses, self._submitted[key[2]] = key, future, workers, task
                 task.watcher = self._node.background.spawn(self._watch(key[2], future))
+                if (batch := task.chain.batch) is not None and len(task.items) < len(batch.keys):
+                    connection.tell(internals.DROP, tasks=[(key, [*{*batch.keys} - task.items.keys()], False)])
 
-    def _preferred(self, connection: Connection, task: Task, *, has_backlog: bool) -> tuple[str, ...]:
-        """Return the workers that a task prefers.
+    def _arguments_for(self, connection: Connection, task: Task) -> tuple[Frame, list[Any], str] | None:
+        """Return the arguments of `host.run`. None: the task cannot be sent, and has ended."""
+        futures = {name: value.future for name, value in task.inputs.items() if value.is_stored}
+        values = {n: v.payload for n, v in task.inputs.items() if n not in futures and v.payload is not None}
+        # Items are fetched just before the start. Dask would move a whole list, or keep its fan-out on one worker.
+        names = [name for name in task.chain.items if name in futures and task.inputs[name].payload is None]
+        lists = [(futures.pop(name).key, task.chain.items[name]) for name in names]
+        own = [task.marked.get(call.key, call) for call in task.sent_calls]
+        own = [replace(c, function=FunctionName(PREFIX + c.function)) if c.key in task.in_worker else c for c in own]
+        parts = [part for call in own for part in task.parts.get(call.key, ())]
+        chains, held = (with_calls(task.chain, tuple(own)),), dict.fromkeys((*names, *futures), _HELD)
+        calls = Calls(task.run, chains, values, held, number=task.as_code, settings=task.settings)
+        try:
+            task.frame = connection.wire.dump(calls)
+        except UnserialisableResultError as error:
+            self._end(task)
+            self._node.sender.refuse_calls(POOL, replace(calls, number=task.number), error)
+            return None
+        return task.frame, [*futures.values(), *parts], json.dumps(lists)
 
-        Args:
-            has_backlog: Whether tasks without large inputs are waiting, so that workers have enough to do.
-        """
-        if task.near in connection.takers:
-            return (task.near,)
-        # Dask spreads a large group of tasks with few inputs, and cannot know that further inputs will follow. A task
-        # with any preference runs where its inputs are instead.
-        is_local = has_backlog and task.has_large_inputs and not task.chain.items
-        return tuple(connection.takers) if is_local else ()
+    async def _inspect(self, task: Task) -> None:
+        """Compare the libraries of the functions of a task, and find those that use their worker."""
+        calls, found = task.sent_calls, []
+        for call in calls:
+            if (function := self._function_of(task, call)) is not None and await self._members.inspect(function):
+                found.append(call.key)
+        task.in_worker = frozenset(found)
+        if found and task.chain.batch is not None:  # Each of its calls is passed to the thread of a task.
+            left, inputs = {*task.items}, task.inputs
+            self._end(task)
+            for chain in unbatched([task.chain]):
+                if (key := chain.calls[0].key) in left:
+                    chain = replace(task.chain, calls=chain.calls, batch=None)
+                    single = dataclasses.replace(task, chain=chain, calls=deque(chain.calls), items={}, inputs=inputs)
+                    self._by_call[task.run, key] = single
+                    self._enqueue(single)
+
+    def _function_of(self, task: Task, call: Call) -> Any:
+        """Return the function of a call. None: it is not an object of this process."""
+        if call.function != SENT_FUNCTION:
+            return getattr(self._members.functions.get(call.function), "function", None)
+        function = call.arguments.value()[0][0] if call.arguments.is_loaded else None
+        if type(function) is not Ref:
+            return function
+        shared = getattr(task.inputs.get(function.step), "payload", None)
+        return shared.value() if shared is not None and shared.is_loaded and not function.path else None
 
     async def _prepare(self, connection: Connection, task: Task) -> None:
         """Give Dask the large values that a chain needs from this process."""
         if task.as_code != len(unimportable):  # A worker has joined that lacks a module of the user.
             task.as_code = len(unimportable)
-            for call in task.calls:
+            for call in task.sent_calls:
                 force_setattr(call, "arguments", _packed_again(call.arguments))
-        if task.calls and task.calls[0].function == SENT_FUNCTION and task.calls[0].arguments.is_loaded:
-            await self._members.compare_libraries(task.calls[0].arguments.value()[0][0])
         await self._members.compare_libraries_of(_arguments_of(task))
-        task.marked, task.parts = await connection.repeated.take_from(task.calls)
+        task.marked, task.parts = await connection.repeated.take_from(task.sent_calls)
         for value in tuple(task.inputs.values()):
             if value.payload is None:
                 continue
@@ -344,7 +405,7 @@ class DaskPool:
         lost = next((value for value in task.inputs.values() if value.payload is None and not value.is_stored), None)
         if lost is not None:
             self._report_lost_results()
-            step = task.calls[0].step
+            step = task.sent_calls[0].step
             error = NodeLostError(
                 f"step {step!r} cannot run, because the result of step {lost.step!r} was lost with its worker. "
                 "Run it again: run.rerun(from_failed=True)",
@@ -359,7 +420,7 @@ class DaskPool:
         Returns:
             None if the chain has failed, or will be looked at again.
         """
-        step, functions = task.calls[0].step, {call.function for call in task.calls}
+        step, functions = task.sent_calls[0].step, {call.function for call in task.sent_calls}
         resources: frozenset[str] = frozenset(task.chain.resources)
         names = None if task.chain.node is None else frozenset((str(task.chain.node),))
         for function in functions:
@@ -374,12 +435,11 @@ class DaskPool:
                 return None
         workers = self._members.all_workers.values()
         task.avoids, task.resources = False, resources
-        if names is None and not task.blocked_on and not any(w.problem or w.problems or w.backlog for w in workers):
+        if names is None and not any(w.problem or w.problems or w.backlog for w in workers):
             return resources, ()
         suitable = [w for w in workers if resources <= w.spec.resources and (names is None or w.spec.name in names)]
         problems = {worker: why for worker in suitable if (why := worker.problem_with(functions))}
         able = tuple([worker.address for worker in suitable if worker not in problems and not worker.backlog])
-        able = tuple([address for address in able if address not in task.blocked_on]) or able
         if names is None and len(able) == len(suitable):
             return resources, ()
         if able:
@@ -410,8 +470,8 @@ class DaskPool:
 
         For a limit per node, it chooses another worker. A worker that the user has named is chosen again.
         """
-        call, node = task.calls[0], task.chain.node
-        if node is None or len(task.chain.calls) > 1:
+        call, node = task.chain.calls[0], task.chain.node
+        if node is None or len(task.chain.calls) > 1 or task.chain.batch is not None:
             return False
         before = self._handed_back.setdefault(task.run, set())
         if (event := (call.key, call.attempt, node, is_absent)) in before:
@@ -423,12 +483,11 @@ class DaskPool:
 
     async def _watch(self, number: int, future: Any) -> None:
         """Handle the end of a task whose outcomes have not arrived."""
-        await done(future)
+        error = await internals.done(future)
         task = self._submitted[number]  # Not an argument: the traceback of its cancellation would keep the values.
         task.watcher = None
         if self._connection is None or self._connection.is_lost:
             return
-        error = future._state.exception if future.status == "error" else None
         why = f"{type(error).__name__}: {error}" if error is not None else "Dask has cancelled its task"
         if task.worker is not None:
             self._lose(task, why if future.status != "finished" else "")
@@ -450,69 +509,75 @@ class DaskPool:
             task.worker, task.queued_s = worker, runtime.monotonic() - task.arrived_s
             worker.running += 1
             self._members.on_load()
-            self._let_follow(task, address)
-            call = task.calls[0]
+            call = task.calls[0] if task.calls else task.chain.calls[0]
             self._report(task, [CallStarted(call.key, call.attempt, task.queued_s, worker.spec.name)])
-
-    def _let_follow(self, task: Task, address: str = "") -> None:
-        if self._partners:
-            has_backlog = len(self._submitted) > 2 * self._slots
-            for follower in self._partners.release(task, address if has_backlog else ""):
-                self._enqueue(follower)
-
-    def _find_partners(self, connection: Connection, task: Task) -> None:
-        """Handle a large result. Tasks like this one probably have large results too."""
-        # Dask has given the first of the waiting tasks to workers.
-        backlog = islice(self._submitted.values(), 2 * self._slots, None)
-        for follower in self._partners.find(task.key[0], backlog):
-            connection.tell(agent.RECALL, key=follower.key)
-
-    def _partners_of(self, task: Task) -> list[Task | None]:
-        keys = self._node.runs.partners(task.run, task.calls[-1].key, MOST_PARTNERS)
-        return [self._by_call.get((task.run, key)) for key in keys]
-
-    @property
-    def _slots(self) -> int:
-        return sum(worker.spec.slots for worker in self._members.all_workers.values())
-
-    def go_on(self, number: int, address: str) -> None:
-        """Let a task end when the steps that have become ready are submitted. See `WorkerSession._await_users`."""
-        self._awaited.append((address, number))
-        self._send_soon()
 
     def take_outcomes(self, connection: Connection, number: int, frame: Frame, keys: Iterable[Any]) -> None:
         """Handle a report of a task, with the keys of the results that it has stored."""
         # Before anything else: Dask only releases a value when its future is released.
         futures = {step: connection.future(key) for step, key in keys}
         outcomes: Sequence[Outcome] = connection.wire.load(frame).outcomes
-        task = self._submitted.get(number)
-        if task is None or task.worker is None:
+        if (task := self._submitted.get(number)) is not None:
+            self._take(task, outcomes, futures)
+
+    def _take(self, task: Task, outcomes: Iterable[Outcome], futures: Mapping[StepName, Any]) -> None:
+        if (worker := task.worker) is None:
             return
-        values, current, is_over = self._values.get(task.run, {}), [], False
+        first, is_batch = task.chain.calls[0].key, task.chain.batch is not None
+        current: list[Outcome] = []
         for outcome in outcomes:
-            if not task.calls or outcome.key != task.calls[0].key:
+            if isinstance(outcome, BatchReturned):
+                self._forget(task, outcome.keys)
+                worker.ended += len(outcome.keys)
+            elif outcome.key not in task.items and not (task.calls and outcome.key == task.calls[0].key):
                 continue  # It was cancelled.
-            if isinstance(outcome, CallReturned | CallFailed):
-                force_setattr(outcome, "waited_s", outcome.waited_s + task.queued_s)
-                call = task.calls.popleft()
-                self._forget_call(task, call)
-                task.worker.ended += 1
-                if isinstance(outcome, CallFailed):
-                    is_over = True
-                elif outcome.value is not None:
-                    values[call.step] = Value(task.run, call.step, outcome.value)
-                elif call.step in futures:
-                    size_bytes = 0 if outcome.usage is None else outcome.usage.out_bytes or 0
-                    values[call.step] = Value(task.run, call.step, None, futures[call.step], size_bytes)
-                    self._results.add(values[call.step])
-                    if size_bytes >= _PARTNER_BYTES and not task.calls:
-                        self._find_partners(connection, task)
-            elif isinstance(outcome, CallStarted) and task.calls[0] is task.chain.calls[0]:
-                continue  # Its claim was reported.
+            elif isinstance(outcome, CallHandedBack):
+                self._forget(task, (outcome.key,))
+                force_setattr(outcome, "number", task.number)
+            elif isinstance(outcome, CallReturned | CallFailed):
+                if is_batch and outcome.key != first:
+                    current.append(CallStarted(outcome.key, outcome.attempt, task.queued_s, worker.spec.name))
+                self._take_end(task, outcome, futures)
+                worker.ended += 1
+            elif isinstance(outcome, CallStarted):
+                if outcome.key == first:
+                    continue  # Its claim was reported.
+                force_setattr(outcome, "worker", worker.spec.name)
             current.append(outcome)
-        if is_over or not task.calls:
+        if task.items and [(type(each), each.key) for each in current] == [(CallReturned, first)]:
+            task.early = current
+            return
+        if task.is_over:
             self._end(task)
-        self._report(task, current)
+        self._report(task, current, worker)
+
+    def _take_end(self, task: Task, outcome: CallReturned | CallFailed, futures: Mapping[StepName, Any]) -> None:
+        force_setattr(outcome, "waited_s", outcome.waited_s + task.queued_s)
+        step, values = (
+            task.calls.popleft().step if task.calls else task.items[outcome.key],
+            self._values.get(task.run, {}),
+        )
+        self._forget(task, (outcome.key,))
+        if isinstance(outcome, CallFailed):
+            self._forget(task, [call.key for call in task.calls])
+            task.calls.clear()
+        elif outcome.value is not None:
+            values[step] = Value(task.run, step, outcome.value)
+        elif step in futures:
+            size_bytes = 0 if outcome.usage is None else outcome.usage.out_bytes or 0
+            values[step] = Value(task.run, step, None, futures[step], size_bytes)
+            self._results.add(values[step])
+
+    def child_ended(self, worker: WorkerHandle, reason: str, crash: Crash, prepared_s: Mapping[int, float]) -> None:
+        """Handle the end of the process in which a worker runs steps. Only those that were running there are lost."""
+        for task in [task for task in self._submitted.values() if task.worker is worker]:
+            attempts = dict.fromkeys(task.items, 1) | {call.key: call.attempt for call in task.calls}
+            noted = [each for each in crash.outcomes(task.run, {*attempts}) if each.attempt == attempts[each.key]]
+            since_s = prepared_s.get(task.key[2], -math.inf)
+            self._take(task, noted, {})
+            unstarted = [key for key in task.items if crash.has_not_started(task.run, key, 1, since_s)]
+            self._take(task, [CallHandedBack(key, 1, task.number) for key in unstarted], {})
+            self._lose(task, reason)
 
     def worker_ready(self, worker: WorkerHandle) -> None:
         """Give a worker that has joined or caught up its share of the tasks that are restricted to others."""
@@ -522,7 +587,7 @@ class DaskPool:
         ]
         if waiting and not worker.problem and self._connection is not None:
             for task in waiting[-math.ceil(len(waiting) / (len(waiting[-1].addresses) + 1)) :]:
-                self._connection.tell(agent.RECALL, key=task.key)
+                self._connection.tell(internals.RECALL, key=task.key)
 
     def _release_held(self) -> None:
         held, self._held = self._held, []
@@ -538,24 +603,13 @@ class DaskPool:
                 self._lose(task, "")
             elif task.worker is None and worker.address in task.addresses and self._connection is not None:
                 # It needs other addresses. Only the scheduler knows whether it has started in the meantime.
-                self._connection.tell(agent.RECALL, key=task.key)
-
-    def blocked(self, number: int, address: str) -> None:
-        """Move a task that waits for the steps of another program, unless it has tried all its workers."""
-        if (task := self._submitted.get(number)) is None or self._connection is None:
-            return
-        task.blocked_on |= {address}
-        addresses = {*(task.addresses or self._members.all_workers)}.difference(task.blocked_on)
-        others = [worker for worker in self._members.all_workers.values() if worker.address in addresses]
-        if any(worker.is_ready and not worker.backlog and task.resources <= worker.spec.resources for worker in others):
-            self._connection.tell(agent.RECALL, key=task.key)
+                self._connection.tell(internals.RECALL, key=task.key)
 
     def recalled(self, number: int) -> None:
         """Submit a task again that the scheduler has withdrawn before its start."""
         if (task := self._submitted.get(number)) is not None:
             self._withdraw(task)
-            if not self._partners.keeps(task):
-                self._enqueue(task)
+            self._enqueue(task)
 
     def connection_lost(self, reason: str) -> None:
         """Fail all calls that Dask has. Their claims may have been made without a report."""
@@ -572,24 +626,30 @@ class DaskPool:
     # --- ends ---
 
     def _lose(self, task: Task, reason: str) -> None:
-        if task.calls:
-            call, name = task.calls[0], POOL if task.worker is None else task.worker.spec.name
-            ran_s = runtime.monotonic() - task.arrived_s - task.queued_s if call is task.chain.calls[0] else 0.0
-            self._fail(task, lost_in_progress(name, call.step, call.attempt, reason), ran_s if task.worker else 0.0)
+        name = POOL if task.worker is None else task.worker.spec.name
+        ran_s = 0.0
+        if task.worker is not None and task.calls and task.calls[0] is task.chain.calls[0]:
+            ran_s = runtime.monotonic() - task.arrived_s - task.queued_s
+        self._fail_each(task, lambda step, attempt: lost_in_progress(name, step, attempt, reason), ran_s)
 
-    def _fail(self, task: Task, error: MpregError, ran_s: float | None = None) -> None:
-        """Fail the next call of a chain. Without `ran_s`, it has not started, and may be sent again."""
-        if task.calls:
-            call, waited_s = task.calls[0], runtime.monotonic() - task.arrived_s - (ran_s or 0.0)
-            self._end(task)
-            failed = CallFailed(call.key, call.attempt, max(0.0, waited_s), ran_s, 0.0, Payload(error), failure(error))
-            self._report(task, [failed])
+    def _fail(self, task: Task, error: MpregError) -> None:
+        """Fail calls that have not started, and may be sent again."""
+        self._fail_each(task, lambda *_: error, None)
+
+    def _fail_each(self, task: Task, error_of: Callable[[StepName, int], MpregError], ran_s: float | None) -> None:
+        """Fail the next call of a chain, or the rest of a batch."""
+        calls = [(call.key, call.step, call.attempt) for call in islice(task.calls, 1)]
+        calls += [(key, step, 1) for key, step in task.items.items()]
+        waited_s = max(0.0, runtime.monotonic() - task.arrived_s - (ran_s or 0.0))
+        self._end(task)
+        errors = [(key, attempt, error_of(step, attempt)) for key, step, attempt in calls]
+        self._report(task, [CallFailed(k, at, waited_s, ran_s, 0.0, Payload(e), failure(e)) for k, at, e in errors])
 
     def _end(self, task: Task) -> None:
-        while task.calls:
-            self._forget_call(task, task.calls.pop())
+        self._forget(task, [*task.items, *[call.key for call in task.calls]])
+        task.calls.clear()
         self._withdraw(task)
-        self._let_follow(task)
+        self._report(task, ())
         if task.parts:
             keep_a_while(task.parts)
         task.inputs, task.marked, task.parts = {}, {}, {}
@@ -609,18 +669,24 @@ class DaskPool:
             self._connection.wire.release(task.frame)
         task.key, task.frame, task.future, task.watcher = (), b"", None, None
 
-    def _forget_call(self, task: Task, call: Call) -> None:
-        if self._by_call.get((task.run, call.key)) is task:
-            del self._by_call[task.run, call.key]
+    def _forget(self, task: Task, keys: Iterable[int]) -> None:
+        for key in keys:
+            task.items.pop(key, None)
+            if self._by_call.get((task.run, key)) is task:
+                del self._by_call[task.run, key]
 
-    def _report(self, task: Task, outcomes: Collection[Outcome]) -> None:
+    def _report(self, task: Task, outcomes: Collection[Outcome], worker: WorkerHandle | None = None) -> None:
+        outcomes, task.early = [*task.early, *outcomes], []
+        if worker is not None and (many := [each for each in outcomes if type(each) is BatchReturned]):
+            outcomes = [each for each in outcomes if type(each) is not BatchReturned]
+            self._node.runs.take_outcomes(task.run, worker.spec.name, many)
         if outcomes:
-            task.report(list(outcomes))
+            task.report(outcomes)
 
 
 def _group(task: Task) -> str:
     """Return the first part of a key. Dask measures durations by its name, and queues large groups without inputs."""
-    call = task.calls[0]
+    call = task.sent_calls[0]
     # The steps of a function that is sent with them are named after it, or after their fan-out.
     name = _WORD.match(call.step) if call.function in INTERNAL else None
     return f"{name[0] if name else call.function}-{hash(task.run) & 0xFFFFFFFF:08x}"
@@ -629,7 +695,7 @@ def _group(task: Task) -> str:
 def _arguments_of(task: Task) -> list[Any]:
     """Return the arguments of a chain that exist as objects in this process."""
     found = [value.payload.value() for value in task.inputs.values() if value.payload and value.payload.is_loaded]
-    for args, kwargs in [call.arguments.value() for call in task.calls if call.arguments.is_loaded]:
+    for args, kwargs in [call.arguments.value() for call in task.sent_calls if call.arguments.is_loaded]:
         found += [*args, *kwargs.values()]
     return found
 

@@ -19,7 +19,8 @@ from mpreg_lab.protocol.messages import Call
 from mpreg_lab.values.hashing import digest_of
 from mpreg_lab.values.payload import CannotTravelError
 
-from .wire import Stored, payload_of, stored
+from .agent.pipe import Stored
+from .wire import payload_of, stored
 
 _MARK = b"mpreg_lab: an input of the task"
 _MOST_SEEN = 4096

@@ -2,19 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 
 from mpreg_lab.errors import RoutingError
 from mpreg_lab.node.router import Router
 from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.types import POOL, FunctionName, NodeName, Resource
+from mpreg_lab.workflow.batch_sizes import can_be_batched
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import DEFINE
 
+_AHEAD, _AHEAD_PER_SLOT, _AHEAD_PER_S = 32, 4, 100
+"""How many steps of one kind Dask has at most: in any case, for each slot, and for each second that the last one took.
+
+The others wait here, where they can become batches. An adaptive cluster grows with the work that Dask knows of.
+"""
+
+_Kind = tuple[FunctionName, frozenset[Resource], NodeName | None]
+
 
 class PoolRouter(Router):
-    """Gives each ready step to the pool. It knows the workers only to reject steps that none of them could run.
+    """Gives ready steps to the pool. It knows the workers only to reject steps that none of them could run.
 
     Without workers, all resources are accepted, because Dask starts workers for tasks. The same holds for those that
     only workers had which have left.
@@ -25,10 +35,12 @@ class PoolRouter(Router):
         self._functions: Mapping[FunctionName, FunctionInfo] = {}
         self._on_named: Collection[str] = ()
         self._present: tuple[NodeName, ...] = ()
-        self._turn = 0
+        self._turn = self._slots = 0
+        self._sent = Counter[_Kind]()
+        self._last_s: dict[FunctionName, float] = {}
         self.can_start: Callable[[NodeName, FunctionName], bool] = lambda *_: True
         """Returns whether a worker has neither a problem with a function nor a backlog."""
-        self._first: tuple[FunctionName, frozenset[Resource], NodeName | None] = FunctionName(""), frozenset(), None
+        self._first: _Kind = FunctionName(""), frozenset(), None
         """What the first step of the chain that is being placed needs."""
 
     def update(self, member: Member) -> None:
@@ -49,9 +61,11 @@ class PoolRouter(Router):
         with self._lock:
             self._functions, self._on_named = functions, on_named
             self._present = tuple([member.name for member in present])
+            self._slots = sum(member.slots for member in present)
             self._nodes.clear()
             for member in (*present, *left) if present else (Member(POOL, functions=tuple(functions.values())),):
                 super().update(member)
+            self._free()
 
     @property
     def nodes(self) -> tuple[NodeName, ...]:
@@ -65,18 +79,30 @@ class PoolRouter(Router):
 
     def choose(
         self, step: Step, near: Collection[NodeName] = (), avoid: Collection[NodeName] = (), is_full: object = None
-    ) -> NodeName:
+    ) -> NodeName | None:
+        self._accept(step)
+        function, slots = step.function, self._slots
+        most = _AHEAD + _AHEAD_PER_SLOT * slots + _AHEAD_PER_S * self._last_s.get(function, 0.0)
+        if self._sent[self._first] >= max(most, 3 * slots * self._batched.get(function, 0)) and self._may_batch(step):
+            self._refused = True
+            return None
+        return POOL
+
+    def _accept(self, step: Step) -> None:
         # A step that was accepted waits for a worker. `wait_for` limits that time if there are other workers.
         if (step.wait_for_s is not None or step.function not in self._functions) and not self.capable(step):
             raise self.explain(step)
         self._first = step.function, step.resources, step.node
-        return POOL
+
+    def _may_batch(self, step: Step) -> bool:
+        info = self._functions.get(step.function)
+        return (info is None or info.takes_slot) and can_be_batched(step)
 
     def pin(
         self, step: Step, near: Mapping[NodeName, int], avoid: Collection[NodeName], is_full: Callable[[NodeName], bool]
     ) -> NodeName | None:
         """Choose the worker here, because Dask knows no limit per worker. Without a suitable one, return the pool."""
-        self.choose(step)
+        self._accept(step)
         capable = [name for name in self.capable(step) if name in self._present] or [POOL]
         capable = [name for name in capable if self.can_start(name, step.function)] or capable
         if not (free := [name for name in capable if not is_full(name)]):
@@ -99,14 +125,34 @@ class PoolRouter(Router):
         return of_step if info is None or not info.resources else of_step.union(info.resources)
 
     def batch_size(self, step: Step, node: NodeName | None, waiting: int, *, in_chain: bool, given: int) -> int:
-        """Return 1, because each chain is a task of Dask."""
-        return 1
+        size = given or self._sizes.size(step.function, waiting // (self._slots or 1), in_chain=in_chain)
+        size = self._batched[step.function] = size if self._may_batch(step) else 1
+        return size
 
     def began(self, node: NodeName, step: Step) -> None:
-        """Do nothing, because Dask counts the slots."""
+        self._sent[step.function, step.resources, step.node] += 1
+
+    def began_many(self, node: NodeName, step: Step, keys: Sequence[int]) -> None:
+        self._sent[step.function, step.resources, step.node] += len(keys)
 
     def ended(self, node: NodeName, step: Step, ran_s: float | None) -> None:
-        """Do nothing, as for `began`."""
+        self._count_ends(step, 1, ran_s)
+
+    def ended_many(self, node: NodeName, step: Step, keys: Sequence[int], total_s: float) -> None:
+        self._count_ends(step, len(keys), total_s)
+
+    def _count_ends(self, step: Step, count: int, ran_s: float | None) -> None:
+        if ran_s is not None:
+            self._sizes.measured(step.function, ran_s, count)
+            self._last_s[step.function] = ran_s / count
+        kind = step.function, step.resources, step.node
+        self._sent[kind] -= count
+        if self._sent[kind] <= 0:
+            del self._sent[kind]
+        self._free()
+
+    def overtaxed(self, node: NodeName) -> None:
+        """Do nothing, because Dask chooses the worker."""
 
     def explain(self, step: Step) -> RoutingError:
         needed = sorted(self._resources(step.function, step.resources))

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections import deque
 from dataclasses import dataclass, field
 from typing import Any
 
 from mpreg_lab.node.execution.calls import Report
-from mpreg_lab.protocol.messages import Call, Chain
+from mpreg_lab.protocol.messages import Call, Chain, Outcome
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.libraries import unimportable
 from mpreg_lab.values.payload import Payload
 
 from .members import WorkerHandle
-from .wire import Frame
+from .wire import Frame, calls_in
 
 
 @dataclass(eq=False)
@@ -25,6 +26,7 @@ class Value:
         payload: The value, if this process has it.
         future: The value, if Dask has it.
         size_bytes: The size of a result that only Dask has.
+        fetched: The copy of such a result, while this process has one.
         uses: The number of chains that have needed it.
         as_code: The number of modules that were sent as code when it was packed.
     """
@@ -34,8 +36,14 @@ class Value:
     payload: Payload | None = None
     future: Any = None
     size_bytes: int = 0
+    fetched: weakref.ref[Payload] | None = None
     uses: int = 0
     as_code: int = field(default_factory=lambda: len(unimportable))
+
+    @property
+    def at_hand(self) -> Payload | None:
+        """The value or its copy, if this process has one."""
+        return self.payload or (self.fetched and self.fetched())
 
     @property
     def is_stored(self) -> bool:
@@ -44,20 +52,21 @@ class Value:
 
 @dataclass(eq=False, slots=True)
 class Task:
-    """A chain, from its arrival until its last outcome.
+    """A chain or a batch, from its arrival until its last outcome.
 
     Attributes:
-        calls: Those that have not ended or been cancelled.
+        calls: The calls of a chain that have not ended or been cancelled. Empty for a batch.
+        items: The same for a batch: its steps by their keys.
+        early: The outcome of the first call of a batch, until there are others. The run shows it as running.
+        in_worker: The keys of the calls that use their worker. See `in_worker.py`.
         number: That of the message in which it has arrived.
         marked, parts: See `RepeatedParts.take_from`.
         key: That of its present task in Dask. Empty: it has none.
         addresses: The workers that this task is restricted to. Empty: any.
         avoids: Whether it is restricted only because other workers could not run it.
         resources: Those that it needs.
-        blocked_on: The addresses of the workers on which it has waited for another program.
         worker: The worker that has claimed it.
         queued_s: The time from its arrival to its claim.
-        near: The address of a worker that it prefers. See `partners.py`.
     """
 
     run: RunId
@@ -69,11 +78,13 @@ class Task:
     arrived_s: float
     as_code: int
     number: int
+    items: dict[int, StepName] = field(default_factory=dict)
+    early: list[Outcome] = field(default_factory=list)
+    in_worker: frozenset[int] = frozenset()
     marked: dict[int, Call] = field(default_factory=dict)
     parts: dict[int, list[Any]] = field(default_factory=dict)
     avoids: bool = False
     resources: frozenset[str] = frozenset()
-    blocked_on: frozenset[str] = frozenset()
     key: tuple[Any, ...] = ()
     addresses: tuple[str, ...] = ()
     frame: Frame = b""
@@ -81,9 +92,18 @@ class Task:
     watcher: asyncio.Future[None] | None = None
     worker: WorkerHandle | None = None
     queued_s: float = 0.0
-    near: str = ""
     errors: int = 0
     alone_since_s: float | None = None
+
+    @property
+    def is_over(self) -> bool:
+        """Whether all its calls have ended or were cancelled."""
+        return not self.calls and not self.items
+
+    @property
+    def sent_calls(self) -> tuple[Call, ...]:
+        """The calls in its frame. A batch keeps those that were cancelled."""
+        return tuple(self.calls) if self.chain.batch is None else calls_in(self.chain)
 
     @property
     def has_large_inputs(self) -> bool:

@@ -78,7 +78,8 @@ class PoolWatch(StatusWatch):
         nodes += [NodeStatus(s.name, lives[s.name], resources=tuple(sorted(s.resources)), slots=s.slots) for s in specs]
         can_change = own is not None and not self.closed
         can_pause = can_change and own is not None and own.processes
-        return ClusterStatus(self._name, "DaskCluster", not self.closed, tuple(nodes), (), can_change, can_pause)
+        status = ClusterStatus(self._name, "DaskCluster", not self.closed, tuple(nodes), (), can_change, can_pause)
+        return replace(status, notice=self._launcher.pool.notice)
 
     def _status_of(self, worker: WorkerHandle, member: Member) -> NodeStatus:
         usage, is_here = worker.usage or Usage(0.0, 0, 0, 0, 0), self._launcher.by_reference

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import json
 from itertools import count
 from typing import Any
 
+from msgspec.structs import replace
+
 from mpreg_lab.protocol import codec
-from mpreg_lab.protocol.messages import Message, RemoteResult
-from mpreg_lab.types import POOL, RunId, StepName
+from mpreg_lab.protocol.messages import Call, Chain, Message
 from mpreg_lab.values.payload import Payload
 
-Frame = bytes | int
-Stored = list[bytes | memoryview]
-"""The head and the buffers of a packed value. Dask measures, sends and spills them without a copy."""
+from .agent.pipe import Stored
 
-wires: dict[str, Wire] = {}
-"""The wires of the sessions that this process has opened, by id."""
+Frame = bytes | int
 
 
 class Wire:
@@ -55,14 +52,16 @@ class Wire:
             self._messages.pop(frame, None)
 
 
-def place_for(key: tuple[Any, ...]) -> RemoteResult:
-    """Return the key of a value as a field of a message."""
-    return RemoteResult(POOL, RunId(""), StepName(json.dumps(key)))
+def calls_in(chain: Chain) -> tuple[Call, ...]:
+    """Return the calls of a chain, or those of a batch that need more than an item."""
+    return chain.calls if chain.batch is None else tuple(chain.batch.calls.values())
 
 
-def key_of(place: RemoteResult) -> tuple[Any, ...]:
-    """Undo `place_for`."""
-    return tuple(json.loads(place.step))
+def with_calls(chain: Chain, calls: tuple[Call, ...]) -> Chain:
+    """Return a chain or a batch with other calls in place of `calls_in`."""
+    if chain.batch is None:
+        return Chain(calls)
+    return Chain(calls[:1], batch=replace(chain.batch, calls=dict(zip(chain.batch.calls, calls, strict=True))))
 
 
 def stored(payload: Payload) -> Stored:

@@ -255,12 +255,6 @@ class ClientRuns:
             for served in list(self._served.values()):
                 served.run.lose_results(places)
 
-    def partners(self, run: RunId, key: int, most: int) -> Sequence[int]:
-        """Return the other inputs of the only step that uses a result, unless they are more than `most`."""
-        with self._lock:
-            served = self._served.get(run)
-            return () if served is None else served.run.partners(key, most)
-
     def reconcile(self, node: NodeName) -> None:
         """Let a node discard the values that it should no longer have. The orders may have been lost with a link."""
         if node in self._sender.used:

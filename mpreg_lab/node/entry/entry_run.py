@@ -333,12 +333,6 @@ class EntryRun:
         if lost := self._results.lose_some(POOL, places):
             self._driver.feed([Lost(self._driver.now_s, NodeName(""), results=frozenset(lost))])
 
-    def partners(self, key: int, most: int) -> Sequence[int]:
-        """See `ClientRuns.partners`."""
-        users = self._rows.dependents[key]
-        needs = self._rows.needs[users[0]] if len(users) == 1 else ()
-        return [need for need in needs if need != key] if len(needs) <= most + 1 else ()
-
     def take_outcomes(self, reported: Iterable[tuple[NodeName, Sequence[Outcome]]]) -> None:
         """Process the outcomes of calls, each with the node that has executed the call."""
         now_s, keys = self._driver.now_s, len(self._rows.needs)
@@ -346,7 +340,7 @@ class EntryRun:
         for node, outcomes in reported:
             for outcome in outcomes:
                 if type(outcome) is BatchReturned:
-                    events += self._calls.returned_many(outcome, now_s)
+                    events += self._calls.returned_many(node, outcome, now_s)
                 elif not 0 <= outcome.key < keys:
                     continue
                 elif isinstance(outcome, CallReturned):

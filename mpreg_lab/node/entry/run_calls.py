@@ -218,15 +218,17 @@ class RunCalls:
             if item.beside:
                 keys = [item.key, *item.beside]
                 self._sent_steps.update(zip(keys, repeat(sent)))
-                chains.append(self._batch(message, item, keys))
+                batch = self._batch(message, item, keys)
+                chains.append(self._for_pool(item.step, batch) if node == POOL else batch)
                 continue
             calls, made = [], {item.key}
             for piece in (item, *item.then):
                 self._sent_steps[piece.key] = sent
-                is_temporary = bool(item.then) and node != POOL and self._results.is_temporary(piece.key)
+                is_temporary = bool(item.then) and self._results.is_temporary(piece.key)
                 calls.append(self._call(piece, self._add_values(message, piece.key, node, made), is_temporary))
                 made.add(piece.key)
-            chains.append(self._chain_for_pool(item.step, calls) if node == POOL else Chain(tuple(calls)))
+            chain = Chain(tuple(calls))
+            chains.append(self._for_pool(item.step, chain) if node == POOL else chain)
         self._values.send(node, message, tuple(chains))
 
     def _batch(self, message: Calls, item: Execute, keys: list[int]) -> Chain:
@@ -255,8 +257,9 @@ class RunCalls:
     def _value_of(self, step: StepName) -> object:
         return self._results.values.get(self._rows.keys.get(step, -1))
 
-    def _chain_for_pool(self, first: Step, calls: list[Call]) -> Chain:
-        """Return a chain with all that a pool needs to choose its worker."""
+    def _for_pool(self, first: Step, chain: Chain) -> Chain:
+        """Return a chain or a batch with all that a pool needs to choose its worker."""
+        calls = chain.calls if chain.batch is None else chain.batch.calls.values()
         keys, shared_by = {call.key for call in calls}, self._results.shared_by
         names = [
             self._name(need)
@@ -265,7 +268,8 @@ class RunCalls:
             if need not in keys and need not in self._fallbacks
         ]
         names += [shared.name for call in calls for shared in shared_by.get(call.key, ())]
-        return Chain(tuple(calls), tuple(dict.fromkeys(names)), tuple(first.resources), first.node, self._items(keys))
+        inputs = tuple(dict.fromkeys(names))
+        return Chain(chain.calls, inputs, tuple(first.resources), first.node, self._items(keys), chain.batch)
 
     def _items(self, keys: Collection[int]) -> dict[StepName, tuple[int, ...]]:
         """Return the items that a chain uses of large results with many dependents, unless it uses more of them."""
@@ -419,14 +423,14 @@ class RunCalls:
             now_s, key, outcome.attempt, started_s, ended_s, value, printed, known_s, outcome.cached, usage, report_s
         )
 
-    def returned_many(self, outcome: BatchReturned, now_s: float) -> list[Event]:
+    def returned_many(self, node: NodeName, outcome: BatchReturned, now_s: float) -> list[Event]:
         """Return the event for results of a batch. None of them stays on the node."""
         as_payloads = not isinstance(self._results.values, BriefResults)
         if (event := returned_many(outcome, len(self._rows), now_s, as_payloads=as_payloads)) is None:
             return []
         if self._with_items:
             self._with_items.difference_update(outcome.keys)
-        return [event]
+        return [msgspec.structs.replace(event, worker=node)]
 
     def sent_s(self, key: int) -> float:
         """Return when a step was last sent in a message."""

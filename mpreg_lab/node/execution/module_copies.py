@@ -50,10 +50,6 @@ class _Setting(NamedTuple):
     """A copy of the value, if it is small plain data that these functions do not use at all."""
 
 
-Saved = dict[Place, tuple[Any, str, str, _Setting | None]]
-"""The values at some places, with what `ModuleCopies` knows about them."""
-
-
 class ModuleCopies:
     """The user's modules in this process. Thread-safe."""
 
@@ -118,30 +114,6 @@ class ModuleCopies:
                 self._settings.pop(place, None)
                 with suppress(AttributeError, ImportError):
                     delattr(place.owner(), place.attribute)
-
-    def save(self, places: Iterable[Place]) -> Saved:
-        """Return the values at those places that have been compared, for `put_back`."""
-        saved: Saved = {}
-        with self._lock:
-            for place in places:
-                setting = self._settings.get(place)
-                with suppress(AttributeError, KeyError):
-                    digests = self._digests[place], self._live[place]
-                    saved[place] = place.value() if setting is None else setting.value, *digests, setting
-        return saved
-
-    def put_back(self, saved: Saved) -> None:
-        """Undo the assignments of another program that uses this process."""
-        with self._lock:
-            changed = [place for place, known in saved.items() if self._digests.get(place) != known[1]]
-            for place in changed:
-                value, self._digests[place], self._live[place], setting = saved[place]
-                _assign_at(place, value)
-                self._settings.pop(place, None)
-                if setting is not None:
-                    self._settings[place] = setting
-            if changed:
-                self._clear_caches(changed)
 
     def restore(self) -> None:
         """Undo what steps have done to the settings in modules. A module's own functions may keep state in it."""

@@ -1,0 +1,495 @@
+"""The part of a worker that serves programs. Each program is a *guest*, whose steps run in a child process.
+
+A task of Dask claims its key, passes its calls and inputs to the child, and waits. Workers that are threads of the
+program need no child. `session.py` is the other end in both cases.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import importlib.util
+import io
+import json
+import multiprocessing
+import os
+import queue
+import socket
+import sys
+import sysconfig
+import threading
+import time
+import zipfile
+import zlib
+from collections import deque
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import distributed
+import psutil
+from distributed.protocol import deserialize_bytes, serialize_bytes, to_serialize
+
+from mpreg_lab.system.bare_children import BareChild, file_in_memory
+
+from .held import RESERVE_BYTES, Folder, Held
+from .internals import NAME, Worker, misfit
+from .pipe import STARTED, Pipe
+
+PACKAGE = "mpreg_lab"
+LIBRARIES = ("msgspec", "xxhash")
+"""The libraries that a child needs besides those of Dask."""
+_READY_S = 5.0
+"""How long a task waits until its guest is ready. It then returns without a claim, and is submitted again."""
+_STUCK_S = 1.0
+"""How long a cancelled step may go on. Its child is then ended, as soon as no other step runs there."""
+_LEAVE_S = 3.0
+"""How long a child may take to clean up."""
+_LOOK_S = 0.1
+_CRASHED = "has crashed"
+_BOOT = f"""
+import json, sys
+sys.path[:] = json.loads(open(0, "rb", buffering=0, closefd=False).readline())
+try:
+    from {PACKAGE}.cluster.dask_pool.child import main
+except BaseException as error:
+    print(f"{{type(error).__name__}}: {{error}}")
+else:
+    main()
+"""
+
+programs: dict[str, Callable[..., Any]] = {}
+"""For the sessions that this process has opened, what creates their `Session`."""
+
+
+class UnfitError(Exception):
+    """A worker cannot run the steps of a program."""
+
+
+class Guest:
+    """One program on one worker, until its child ends. Methods can be called on any thread.
+
+    Attributes:
+        folder: None until it is opened. The next guest of the program takes it over.
+        child: None: it has not been started, or the program is in this process.
+        is_ready: Set when tasks need not wait any longer.
+    """
+
+    def __init__(self, host: Host, session: str, folder: Folder | None = None) -> None:
+        self._host, self._worker, self._session = host, host.worker, session
+        self.folder = folder
+        self.child: BareChild | None = None
+        self.is_ready = threading.Event()
+        self._send: Callable[..., None] | None = None
+        self._sender = ThreadPoolExecutor(1, "mpreg-tells")
+        """For the loop, which must not wait while a step holds the GIL of the child."""
+        self._lock = threading.Lock()
+        self._inboxes: dict[int, Callable[[tuple[Any, ...]], object]] = {}
+        """Those of tasks by their numbers, and of orders by negative ones. An empty message says that it is over."""
+        self._orders = count(-1, -1)
+        self._cancelled_s: dict[int, float] = {}
+        self._prepared_s: dict[int, float] = {}
+        """On the clock of the child, which its journal uses."""
+        self._is_over = False
+        self._why = ""
+        """Why the child ends."""
+        self._journal = ""
+        self._reader: threading.Thread | None = None
+        self._process: Any = None
+
+    # --- its life ---
+
+    async def open(self, needs: dict[str, str], archives: dict[str, bytes]) -> list[str]:
+        """Start the session, unless packages must be sent first. Return these. Raises UnfitError or OSError."""
+        folder = self.folder = self.folder or Folder(self._worker.folder)
+        if missing := await asyncio.to_thread(_missing, needs, archives, folder.path / "site-packages"):
+            return missing
+        if self._session in programs:
+            self._send = programs[self._session](self._take, self._worker.variables()).take
+        else:
+            await asyncio.to_thread(self._start_child, folder.path)
+        reserve_bytes = RESERVE_BYTES if self._worker.may_write else None
+        key = bytes(multiprocessing.current_process().authkey)
+        arguments = self._worker.name, str(folder.path), reserve_bytes, self._journal, key
+        folder.has_disk, can_open = await self.order("open", *arguments)
+        folder.has_shared_memory = can_open and not self._journal.startswith(str(folder.path))
+        return []
+
+    def _start_child(self, folder: Path) -> None:
+        with self._lock:
+            if self._is_over:
+                raise UnfitError("the session has ended")
+            child = self.child = BareChild(["-P", "-c", _BOOT, "mpreg_lab steps"])
+        assert child.stdin is not None
+        assert child.stdout is not None
+        sent = [str(path) for path in [folder / "site-packages"] if path.is_dir()]
+        with suppress(OSError):
+            child.stdin.write(json.dumps([*sent, *[entry or str(Path.cwd()) for entry in sys.path]]).encode() + b"\n")
+            child.stdin.flush()
+        last = b""
+        while not (line := child.stdout.readline()).endswith(STARTED):
+            if not line:
+                child.close()
+                why = last.decode(errors="replace").strip() or f"exit code {child.returncode}"
+                raise UnfitError(f"it cannot import {PACKAGE} ({why}). Install it: pip install mpreg-lab")
+            last = line
+        try:
+            descriptor, self._journal = file_in_memory()
+        except OSError:
+            self._journal = str(folder / f"journal-{child.pid}")
+            descriptor = os.open(self._journal, os.O_CREAT | os.O_RDWR)
+        pipe = Pipe(child.stdout, child.stdin)
+        self._send = pipe.send
+        self._reader = threading.Thread(
+            target=self._read, args=(child, pipe, descriptor), name="mpreg-listens", daemon=True
+        )
+        self._reader.start()
+
+    def _read(self, child: BareChild, pipe: Pipe, journal: int) -> None:
+        while message := pipe.receive():
+            self._take(*message)
+            del message  # It can contain a value.
+        with self._lock:
+            self._why = self._why or _CRASHED
+        child.close()
+        with os.fdopen(journal, "rb") as file:
+            if not self._is_over:
+                why = "" if self._why is _CRASHED else self._why
+                noted = zlib.compress(file.read(), 1), tuple(self._prepared_s.copy().items())
+                self._host.replace(self._session, self)
+                self._worker.report(self._session, ("ended", child.returncode, why, *noted), {})
+        self._release()
+
+    def _release(self) -> None:
+        """Let all tasks and orders return."""
+        with self._lock:
+            self._is_over, inboxes = True, [*self._inboxes.values()]
+        self.is_ready.set()
+        for inbox in inboxes:
+            inbox(())
+
+    def _end_child(self, why: str) -> None:
+        """End the child by force. The caller has the lock."""
+        if self.child is not None and not self._why:
+            self._why = why
+            self.child.end()
+
+    def close(self) -> None:
+        """Cancel all steps, end the child, and remove the files. Takes up to _LEAVE_S."""
+        self._release()
+        self._tell(0, "close")
+        self._sender.shutdown(wait=False)
+        if self._reader is not None:
+            self._reader.join(_LEAVE_S)
+        with self._lock:
+            self._end_child("closed")
+        if self._reader is not None:
+            self._reader.join(_LEAVE_S)
+        if self.folder is not None:
+            self.folder.close()
+
+    def usage(self) -> tuple[float, int, int]:
+        """Return the processor share, the memory and the files. End a child that Dask's nanny would end."""
+        cpu, used_bytes = 0.0, 0
+        if self.child is not None and self.child.returncode is None:
+            with suppress(psutil.Error):
+                process = self._process = self._process or psutil.Process(self.child.pid)
+                cpu, memory = process.cpu_percent(), process.memory_info()
+                used_bytes = memory.rss - getattr(memory, "shared", 0)  # Without mapped values.
+            if 0 < (most_bytes := self._worker.fatal_bytes) < used_bytes:
+                with self._lock:
+                    self._end_child(f"has exceeded the memory limit of the worker, {most_bytes / 1e6:,.0f} MB")
+        return cpu, used_bytes, 0 if self.folder is None else self.folder.size_bytes
+
+    # --- messages ---
+
+    def _take(self, number: int, verb: str, *args: Any) -> None:
+        if verb == "event":
+            assert self.folder is not None
+            self._worker.report(self._session, args[0], {key: self.folder.take(value) for key, value in args[1]})
+        elif (inbox := self._inboxes.get(number)) is not None:
+            inbox((verb, *args))
+
+    def _tell(self, *message: Any) -> None:
+        if self._send is not None:
+            with suppress(RuntimeError):  # It was closed.
+                self._sender.submit(self._send, *message)
+
+    def _expect(self, number: int, inbox: Callable[[tuple[Any, ...]], object]) -> bool:
+        with self._lock:
+            if self._send is None or self._is_over or self._why or number in self._inboxes:
+                return False
+            self._inboxes[number] = inbox
+        return True
+
+    async def order(self, verb: str, *args: Any) -> Any:
+        """Await a method of the session. Raises ConnectionError if that has ended, and RuntimeError if it fails."""
+        number, loop, inbox = next(self._orders), asyncio.get_running_loop(), asyncio.Queue[tuple[Any, ...]]()
+        answer: tuple[Any, ...] = ()
+        if self._expect(number, lambda message: loop.call_soon_threadsafe(inbox.put_nowait, message)):
+            try:
+                self._tell(number, "order", verb, args)
+                answer = await inbox.get()
+            finally:
+                with self._lock:
+                    del self._inboxes[number]
+        if not answer:
+            if verb == "await_end" and self.child is not None and self._why:
+                return None
+            raise ConnectionError("the process of its steps has ended")
+        if answer[0] == "error":
+            raise RuntimeError(answer[1])
+        if verb == "ready":
+            self.is_ready.set()
+        return answer[1]
+
+    def drop(self, number: int, calls: Sequence[int], is_whole: bool) -> None:
+        """Cancel calls of a task, or all of them."""
+        with self._lock:
+            if is_whole and number in self._inboxes:
+                self._cancelled_s[number] = time.monotonic()
+        self._tell(number, "drop", calls)
+
+    async def items(self, wanted: Sequence[tuple[Any, Sequence[int]]], lists: list[Held]) -> list[Held]:
+        """Return some items of each list, or the whole one if that is not possible."""
+        if (folder := self.folder) is None or not self.is_ready.is_set():
+            return lists
+        lent = await asyncio.to_thread(lambda: [(each.number, folder.lend(each)) for each in lists])
+        try:
+            found = await self.order("items", lent, [positions for _, positions in wanted])
+        except ConnectionError:
+            return lists
+        return [whole if some is None else folder.take(some) for whole, some in zip(lists, found, strict=True)]
+
+    # --- on the thread of a task ---
+
+    def run(self, key: Any, frame: Any, inputs: list[Held], lists: list[tuple[Any, Any]]) -> None:
+        """Execute calls, unless they have been claimed before or cannot be executed here."""
+        number, inbox = key[2], queue.SimpleQueue[tuple[Any, ...]]()
+        if not self.is_ready.wait(_READY_S) or self.folder is None or (fetched := self._fetch(key, lists)) is None:
+            return
+        inputs = [*fetched, *inputs]  # Their files must stay until the end.
+        lent = [(each.number, self.folder.lend(each)) for each in inputs]
+        if self._send is None or not self._expect(number, inbox.put):
+            return
+        try:
+            self._send(number, "prepare", key, frame, lent)
+            if (answer := inbox.get())[:1] == ("prepared",):
+                self._prepared_s[number] = answer[1]
+                self._execute(key, inbox, self._send)
+            elif answer[:1] == ("failed",):
+                raise OSError(answer[1])
+        finally:
+            with self._lock:
+                del self._inboxes[number]
+                self._cancelled_s.pop(number, None)
+                self._prepared_s.pop(number, None)
+
+    def _fetch(self, task: Any, lists: list[tuple[Any, Any]]) -> list[Held] | None:
+        """Return the items that a task uses of large lists. As its inputs, Dask would move the whole lists."""
+        if not lists:
+            return []
+        wanted: dict[Any, list[int]] = {}
+        for key, positions in lists:  # A result of an earlier run can have several names.
+            wanted.setdefault(key, []).extend(positions)
+        fetching = asyncio.run_coroutine_threadsafe(self._worker.fetch(self._session, wanted), self._worker.loop)
+        while not wait((fetching,), _LOOK_S).done:
+            if self._is_over or not self._worker.is_executing(task):
+                fetching.cancel()
+                return None
+        return None if (found := fetching.result()) is None else [found[key] for key, _ in lists]
+
+    def _execute(self, key: Any, inbox: queue.SimpleQueue[tuple[Any, ...]], send: Callable[..., None]) -> None:
+        answer = False
+        try:
+            answer = asyncio.run_coroutine_threadsafe(self._worker.claim(key), self._worker.loop).result()
+        finally:
+            send(key[2], "start", None if isinstance(answer, bool) else answer)
+        if answer is True:
+            raise distributed.Reschedule
+        while (message := self._next(key[2], inbox))[:1] not in ((), ("end",)):
+            if message[0] == "secede":
+                distributed.secede()  # type: ignore[no-untyped-call]  # it has no hints
+            else:
+                send(key[2], "called", _call_plainly(message[1]))
+
+    def _next(self, number: int, inbox: queue.SimpleQueue[tuple[Any, ...]]) -> tuple[Any, ...]:
+        while True:
+            with suppress(queue.Empty):
+                return inbox.get(timeout=_STUCK_S / 4)
+            with self._lock:
+                tasks, due_s = [each for each in self._inboxes if each >= 0], time.monotonic() - _STUCK_S
+                if all(self._cancelled_s.get(each, due_s) < due_s for each in tasks):
+                    self._end_child("was ended to stop a cancelled step")
+
+
+def _call_plainly(call: Any) -> Any:
+    """Make a call as a plain task does. Return whether it has raised, and its outcome; as bytes if it came as such."""
+    is_packed = not callable(call)
+    try:
+        outcome = False, (deserialize_bytes(call) if is_packed else call)()
+        return serialize_bytes(outcome, on_error="raise") if is_packed else outcome
+    except BaseException as error:  # noqa: BLE001  # user code
+        if not is_packed:
+            return True, error
+        with suppress(Exception):
+            return serialize_bytes((True, error), on_error="raise")
+        return serialize_bytes((True, RuntimeError(repr(error))))
+
+
+class Host(distributed.WorkerPlugin):
+    """The guests of a worker. As a plugin, it also brings the agent to workers before their first task."""
+
+    def setup(self, worker: Any) -> None:
+        self.problem = misfit({"worker": worker})
+        self._guests: dict[str, Guest] = {}
+        self._closed: deque[str] = deque(maxlen=1000)
+        """The sessions that have ended. Their tasks, and the order to open them, may still arrive."""
+        self._closing: set[asyncio.Future[None]] = set()
+        if not self.problem:
+            self.worker = Worker(worker)
+            self.worker.install(self._tell, self._items, self._usage)
+
+    async def teardown(self, worker: Any) -> None:
+        if not self.problem:
+            for session in list(self._guests):
+                self._tell(session, "close", ())
+            await asyncio.gather(*self._closing)
+            self.worker.uninstall()
+
+    def guest(self, session: str) -> Guest | None:
+        """Return the guest of a session. None: the session has ended, or Dask does not fit."""
+        if (found := self._guests.get(session)) is None and not self.problem and session not in self._closed:
+            return self._guests.setdefault(session, Guest(self, session))
+        return found
+
+    def replace(self, session: str, guest: Guest) -> None:
+        """Let further tasks wait until the program has opened its session again."""
+
+        def replace() -> None:
+            if self._guests.get(session) is guest:
+                self._guests[session] = Guest(self, session, guest.folder)
+
+        self.worker.loop.call_soon_threadsafe(replace)
+
+    def _tell(self, session: str, verb: str, args: Any) -> None:
+        if verb == "drop" and session in self._guests:
+            self._guests[session].drop(*args)
+        elif verb == "close":
+            self._closed.append(session)
+            if (guest := self._guests.pop(session, None)) is not None:
+                closing = asyncio.ensure_future(asyncio.to_thread(guest.close))
+                self._closing.add(closing)
+                closing.add_done_callback(self._closing.discard)
+
+    async def _items(self, session: str, wanted: Any) -> Any:
+        lists = [self.worker.get(key) for key, _ in wanted]
+        if None in lists or (guest := self.guest(session)) is None:
+            return None
+        return [*map(to_serialize, await guest.items(wanted, lists))]
+
+    def _usage(self) -> tuple[float, ...]:
+        return tuple(map(sum, zip((0.0, 0, 0), *[guest.usage() for guest in [*self._guests.values()]], strict=True)))
+
+
+# --- what programs call ---
+
+
+def run(frame: Any, inputs: list[Held], lists: str) -> None:
+    """Execute calls as a task. Their outcomes and results are reported, not returned.
+
+    Args:
+        lists: Keys, and the positions of the items that the calls use. As JSON, in which Dask finds no keys.
+    """
+    host: Any = distributed.get_worker().plugins[NAME]
+    if not host.problem and (guest := host.guest((key := host.worker.current_task())[1])) is not None:
+        guest.run(key, frame, inputs, [(tuple(key), positions) for key, positions in json.loads(lists)])
+
+
+async def call(session: str, verb: str, *args: Any, dask_worker: Any) -> Any:
+    """See `Guest.order`."""
+    if (guest := dask_worker.plugins[NAME].guest(session)) is None:
+        raise ConnectionError("the session has ended")
+    return await guest.order(verb, *args)
+
+
+async def open_session(session: str, needs: dict[str, str], archives: dict[str, bytes], dask_worker: Any) -> Any:
+    """Begin a session on a worker.
+
+    Args:
+        needs: What `environment` returns in the program, and the digest of its package.
+        archives: Packages to unpack first, by name.
+
+    Returns:
+        The name of the machine, the packages that must be sent first, and why the worker cannot run steps.
+    """
+    while (host := dask_worker.plugins.get(NAME)) is None:  # noqa: ASYNC110  # The worker is still joining.
+        await asyncio.sleep(_LOOK_S)
+    if (guest := host.guest(session)) is None:
+        return socket.gethostname(), [], host.problem or "the session has ended"
+    try:
+        return socket.gethostname(), await guest.open(needs, archives), ""
+    except (UnfitError, OSError, RuntimeError) as error:
+        await asyncio.to_thread(guest.close)
+        return socket.gethostname(), [], str(error)
+
+
+def _missing(needs: dict[str, str], archives: dict[str, bytes], target: Path) -> list[str]:
+    """Return the packages that a child would lack, unless they are among the archives. These are unpacked.
+
+    Args:
+        target: The folder for packages. Its name marks them as libraries.
+    """
+    here = environment()
+    if here["python"] != needs["python"]:
+        raise UnfitError(
+            f"it has Python {here['python']}, and the notebook has {needs['python']}. Functions are sent as bytecode, "
+            "so use the same version"
+        )
+    if target.is_dir():
+        return []
+    missing = [name for name in LIBRARIES if name in needs and _folder_of(name) is None]
+    if missing and here["platform"] != needs["platform"]:
+        raise UnfitError(
+            f"it lacks {' and '.join(missing)}, which {PACKAGE} needs, and has another platform than the notebook. "
+            f"Install there: pip install {' '.join(missing)}"
+        )
+    if (installed := _folder_of(PACKAGE)) is None or digest_of(installed) != needs[PACKAGE]:
+        missing.append(PACKAGE)
+    if not archives.keys() >= {*missing}:
+        return missing
+    for name in missing:
+        zipfile.ZipFile(io.BytesIO(archives[name])).extractall(target)
+    return []
+
+
+def environment() -> dict[str, str]:
+    """Return what must be equal for bytecode, and for compiled modules."""
+    return {"python": "{}.{}".format(*sys.version_info), "platform": str(sysconfig.get_config_var("EXT_SUFFIX"))}
+
+
+def _folder_of(package: str) -> Path | None:
+    spec = importlib.util.find_spec(package)
+    return None if spec is None or spec.origin is None else Path(spec.origin).parent
+
+
+def digest_of(package: Path) -> str:
+    """Return a digest of the source of a package. Versions between two releases have the same number."""
+    digest = hashlib.sha256()
+    for name in sorted(file.relative_to(package).as_posix() for file in package.rglob("*.py")):
+        digest.update(name.encode() + (package / name).read_bytes().replace(b"\r\n", b"\n"))
+    return digest.hexdigest()
+
+
+def archive_of(package: str) -> bytes:
+    """Return the modules of a package as a zip file."""
+    folder, content = _folder_of(package), io.BytesIO()
+    assert folder is not None
+    with zipfile.ZipFile(content, "w", zipfile.ZIP_DEFLATED, strict_timestamps=False) as archive:
+        for file in folder.rglob("*"):
+            if file.suffix in (".py", ".so", ".pyd"):
+                archive.write(file, file.relative_to(folder.parent))
+    return content.getvalue()

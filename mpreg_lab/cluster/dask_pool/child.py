@@ -1,0 +1,153 @@
+"""The main program of the process in which the steps of one program run on a Dask worker. It never imports Dask.
+
+It is prepared like a node process. But it begins with the directory, environment and import path of its worker, and
+only follows what the program has changed since it created its cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import mmap
+import os
+import sys
+from collections.abc import Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from mpreg_lab import runtime
+from mpreg_lab.cluster.launcher import Location
+from mpreg_lab.engine import pools
+from mpreg_lab.engine.process_settings import Follower
+from mpreg_lab.engine.program import program
+from mpreg_lab.engine.usage import measure_process
+from mpreg_lab.errors import MpregError
+from mpreg_lab.node.execution import journal
+from mpreg_lab.node.execution.module_copies import modules
+from mpreg_lab.node.execution.process_state import ProcessState
+from mpreg_lab.system import children
+from mpreg_lab.system.machine import return_freed_memory, tune_memory_for_steps
+from mpreg_lab.values.main_module import stand_in_for_main
+from mpreg_lab.values.module_state import Place
+
+from .agent.pipe import STARTED, Pipe
+from .own_modules import ProgramFinder, Source
+from .session import Post, Session
+
+_LOOK_S = 0.5
+_CLEAN_UP_S = 2.5
+_OF_THE_NANNY = "MALLOC_TRIM_THRESHOLD_"
+"""It lets Dask measure the memory of a worker, and makes each new array slow. A child returns memory when it is idle."""
+
+
+def main() -> None:
+    """Serve the worker over stdin and stdout, until it closes the session or ends."""
+    incoming, outgoing = children.take_pipes()
+    children.end_with_parent()
+    stand_in_for_main()
+    threshold = os.environ.pop(_OF_THE_NANNY, None)
+    tune_memory_for_steps()
+    if threshold is not None:
+        os.environ[_OF_THE_NANNY] = threshold
+    program.is_here = False
+    pools.send_code()
+    measure_process()
+    pipe = Pipe(os.fdopen(incoming, "rb"), os.fdopen(outgoing, "wb"))
+    session, inbox = ChildSession(pipe.send), runtime.SimpleQueue[tuple[Any, ...]]()
+
+    def listen() -> None:
+        while message := pipe.receive():
+            # An import waits for its answer with the lock of all imports, which the main thread may need.
+            session.take(*message) if message[1:3] == ("order", "source") else inbox.put(message)
+            del message  # It can contain values.
+        children.end_at_once()
+
+    os.write(outgoing, STARTED)
+    runtime.Thread(target=listen, name="mpreg-orders", daemon=True).start()
+    try:
+        while not session.is_closed:
+            session.take(*inbox.get())
+    except BaseException:  # noqa: BLE001  # it is logged, and the worker reports a crash
+        sys.excepthook(*sys.exc_info())
+    children.end_at_once()
+
+
+class ChildSession(Session):
+    """A session that has its process to itself."""
+
+    def __init__(self, post: Post) -> None:
+        super().__init__(post)
+        self._start = Location.here()
+        self._changed: dict[bytes, bytes | None] = {}
+        self._state = ProcessState()
+        self._settings = Follower()
+        self._asked: dict[int, Future[Source | None]] = {}
+        self._questions = count()
+
+    async def _look_around(self) -> None:
+        parent, ended = os.getppid(), 0
+        while os.getppid() == parent:  # A fork of the worker can keep its pipes open.
+            await asyncio.sleep(_LOOK_S)
+            if ended != self.executor.ended and not self.executor.unfinished:
+                ended = self.executor.ended
+                return_freed_memory()
+        children.end_at_once()
+
+    def _on_close(self, number: int) -> None:
+        self.stop()
+        if hasattr(self, "executor"):
+            self.loop.spawn(self.executor.node_values.cleaned(_CLEAN_UP_S)).result()
+
+    def _ask(self, name: str) -> Source | None:
+        number = next(self._questions)
+        answer = self._asked[number] = Future()
+        self.send(("imports", number, name))
+        return answer.result()
+
+    # --- orders ---
+
+    async def _order_open(
+        self, name: str, folder: str, reserve_bytes: int | None, noted: str, key: bytes
+    ) -> tuple[bool, bool]:
+        has_disk, _ = await super()._order_open(name, folder, reserve_bytes, noted, key)
+        self.executor.caller.process_state = self._state
+        self._looking = self.loop.spawn(self._look_around())
+        pools.set_authkey(key)
+        self._finder = ProgramFinder(self._ask, Path(folder, "modules"))
+        sys.meta_path.insert(0, self._finder)
+        with suppress(OSError), Path(noted).open("r+b") as file:  # Otherwise, a crash costs whole batches.
+            file.truncate(journal.SIZE_BYTES)
+            self.executor.journal = journal.Journal(mmap.mmap(file.fileno(), journal.SIZE_BYTES))
+        return has_disk, self.executor.journal is not None
+
+    def _order_source(self, number: int, source: Source | None) -> None:
+        self._asked.pop(number).set_result(source)
+
+    async def _order_compare(self, digests: Sequence[Any], again: bool, deleted: Sequence[Any]) -> bytes:
+        def compare() -> bytes:
+            modules.delete([Place(*place) for place in deleted])
+            return msgspec.msgpack.encode(modules.compare([(Place(*p), each) for p, each in digests], again=again))
+
+        return await asyncio.to_thread(compare)
+
+    async def _order_reload(self) -> str:
+        try:
+            await asyncio.to_thread(self._finder.refresh)
+            await asyncio.to_thread(modules.reload)
+        except MpregError as error:
+            return str(error)
+        return ""
+
+    def _order_relocate(
+        self, directory: str | None, added: Sequence[str], variables: Sequence[Any], umask: int | None, settings: str
+    ) -> bool:
+        start, before, self._changed = self._start, self._changed, dict(variables)
+        environment = {name: start.environment.get(name) for name in before} | self._changed
+        path = *[entry for entry in added if entry not in start.import_path], *start.import_path
+        self._state.relocate(directory or start.directory, path, environment, start.umask if umask is None else umask)
+        self._settings.apply(settings)
+        return directory is None or Path(directory).is_dir()

@@ -1,0 +1,408 @@
+"""The session of one program on a Dask worker. Its steps run in the Executor of a node.
+
+It is in a child of the worker (`child.py`), unless the worker is a thread of the program. `agent/host.py` is the other
+end of its messages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import importlib.util
+import inspect
+import sys
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from typing import Any, cast
+
+import msgspec
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.memory import Memory
+from mpreg_lab.engine.workers import WorkerThreads
+from mpreg_lab.errors import MpregError
+from mpreg_lab.loop_thread import LoopThread, node_loops
+from mpreg_lab.node.background import Background
+from mpreg_lab.node.cache.cache import Cache
+from mpreg_lab.node.execution.batches import BatchCalls, calls_of
+from mpreg_lab.node.execution.caller import INTERNAL
+from mpreg_lab.node.execution.dispatcher import Dispatcher
+from mpreg_lab.node.execution.executor import Executor
+from mpreg_lab.node.execution.jobs import Job
+from mpreg_lab.node.execution.loading import load_functions
+from mpreg_lab.node.execution.module_copies import Differences
+from mpreg_lab.node.functions import BUILTINS, Function, FunctionTable
+from mpreg_lab.node.state_lock import StateLock
+from mpreg_lab.protocol.messages import (
+    BatchReturned,
+    CallFailed,
+    CallHandedBack,
+    CallReturned,
+    Calls,
+    CallsDone,
+    CallWaiting,
+    Member,
+    Message,
+    Outcome,
+)
+from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.values.libraries import version_of
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.model import Ref, follow
+
+from . import in_worker
+from .agent.pipe import Passed
+from .files import Files, TaskValues, read
+from .repeated import put_back
+from .wire import Frame, Wire, calls_in, payload_of, with_calls
+
+Post = Callable[..., None]
+"""Sends a message to the host: the number of a task or an order, a verb, and its arguments."""
+Lent = tuple[int, Passed]
+"""A value of the worker, with a number that identifies it."""
+
+_ANY_NUMBER = 1 << 30
+"""The slots of the executor. Dask limits the number of tasks."""
+_MOST_ASYNC = 64
+"""This many async steps of a worker leave their slot to other tasks. Each of them still has a thread."""
+_ANSWER_S = 60.0
+"""How long a cached result may take to arrive from the program."""
+_LARGEST_CACHED_BYTES = 1 << 30
+"""A cached result passes through the scheduler as one message."""
+_ENTRY = NodeName("")
+"""The entry node, by a name that no worker has."""
+_RECENT_S = 1.0
+"""How long a loaded list is kept for further steps that use items of it."""
+
+
+class _Task:
+    """A chain or a batch, for which a thread of Dask waits.
+
+    Attributes:
+        left: The steps whose outcomes have not been reported, by their keys.
+        inputs: Those that the worker has lent, by their numbers.
+        called: The outcomes of calls in the worker.
+    """
+
+    def __init__(self, key: tuple[Any, ...], job: Job, inputs: dict[int, Payload]) -> None:
+        self.key, self.job, self.inputs = key, job, inputs
+        batch = job.calls.batch if isinstance(job.calls, BatchCalls) else None
+        self.is_batch = batch is not None
+        self.left = (
+            {c.key: c.step for c in job.calls} if batch is None else dict(zip(batch.keys, batch.steps, strict=True))
+        )
+        self.last: StepName | None = None
+        self.has_started = self.is_over = self.is_async = False
+        self.has_slot = True
+        self.in_worker: list[tuple[RunId, StepName]] = []
+        self.called: runtime.SimpleQueue[Any] = runtime.SimpleQueue()
+
+
+class _Executor(Executor):
+    def _split(self, job: Job, calls: BatchCalls) -> None:
+        """Return the rest of a slow batch to the program, because Dask decides what runs beside it."""
+        for rest in calls.take_rest(1):
+            self._outbox.extend([(job, CallHandedBack(key, 1, 0), 0.0) for key in rest.batch.keys])
+
+
+class _EntryNode:
+    """The only peer of the cache on a worker. Has the methods of ClusterPeers that Cache uses."""
+
+    own_members = (Member(_ENTRY),)
+
+    def __init__(self, send: Callable[[Message], None]) -> None:
+        self._send = send
+        self.asked: dict[str, asyncio.Future[Message]] = {}
+
+    def tell(self, _: NodeName, message: Message) -> None:
+        self._send(message)
+
+    async def ask(self, _: NodeName, message: Any) -> Message:
+        reply: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
+        self.asked[message.u] = reply
+        try:
+            self._send(message)
+            return await reply
+        finally:
+            del self.asked[message.u]
+
+
+class Session:
+    """The functions and the running steps of one program on one worker.
+
+    Async orders and steps run on a loop of the session. It may be blocked without making the worker miss heartbeats.
+
+    Args:
+        variables: See `Caller.variables`.
+        wire: That of the program. None: it is in another process, and the session has this one to itself.
+    """
+
+    executor: Executor
+    _files: Files
+
+    def __init__(self, post: Post, variables: Sequence[Any] = (), *, wire: Wire | None = None) -> None:
+        self.is_closed = False
+        self.loop = LoopThread("mpreg-dask-worker")
+        self._post, self._wire, self._owns_process = post, wire or Wire(), wire is None
+        self._functions = FunctionTable(BUILTINS, INTERNAL)
+        self._entry = _EntryNode(lambda message: self.send(("message", self._wire.dump(message))))
+        self._tasks: dict[int, _Task] = {}
+        self._as_code = 0
+        """The number of modules that tasks must contain as code."""
+        self._async_steps = 0
+        self._lists: deque[tuple[int, Payload]] = deque(maxlen=2)
+        """The inputs that were loaded last. Otherwise, each item of a list would cost the whole of it."""
+        self._variables = variables
+        node_loops.add(self.loop.loop)
+
+    def take(self, number: int, verb: str, *args: Any) -> None:
+        """Handle a message of the host. Can be called on any thread."""
+        getattr(self, f"_on_{verb}")(number, *args)
+
+    def send(self, event: tuple[Any, ...], values: Sequence[tuple[Any, Passed]] = ()) -> None:
+        """Send an event to the program, and give the worker values by their keys. Can be called on any thread."""
+        self._post(0, "event", event, values)
+
+    def _find(self, name: str) -> tuple[Function, bool] | None:
+        if (found := self._functions.get(name)) is not None or not name.startswith(in_worker.PREFIX):
+            return found
+        found = self._functions.get(name.removeprefix(in_worker.PREFIX))
+        return found and (partial(in_worker.call_in_worker, found[0]), False)
+
+    # --- tasks ---
+
+    def _on_prepare(self, number: int, key: tuple[Any, ...], frame: Frame, lent: Sequence[Lent]) -> None:
+        """Answer whether a task can run here. Its inputs are lists, other results, and repeated parts."""
+        calls: Calls | None = self._wire.load(frame, again=True)
+        found = [] if calls is None else [self._find(call.function) for call in calls.chains[0].calls]
+        if calls is None or calls.number < self._as_code or None in found or self.is_closed:
+            self._post(number, "refused")
+            return
+        chain, names = calls.chains[0], [*calls.held]
+        try:
+            inputs = {each[0]: self._payload(each) for each in lent[: len(names)]}
+            if parts := [read(value) for _, value in lent[len(names) :]]:
+                chain = with_calls(chain, put_back(calls_in(chain), iter(parts)))
+        except (OSError, MemoryError) as error:
+            self._post(number, "failed", f"an input cannot be read on the worker: {error}")
+            return
+        given = calls.values | {name: inputs[each[0]] for name, each in zip(names, lent, strict=False)}
+        values = TaskValues(given, self._files)
+        pack = not self._wire.by_reference
+        job = Job(calls.run, calls_of(chain), values, pack, _ENTRY, direct=lambda: True, settings=calls.settings)
+        task = self._tasks[number] = _Task(key, job, inputs)
+        task.is_async = not task.is_batch and all(each is not None and each[1] for each in found)
+        task.in_worker = [(job.run, c.step) for c in calls_in(chain) if c.function.startswith(in_worker.PREFIX)]
+        self._post(number, "prepared", runtime.monotonic())
+
+    def _on_start(self, number: int, dropped: Sequence[int] | None) -> None:
+        """Execute a task without the calls that were cancelled. None: its claim has failed."""
+        with self._lock:
+            task = self._tasks[number]
+            task.is_async = task.is_async and self._async_steps < _MOST_ASYNC
+            self._async_steps += task.is_async
+            task.has_started = True
+            self._forget(task, [*task.left] if dropped is None or self.is_closed else dropped)
+            if not task.left:
+                self._end(task)
+                return
+            for step in task.in_worker:
+                in_worker.ways[step] = partial(self._call_in_worker, task), self._owns_process
+            if task.is_async:
+                self._leave_slot(task)
+            task.job.report = partial(self._report, task)
+            self.executor.submit(task.job)
+
+    def _on_drop(self, number: int, keys: Sequence[int]) -> None:
+        """Cancel calls of a task. It keeps its slot while one of them is running."""
+        with self._lock:
+            if (task := self._tasks.get(number)) is not None:
+                self._forget(task, keys)
+                self.executor.cancel(task.job.run, keys)
+                if task.has_started:
+                    self._end_if_over(task)
+
+    def _forget(self, task: _Task, keys: Iterable[int]) -> None:
+        task.job.dropped = task.job.dropped.union(keys)
+        for key in task.job.dropped:
+            task.left.pop(key, None)
+
+    def _call_in_worker(self, task: _Task, call: Any) -> Any:
+        self._post(task.key[2], "call", call)
+        return task.called.get()
+
+    def _on_called(self, number: int, outcome: Any) -> None:
+        self._tasks[number].called.put(outcome)
+
+    def _leave_slot(self, task: _Task) -> None:
+        if task.has_slot:
+            task.has_slot = False
+            self._post(task.key[2], "secede")
+
+    def _report(self, task: _Task, run: RunId, outcomes: list[Outcome]) -> None:
+        """Send outcomes to the program, and give large results to Dask. The caller has the lock."""
+        values = cast(TaskValues, task.job.values)
+        results: list[tuple[StepName, tuple[Any, ...]]] = []
+        data: list[tuple[tuple[Any, ...], Passed]] = []
+        for outcome in outcomes:
+            if isinstance(outcome, BatchReturned):
+                for key in outcome.keys:
+                    task.left.pop(key, None)
+            elif isinstance(outcome, CallWaiting):
+                self._leave_slot(task)
+            elif isinstance(outcome, CallFailed) and not task.is_batch:
+                task.left.clear()
+            elif isinstance(outcome, CallReturned | CallFailed | CallHandedBack):
+                step = task.left.pop(outcome.key, None)
+                is_large = isinstance(outcome, CallReturned) and outcome.value is None
+                if is_large and step is not None and (value := values.for_worker(step)) is not None:
+                    results.append((step, (f"result-{task.key[0]}", *task.key[1:], outcome.key)))
+                    data.append((results[-1][1], value))
+                if task.last is not None:
+                    values.pop(task.last, None)  # At most this call needed it.
+                task.last = step
+        self.send(("outcomes", task.key[2], self._wire.dump(CallsDone(run, tuple(outcomes))), tuple(results)), data)
+        self._end_if_over(task)
+
+    def _end_if_over(self, task: _Task) -> None:
+        async def end_later() -> None:
+            await self.executor.ended_calls(task.job.run, task.job.dropped)
+            with self._lock:
+                self._end(task)
+
+        if not task.left and not task.is_over:
+            task.is_over = True
+            self.loop.spawn(end_later()) if task.job.dropped and not self.is_closed else self._end(task)
+
+    def _end(self, task: _Task) -> None:
+        del self._tasks[task.key[2]]
+        self._async_steps -= task.is_async
+        for step in task.in_worker:
+            in_worker.ways.pop(step, None)
+        task.job.report = None  # It refers to the job, which must not keep its values until the next collection.
+        self._keep_lists(task.inputs.items())
+        self._post(task.key[2], "end")
+
+    def _on_close(self, number: int) -> None:
+        self.stop()
+        runtime.Thread(target=self.loop.stop, name="mpreg-dask-worker-ends", daemon=True).start()
+
+    def stop(self) -> None:
+        """Cancel all steps, because the program or the worker has ended."""
+        self.is_closed, self._lists = True, deque(maxlen=0)
+        if hasattr(self, "executor"):
+            self.executor.cancel_jobs(lambda _: True)
+            self.executor.stop()
+
+    # --- lists, of which steps use items ---
+
+    def _payload(self, lent: Lent) -> Payload:
+        known = next((payload for number, payload in tuple(self._lists) if number == lent[0]), None)
+        return known or payload_of(read(lent[1]))
+
+    def _keep_lists(self, used: Iterable[tuple[int, Payload]]) -> None:
+        for entry in used:
+            if entry[1].is_loaded and entry not in tuple(self._lists) and not self.is_closed:
+                self._lists.append(entry)
+                self.loop.call_soon(self.loop.loop.call_later, _RECENT_S, self._release_lists)
+
+    def _release_lists(self) -> None:
+        if self._tasks and self._lists:
+            self.loop.loop.call_later(_RECENT_S, self._release_lists)
+        else:
+            self._lists.clear()
+
+    def _items(self, lent: Lent, positions: Sequence[int]) -> Passed | None:
+        with suppress(Exception, SystemExit):  # Indexing runs code of the value's class.
+            whole = (payload := self._payload(lent)).value()
+            self._keep_lists([(lent[0], payload)])
+            return self._files.passed(Payload({at: follow(whole, Ref(StepName("list"), (at,))) for at in positions}))
+        return None
+
+    # --- orders. Their arguments and results are built-in values ---
+
+    def _on_order(self, number: int, verb: str, args: Sequence[Any]) -> None:
+        def answer(get: Callable[[], Any]) -> None:
+            try:
+                self._post(number, "answer", get())
+            except Exception as error:  # noqa: BLE001  # the program waits for an answer
+                self._post(number, "error", f"{type(error).__name__}: {error}")
+
+        def ended(future: Future[Any]) -> None:
+            answer(future.result)
+
+        method = getattr(self, f"_order_{verb}")
+        if inspect.iscoroutinefunction(method) and self.loop.alive:
+            self.loop.spawn(method(*args)).add_done_callback(ended)
+        else:
+            answer(partial(method, *args))
+
+    async def _order_open(
+        self, name: str, folder: str, reserve_bytes: int | None, noted: str, key: bytes
+    ) -> tuple[bool, bool]:
+        """Return whether values may be written to the folder, and whether the journal can be opened."""
+        node, dispatcher = NodeName(name), Dispatcher(WorkerThreads(), StateLock())
+        cache = self._cache = Cache(node, cast(Any, self._entry), Background())
+        cache.answer_s, cache.sends_at_once = _ANSWER_S, True
+        memory = Memory(owns_process=self._owns_process, spills=False)
+        self._lock, self._files = dispatcher.lock, Files(folder, reserve_bytes)
+        self.executor = _Executor(
+            self._find, _ANY_NUMBER, lambda *_: None, node=node, cache=cache, dispatcher=dispatcher, memory=memory
+        )
+        caller = self.executor.caller
+        caller.checks_results, caller.interrupts = not self._wire.by_reference, self._owns_process
+        caller.variables = self._variables
+        return self._files.has_disk, True
+
+    def _order_ready(self, as_code: int, store_bytes: int) -> None:
+        self._as_code = as_code
+        self._cache.limit_bytes = max(self._cache.limit_bytes, min(store_bytes, _LARGEST_CACHED_BYTES))
+
+    async def _order_register(self, frame: Frame) -> str:
+        """Load functions, classes or variables. Return why that is not possible."""
+        try:
+            functions, _ = await load_functions(self._wire.load(frame))
+        except MpregError as error:
+            return str(error.__cause__ or error).removeprefix("the value cannot be loaded here: ")
+        for name, function in functions.items():
+            self._functions.register(function, name=name)
+        return ""
+
+    async def _order_unregister(self, name: str) -> None:
+        self._functions.remove(name)
+
+    async def _order_await_end(self, run: RunId, key: int) -> None:
+        await self.executor.ended_calls(run, frozenset((key,)))
+
+    async def _order_items(self, lists: Sequence[Lent], wanted: Sequence[Sequence[int]]) -> list[Passed | None]:
+        """Return some items of each list as a dict by position. None: the step gets the list, and reports the error."""
+        return await asyncio.to_thread(lambda: [*map(self._items, lists, wanted)])
+
+    async def _order_versions(self, libraries: Sequence[str]) -> list[str | None]:
+        """Return the version of each library. None: it is not installed."""
+
+        def version(name: str) -> str | None:
+            return version_of(name) if name in sys.modules or importlib.util.find_spec(name) else None
+
+        return await asyncio.to_thread(lambda: [version(name) for name in libraries])
+
+    async def _order_reply(self, u: str, frame: Frame) -> None:
+        reply, asked = self._wire.load(frame), self._entry.asked.get(u)
+        if asked is not None and not asked.done():
+            asked.set_result(reply)
+
+    # The following ones have no effect in the process of the program.
+
+    async def _order_compare(self, digests: Sequence[Any], again: bool, deleted: Sequence[Any]) -> bytes:
+        return msgspec.msgpack.encode(Differences())
+
+    async def _order_reload(self) -> str:
+        return ""
+
+    def _order_relocate(
+        self, directory: str | None, added: Sequence[str], variables: Sequence[Any], umask: int | None, settings: str
+    ) -> bool:
+        """See `members.WorkerHandle.relocate`. Return whether the working directory exists here."""
+        return True
