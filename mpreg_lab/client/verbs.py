@@ -129,8 +129,7 @@ class Verbs(Executor, ABC):
             fn: The name of a registered function, or any callable.
             iterables: The arguments: the first call gets the first item of each.
             timeout: The maximum time until the last result, in seconds.
-            chunksize: How many calls a node receives together. 1: it follows from their durations. On Dask, the
-                number of calls in each step.
+            chunksize: How many calls a node receives together. 1: it follows from their durations.
             buffersize: The maximum number of steps whose results have not been yielded. The iterables are then read as
                 the results are used, and can be endless. None: they are read at once.
             return_exceptions: Whether to yield the exception of a failed call in place of its result, and go on.

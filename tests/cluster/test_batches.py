@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from mpreg_lab import Client, DaskCluster, Group, LocalCluster, Ref, Step, Workflow, current_step, parse_workflow
+from mpreg_lab import Client, Group, LocalCluster, Ref, Step, Workflow, current_step, parse_workflow
 from mpreg_lab.errors import InvalidStepError, NodeLostError, RunFailedError, StepTimeoutError
 from mpreg_lab.view.html import run_html
 from mpreg_lab.view.state import state
@@ -309,10 +309,7 @@ def test_only_the_failed_items_of_a_map_with_chunksize_run_again(cluster, tmp_pa
 
     steps = [step.status for step in again.record.steps.values()]
     assert (run.partial, again.partial) == (True, False)
-    if isinstance(cluster, DaskCluster):  # Each chunk is a step there.
-        assert (steps, again["read_text[1]"]) == ([StepStatus.REUSED, StepStatus.DONE], ["c", "d"])
-    else:
-        assert (steps, again["read_text"]) == ([*[StepStatus.REUSED] * 3, StepStatus.DONE], ["a", "b", "c", "d"])
+    assert (steps, again["read_text"]) == ([*[StepStatus.REUSED] * 3, StepStatus.DONE], ["a", "b", "c", "d"])
     results.close()
 
 

@@ -1,13 +1,12 @@
 """The workers of Dask as one pool behind an entry node. The scheduler of a run decides when, and Dask decides where.
 
-    notebook                                  Dask scheduler           Dask worker
-    EntryRun -Calls-> pool.py -tasks------->                  -task->  agent.run -> worker.py -> Executor
-                                              agent.Relay  <--claim--
-    EntryRun <-outcomes- pool.py <-events---  agent.Relay  <--report-
-    cluster view <- watch.py <-usage--------  agent.Relay
-    FunctionRegistry -> launcher.py -orders------------------------->  agent.call -> worker.py
+    notebook                                  scheduler           worker              its child
+    EntryRun -Calls-> pool.py -tasks------->             -task->  agent/host.py ----> session.py -> Executor
+                                              Relay     <--claim--
+    EntryRun <-outcomes- pool.py <-events---  Relay     <--report--             <----
+    cluster view <- watch.py <-usage--------  Relay
+    FunctionRegistry -> launcher.py -orders-------------------->  agent/host.py ----> child.py
 
-On a worker, `mapped.py` and `items.py` provide the large inputs of steps. `partners.py` keeps them from moving.
-
-Importing the modules of this package imports `distributed`.
+The scheduler and the workers only run `agent/`. All uses of the internals of Dask are in `agent/internals.py`. Large
+values pass between a worker and its child as files: see `agent/held.py` and `files.py`.
 """

@@ -7,6 +7,7 @@ only follows what the program has changed since it created its cluster.
 from __future__ import annotations
 
 import asyncio
+import json
 import mmap
 import os
 import sys
@@ -41,7 +42,7 @@ from .session import Post, Session
 _LOOK_S = 0.5
 _CLEAN_UP_S = 2.5
 _OF_THE_NANNY = "MALLOC_TRIM_THRESHOLD_"
-"""It lets Dask measure the memory of a worker, and makes each new array slow. A child returns memory when it is idle."""
+"""Dask sets it to measure a worker, and it makes each new array slow. A child returns its memory when it is idle."""
 
 
 def main() -> None:
@@ -119,9 +120,8 @@ class ChildSession(Session):
         pools.set_authkey(key)
         self._finder = ProgramFinder(self._ask, Path(folder, "modules"))
         sys.meta_path.insert(0, self._finder)
-        with suppress(OSError), Path(noted).open("r+b") as file:  # Otherwise, a crash costs whole batches.
-            file.truncate(journal.SIZE_BYTES)
-            self.executor.journal = journal.Journal(mmap.mmap(file.fileno(), journal.SIZE_BYTES))
+        with suppress(OSError):  # A crash then costs whole batches.
+            self.executor.journal = _journal_in(noted)
         return has_disk, self.executor.journal is not None
 
     def _order_source(self, number: int, source: Source | None) -> None:
@@ -149,5 +149,19 @@ class ChildSession(Session):
         environment = {name: start.environment.get(name) for name in before} | self._changed
         path = *[entry for entry in added if entry not in start.import_path], *start.import_path
         self._state.relocate(directory or start.directory, path, environment, start.umask if umask is None else umask)
-        self._settings.apply(settings)
+        self._settings.apply(_for_this_machine(settings))
         return directory is None or Path(directory).is_dir()
+
+
+def _journal_in(path: str) -> journal.Journal:
+    with Path(path).open("r+b") as file:
+        file.truncate(journal.SIZE_BYTES)
+        return journal.Journal(mmap.mmap(file.fileno(), journal.SIZE_BYTES))
+
+
+def _for_this_machine(text: str) -> str:
+    """Return settings in which a log file whose folder does not exist here is replaced by the output of the step."""
+    settings = json.loads(text)
+    for handler in [handler for *_, handlers in settings["loggers"].values() for handler in handlers or ()]:
+        handler[0] = handler[0] if Path(handler[0]).parent.is_dir() else "stderr"
+    return json.dumps(settings)

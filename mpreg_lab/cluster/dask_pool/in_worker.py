@@ -45,7 +45,8 @@ def call_in_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -
         call = partial(lambda: asyncio.run(given()))
     way, as_bytes = ways[step.run, step.step]
     if as_bytes:
-        from distributed.protocol import deserialize_bytes, serialize_bytes  # Only such functions need Dask here.
+        # Only such functions need Dask in a child.
+        from distributed.protocol.serialize import deserialize_bytes, serialize_bytes
 
         has_raised, outcome = deserialize_bytes(way(serialize_bytes(call, on_error="raise")))
     else:

@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack, nullcontext, suppress
 from functools import partial
 from types import FunctionType, MethodType
 from typing import Any, cast
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakSet
 
 from msgspec.structs import replace
 
@@ -95,8 +95,9 @@ class DaskLauncher(Launcher):
         self._preparing: set[asyncio.Future[None]] = set()
         self._infos: dict[FunctionName, tuple[Registration, FunctionInfo]] = {}
         self._libraries: set[str] = set()
-        self._uses_worker = WeakKeyDictionary[Any, bool]()
-        """For the kinds of functions that have been inspected."""
+        self._compared = WeakSet[Any]()
+        """The kinds of the functions that have been inspected, and do not use their worker."""
+        self._inspected: dict[FunctionName, tuple[Registration, bool]] = {}
         self._argument_types = WeakSet[type]()
         self._warned: set[tuple[str, str]] = set()
 
@@ -294,7 +295,9 @@ class DaskLauncher(Launcher):
 
     # --- workers ---
 
-    def _on_joined(self, connection: Connection, described: tuple[str, str, int, Iterable[Any]]) -> None:
+    def _on_joined(
+        self, connection: Connection, described: tuple[str, str, int, Iterable[Any]]
+    ) -> asyncio.Future[None]:
         address, name, threads, resources = described
         spec = NodeSpec(NodeName(name), frozenset(resources), threads)
         worker = self.all_workers[address] = WorkerHandle(spec, address, connection, self._start, self._warn)
@@ -303,6 +306,7 @@ class DaskLauncher(Launcher):
         self._preparing.add(preparing)
         preparing.add_done_callback(self._preparing.discard)
         self._node.background.spawn(self._avoid_if_slow(worker, preparing))
+        return preparing
 
     async def _avoid_if_slow(self, worker: WorkerHandle, preparing: asyncio.Future[None]) -> None:
         while not (await asyncio.wait((preparing,), timeout=_JOINING_S))[0]:
@@ -321,9 +325,11 @@ class DaskLauncher(Launcher):
             self._give_up(old, reason)
             return
         self._on_left(connection, address)
-        self._on_joined(connection, (address, old.spec.name, old.spec.slots, old.spec.resources))
+        preparing = self._on_joined(connection, (address, old.spec.name, old.spec.slots, old.spec.resources))
         new = self.all_workers[address]
         new.ended, new.restarts = old.ended, 0 if old.is_ready else old.restarts + 1
+        if any(other.is_ready for other in self.all_workers.values()):
+            self._avoid_until(preparing, new)
 
     def _on_left(self, connection: Connection, address: str) -> None:
         connection.takers.discard(address)
@@ -388,10 +394,19 @@ class DaskLauncher(Launcher):
         return self.registry.placed
 
     async def introduce(self, left: Sequence[Member] = ()) -> None:
-        new = [each for name, each in self.functions.items() if self._infos.get(name, (None,))[0] is not each]
         self._update_router()
-        for placed in new:
-            await self.inspect(placed.function)
+        self._inspected = {name: known for name, known in self._inspected.items() if name in self.functions}
+        for name in tuple(self.functions):
+            await self.inspect_registered(name)
+
+    async def inspect_registered(self, name: FunctionName) -> bool:
+        """Like `inspect`, once for each version of a registered function."""
+        if (placed := self.functions.get(name)) is None:
+            return False
+        if (known := self._inspected.get(name)) is None or known[0] is not placed:
+            self._compared.discard(_kind_of(placed.function))  # A decorator gives many functions the same code.
+            known = self._inspected[name] = placed, await self.inspect(placed.function)
+        return known[1]
 
     async def inspect(self, function: Any) -> bool:
         """Warn if workers lack the libraries that a function uses, or have other versions, also when they join.
@@ -399,13 +414,14 @@ class DaskLauncher(Launcher):
         Returns:
             Whether it must run in the worker. See `in_worker.py`.
         """
-        code = _kind_of(function)
-        if (found := self._uses_worker.get(code)) is None:
-            parts = Parts(only_references).add("", function)
-            libraries = _libraries_of(parts)
-            found = self._uses_worker[code] = uses_worker(parts, libraries) and not isinstance(code, type)
-            if not self.by_reference:
-                await self._compare(libraries)
+        if (kind := _kind_of(function)) in self._compared:
+            return False
+        parts = Parts(only_references).add("", function)
+        libraries = _libraries_of(parts)
+        if not (found := not isinstance(kind, type) and uses_worker(parts, libraries)):
+            self._compared.add(kind)
+        if not self.by_reference:
+            await self._compare(libraries)
         return found
 
     async def compare_libraries_of(self, values: Iterable[Any]) -> None:

@@ -46,7 +46,7 @@ def _spec_of(name: str) -> ModuleSpec | None:
 
 
 class ProgramFinder:
-    """The first finder in `sys.meta_path` of a child.
+    """Precedes the finders of Python in `sys.meta_path` of a child.
 
     Args:
         ask: Returns `source_of` in the program.
@@ -64,8 +64,8 @@ class ProgramFinder:
         package, parent = name.partition(".")[0], name.rpartition(".")[0]
         if package in sys.stdlib_module_names or (parent and parent not in self._own) or os.getpid() != self._process:
             return None
-        found = (finder.find_spec(name, path) for finder in sys.meta_path if finder is not self)
-        local = next(filter(None, found), None)
+        later = [finder for finder in sys.meta_path[sys.meta_path.index(self) + 1 :] if hasattr(finder, "find_spec")]
+        local = next(filter(None, (finder.find_spec(name, path) for finder in later)), None)
         # Libraries import many others, and try missing ones again and again.
         if not parent and _is_library_importing() and (name in self._others or _is_installed(local)):
             return local

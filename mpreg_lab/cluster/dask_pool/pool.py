@@ -1,8 +1,8 @@
 """Executes calls as tasks of Dask, each at most once.
 
-A chain or a batch is one task, which Dask may move or repeat. Before it calls a function, it claims its key at the scheduler, and
-only the first claim succeeds. A task that ends without a claim has not started, and is submitted again. Large results
-are values of Dask without a task, so Dask moves and spills them, but never computes them again.
+A chain or a batch is one task, which Dask may move or repeat. Before it calls a function, it claims its key at the
+scheduler, and only the first claim succeeds. A task that ends without a claim has not started, and is submitted again.
+Large results are values of Dask without a task, so Dask moves and spills them, but never computes them again.
 """
 
 from __future__ import annotations
@@ -100,6 +100,7 @@ class Members(Protocol):
     def members(self) -> list[Member]: ...
     async def connected(self) -> Connection: ...
     async def inspect(self, function: Any) -> bool: ...
+    async def inspect_registered(self, name: FunctionName) -> bool: ...
     async def compare_libraries_of(self, values: Iterable[Any]) -> None: ...
 
 
@@ -117,7 +118,9 @@ class DaskPool:
         self._held: list[Task] = []
         """Those that only workers with a backlog can run."""
         self._handed_back: dict[RunId, set[tuple[int, int, NodeName, bool]]] = {}
-        self._keep_workers = self._is_saving = False
+        self._keep_workers = False
+        """Whether the results were too large when an adaptive cluster last wanted to shrink."""
+        self._is_saving = False
         self._is_sending = False
         self._numbers = count()
         self._connection: Connection | None = None
@@ -270,9 +273,6 @@ class DaskPool:
 
     def _enqueue(self, task: Task) -> None:
         self._unsent.append(task)
-        self._send_soon()
-
-    def _send_soon(self) -> None:
         if not self._is_sending:
             self._is_sending = True
             self._node.background.spawn(self._send_all())
@@ -350,11 +350,7 @@ class DaskPool:
 
     async def _inspect(self, task: Task) -> None:
         """Compare the libraries of the functions of a task, and find those that use their worker."""
-        calls, found = task.sent_calls, []
-        for call in calls:
-            if (function := self._function_of(task, call)) is not None and await self._members.inspect(function):
-                found.append(call.key)
-        task.in_worker = frozenset(found)
+        found = task.in_worker = frozenset([c.key for c in task.sent_calls if await self._uses_worker(task, c)])
         if found and task.chain.batch is not None:  # Each of its calls is passed to the thread of a task.
             left, inputs = {*task.items}, task.inputs
             self._end(task)
@@ -365,15 +361,14 @@ class DaskPool:
                     self._by_call[task.run, key] = single
                     self._enqueue(single)
 
-    def _function_of(self, task: Task, call: Call) -> Any:
-        """Return the function of a call. None: it is not an object of this process."""
+    async def _uses_worker(self, task: Task, call: Call) -> bool:
         if call.function != SENT_FUNCTION:
-            return getattr(self._members.functions.get(call.function), "function", None)
+            return await self._members.inspect_registered(call.function)
         function = call.arguments.value()[0][0] if call.arguments.is_loaded else None
-        if type(function) is not Ref:
-            return function
-        shared = getattr(task.inputs.get(function.step), "payload", None)
-        return shared.value() if shared is not None and shared.is_loaded and not function.path else None
+        if type(function) is Ref:
+            shared = getattr(task.inputs.get(function.step), "payload", None)
+            function = shared.value() if shared is not None and shared.is_loaded and not function.path else None
+        return function is not None and await self._members.inspect(function)
 
     async def _prepare(self, connection: Connection, task: Task) -> None:
         """Give Dask the large values that a chain needs from this process."""
@@ -434,7 +429,7 @@ class DaskPool:
                 )
                 return None
         workers = self._members.all_workers.values()
-        task.avoids, task.resources = False, resources
+        task.avoids = False
         if names is None and not any(w.problem or w.problems or w.backlog for w in workers):
             return resources, ()
         suitable = [w for w in workers if resources <= w.spec.resources and (names is None or w.spec.name in names)]
@@ -553,10 +548,8 @@ class DaskPool:
 
     def _take_end(self, task: Task, outcome: CallReturned | CallFailed, futures: Mapping[StepName, Any]) -> None:
         force_setattr(outcome, "waited_s", outcome.waited_s + task.queued_s)
-        step, values = (
-            task.calls.popleft().step if task.calls else task.items[outcome.key],
-            self._values.get(task.run, {}),
-        )
+        step = task.calls.popleft().step if task.calls else task.items[outcome.key]
+        values = self._values.get(task.run, {})
         self._forget(task, (outcome.key,))
         if isinstance(outcome, CallFailed):
             self._forget(task, [call.key for call in task.calls])

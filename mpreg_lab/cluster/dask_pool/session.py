@@ -174,28 +174,34 @@ class Session:
     # --- tasks ---
 
     def _on_prepare(self, number: int, key: tuple[Any, ...], frame: Frame, lent: Sequence[Lent]) -> None:
-        """Answer whether a task can run here. Its inputs are lists, other results, and repeated parts."""
+        try:
+            task = self._task_of(key, frame, lent)
+        except Exception as error:  # noqa: BLE001  # such as an input that was deleted; its task waits for an answer
+            self._post(number, "failed", f"{type(error).__name__}: {error}")
+            return
+        if task is None:
+            self._post(number, "refused")
+        else:
+            self._tasks[number] = task
+            self._post(number, "prepared", runtime.monotonic())
+
+    def _task_of(self, key: tuple[Any, ...], frame: Frame, lent: Sequence[Lent]) -> _Task | None:
+        """Return None if a task cannot run here. Its inputs are lists, other results, and repeated parts."""
         calls: Calls | None = self._wire.load(frame, again=True)
         found = [] if calls is None else [self._find(call.function) for call in calls.chains[0].calls]
         if calls is None or calls.number < self._as_code or None in found or self.is_closed:
-            self._post(number, "refused")
-            return
+            return None
         chain, names = calls.chains[0], [*calls.held]
-        try:
-            inputs = {each[0]: self._payload(each) for each in lent[: len(names)]}
-            if parts := [read(value) for _, value in lent[len(names) :]]:
-                chain = with_calls(chain, put_back(calls_in(chain), iter(parts)))
-        except (OSError, MemoryError) as error:
-            self._post(number, "failed", f"an input cannot be read on the worker: {error}")
-            return
+        inputs = {each[0]: self._payload(each) for each in lent[: len(names)]}
+        if parts := [read(value) for _, value in lent[len(names) :]]:
+            chain = with_calls(chain, put_back(calls_in(chain), iter(parts)))
         given = calls.values | {name: inputs[each[0]] for name, each in zip(names, lent, strict=False)}
-        values = TaskValues(given, self._files)
-        pack = not self._wire.by_reference
+        values, pack = TaskValues(given, self._files), not self._wire.by_reference
         job = Job(calls.run, calls_of(chain), values, pack, _ENTRY, direct=lambda: True, settings=calls.settings)
-        task = self._tasks[number] = _Task(key, job, inputs)
+        task = _Task(key, job, inputs)
         task.is_async = not task.is_batch and all(each is not None and each[1] for each in found)
-        task.in_worker = [(job.run, c.step) for c in calls_in(chain) if c.function.startswith(in_worker.PREFIX)]
-        self._post(number, "prepared", runtime.monotonic())
+        task.in_worker = [(job.run, c.step) for c in chain.calls if c.function.startswith(in_worker.PREFIX)]
+        return task
 
     def _on_start(self, number: int, dropped: Sequence[int] | None) -> None:
         """Execute a task without the calls that were cancelled. None: its claim has failed."""

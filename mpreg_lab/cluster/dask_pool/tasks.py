@@ -43,7 +43,7 @@ class Value:
     @property
     def at_hand(self) -> Payload | None:
         """The value or its copy, if this process has one."""
-        return self.payload or (self.fetched and self.fetched())
+        return self.payload or (None if self.fetched is None else self.fetched())
 
     @property
     def is_stored(self) -> bool:
@@ -64,7 +64,6 @@ class Task:
         key: That of its present task in Dask. Empty: it has none.
         addresses: The workers that this task is restricted to. Empty: any.
         avoids: Whether it is restricted only because other workers could not run it.
-        resources: Those that it needs.
         worker: The worker that has claimed it.
         queued_s: The time from its arrival to its claim.
     """
@@ -84,7 +83,6 @@ class Task:
     marked: dict[int, Call] = field(default_factory=dict)
     parts: dict[int, list[Any]] = field(default_factory=dict)
     avoids: bool = False
-    resources: frozenset[str] = frozenset()
     key: tuple[Any, ...] = ()
     addresses: tuple[str, ...] = ()
     frame: Frame = b""

@@ -199,7 +199,8 @@ def test_a_step_with_retries_runs_on_another_worker(tmp_path):
             with Path(path).open("a") as file:
                 file.write(f"{current_step().node}\n")
             if first:
-                os.kill(os.getpid(), signal.SIGKILL)
+                os.kill(os.getppid(), signal.SIGKILL)  # The worker, whose end also ends this process.
+                threading.Event().wait()
             return "survived"
 
         run = cluster.run(Workflow((Step("x", "die_once", (str(ledger),), retries=1),)))

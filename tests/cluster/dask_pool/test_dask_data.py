@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import operator
+import os
 import shutil
+import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from pathlib import Path
 from typing import Any
 
 import dask.array as da
@@ -20,11 +23,10 @@ from dask.base import compute
 from dask.delayed import delayed
 
 from mpreg_lab import DaskCluster, Ref, Step, Workflow, current_step, parse_workflow
-from mpreg_lab.cluster.dask_pool import items, pool, worker
-from mpreg_lab.cluster.dask_pool.mapped import OnDisk
+from mpreg_lab.cluster.dask_pool import session
+from mpreg_lab.cluster.dask_pool.connection import internals
 from mpreg_lab.engine import memory
 from mpreg_lab.errors import ClusterError, NodeLostError, ReferenceValueError
-from mpreg_lab.values import shared_memory
 from tests.cluster.dask_clusters import LARGE, crash, dask_cluster, stored, tasks
 from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
 
@@ -58,9 +60,7 @@ def change(table):
 
 
 def on_disk(dask: Any) -> list[Any]:
-    return [
-        key for each in dask.workers.values() for key, value in dict(each.data.fast.d).items() if type(value) is OnDisk
-    ]
+    return [key for each in dask.workers.values() for key, value in dict(each.data.fast.d).items() if value.is_on_disk]
 
 
 def results_on(dask: Any, name: str) -> list[Any]:
@@ -68,11 +68,16 @@ def results_on(dask: Any, name: str) -> list[Any]:
 
 
 def written_bytes(dask: Any) -> int:
-    return sum(each.metrics["mpreg_lab_disk_bytes"](each) for each in dask.workers.values())
+    sizes = []
+    for worker in dask.workers.values():
+        with suppress(FileNotFoundError):  # It is being removed.
+            sizes += [file.stat().st_size for file in Path(worker.local_directory).glob("mpreg-*/*")]
+    return sum(sizes)
 
 
 def sent_bytes(dask: Any) -> int:
-    return sum(each.transfer_outgoing_bytes_total for each in dask.workers.values())
+    """Return what has moved between workers as whole values."""
+    return sum(entry["total"] for each in dask.workers.values() for entry in [*each.transfer_incoming_log])
 
 
 def test_results_stay_on_the_workers_until_their_run_is_dropped(dask):
@@ -92,13 +97,13 @@ def test_results_stay_on_the_workers_until_their_run_is_dropped(dask):
 
 def test_a_shared_argument_moves_once_to_each_worker(dask):
     table = np.arange(LARGE)
-    before = sum(worker.transfer_outgoing_bytes_total for worker in dask.workers.values())
+    before = sent_bytes(dask)
     with DaskCluster(dask) as cluster:
         assert list(cluster.map(np.take, [table] * 40, range(40))) == [*range(40)]
         until(lambda: not tasks(dask))
     sent = [event for event in dask.scheduler.get_events("all") if event[1].get("action") == "scatter"]
     assert len([event for event in sent if event[1]["client"] == sent[-1][1]["client"]]) == 1
-    assert sum(worker.transfer_outgoing_bytes_total for worker in dask.workers.values()) - before < 1.1 * table.nbytes
+    assert sent_bytes(dask) - before < 1.1 * table.nbytes
 
 
 def test_an_array_of_separate_calls_is_stored_once_for_each_content(dask):
@@ -141,18 +146,19 @@ def test_a_result_within_a_chain_is_written_once_and_stays_as_it_was(dask, clust
     assert run.rerun(from_step="changed")["changed"] == (2, 1)
 
 
-def test_dask_does_not_write_a_mapped_result_again_when_its_memory_fills(dask, cluster):
+def test_dask_can_spill_a_result_that_is_in_a_file(dask, cluster):
     run = cluster.run(Workflow([Step("table", "load", node="0"), Step("changed", "change", (Ref("table"),))]))
     holder = dask.workers[0]
     [key] = on_disk(dask)
 
     async def spill():
         holder.data.fast.evict(key)
-        return key in holder.data.slow, holder.data.spilled_total.disk
+        return key in holder.data.slow
 
-    assert dask.sync(spill) == (True, 0)
+    assert dask.sync(spill)
+    until(lambda: not written_bytes(dask))
     assert (run["table"] == 1).all()
-    assert dask.sync(spill) == (True, 0)
+    assert run.rerun(from_step="changed")["changed"] == (2, 1)
     cluster.stop()
     until(lambda: not written_bytes(dask))
 
@@ -170,15 +176,14 @@ def test_workers_whose_disk_is_restricted_use_shared_memory(setting):
     with config, dask_cluster(1, memory_limit=setting.get("memory_limit", "auto")) as one, DaskCluster(one) as cluster:
         cluster.register(lambda: np.ones(HUGE, np.uint8), name="load")
         cluster.register(change)
-        cluster.register(lambda *_: shared_memory.held_bytes(), name="held")
-        steps = [Step(name, "change", (Ref("table"),)) for name in "abc"]
-        last = Step("held", "held", tuple(map(Ref, ("table", *"abc"))))
-        run = cluster.run(Workflow([Step("table", "load"), *steps, last]))
+        run = cluster.run(Workflow([Step("table", "load"), *[Step(name, "change", (Ref("table"),)) for name in "abc"]]))
+        [table] = [one.workers[0].data[key] for key in results_on(one, "0")]
 
         assert [run[name] for name in "abc"] == [(2, 1)] * 3
-        assert run["held"] >= HUGE * shared_memory.available()
+        assert bool(table.content[0]) is hasattr(os, "memfd_create")
+        assert sys.getsizeof(table) >= HUGE
         assert (run["table"] == 1).all()
-        assert not one.workers[0].metrics.get("mpreg_lab_disk_bytes")
+        assert not written_bytes(one)
 
 
 def test_the_copy_of_a_large_argument_leaves_the_memory_of_the_notebook(cluster, monkeypatch, tmp_path):
@@ -200,7 +205,7 @@ def test_the_copy_of_a_large_argument_leaves_the_memory_of_the_notebook(cluster,
 
 @pytest.mark.parametrize("length", [LARGE, HUGE // 32])
 def test_a_fan_out_only_moves_the_items_that_a_worker_uses(dask, cluster, length, monkeypatch):
-    monkeypatch.setattr(items, "_RECENT_S", 3600)
+    monkeypatch.setattr(session, "_RECENT_S", 3600)
     cluster.register(lambda: [np.full(length, i) for i in range(6)], name="split")
     steps = [Step(f"s{i}", "change", (Ref("parts")[i],), node=str(i % 2)) for i in (*range(6), -1)]
     cluster.register(operator.is_, name="same")
@@ -261,8 +266,8 @@ def test_steps_stop_asking_a_silent_worker_when_another_one_has_their_list(dask,
         asked.append(wanted[0][0])
         await is_over.wait()
 
-    monkeypatch.setattr(items, "_LOOK_S", 0.01)
-    monkeypatch.setitem(silent.handlers, pool.agent.ITEMS, never_answer)
+    monkeypatch.setattr(internals, "_LOOK_S", 0.01)
+    monkeypatch.setitem(silent.handlers, internals.ITEMS, never_answer)
     cluster.register(lambda: [np.full(LARGE, i) for i in range(4)], name="split")
     steps = [Step(f"s{i}", "change", (Ref("parts")[i],), node="1") for i in range(4)]
     run = cluster.submit(Workflow([Step("parts", "split", node="0"), *steps]))
@@ -301,68 +306,12 @@ def test_steps_whose_list_is_lost_fail_unless_it_can_be_computed_again(tmp_path,
 # --- order and place ---
 
 
-def test_a_worker_that_has_made_a_large_result_is_told_to_go_on(cluster, monkeypatch):
-    monkeypatch.setattr(worker, "_USERS_S", 3600)
-    tables = [cluster.submit(np.ones, HUGE, np.uint8) for _ in range(3)]
+def test_a_result_that_only_the_next_step_of_its_chain_needs_is_released(dask, cluster):
+    steps = [Step("table", "load"), Step("changed", "change", (Ref("table"),))]
+    run = cluster.run(Workflow(steps, keep="returned"))
 
-    assert [cluster.submit(change, table).result() for table in tables] == [(2, 1)] * 3
-
-
-@pytest.mark.parametrize("cancels", [False, True])
-def test_results_that_one_step_combines_are_made_on_one_worker(tmp_path, monkeypatch, cancels):
-    monkeypatch.setattr(pool, "_PARTNER_BYTES", LARGE)
-    gate = tmp_path / "gate"
-
-    def make(number):
-        until(lambda: not number or gate.exists())
-        return np.full(LARGE, int(current_step().node))
-
-    no_stealing = dask.config.set({"distributed.scheduler.work-stealing": False})
-    with no_stealing, dask_cluster(2) as two, DaskCluster(two) as cluster:
-        cluster.register(make)
-        cluster.register(lambda a, b: bool(a[0] == b[0]), name="together")
-        steps = [Step(f"m{i}", "make", (i,)) for i in range(40)]
-        steps += [Step(f"t{i}", "together", (Ref(f"m{i}"), Ref(f"m{i + 1}"))) for i in range(0, 40, 2)]
-        run = cluster.submit(Workflow(steps))
-        partners = cluster._launcher._pool._partners
-        until(lambda: len(waiting := [*partners._following.values()]) >= 6 and all(waiting))
-        numbers = [int(task.calls[0].step[1:]) // 2 * 2 for task in list(partners._following)]
-        if cancels:
-            run.cancel()
-        gate.touch()
-        run.join()
-
-        assert cancels or all(run[f"t{number}"] for number in numbers)
-        assert cancels or not run.errors
-        until(lambda: not partners and not partners._following)
-
-
-@pytest.mark.parametrize("offset", [0, 1])
-def test_a_later_step_may_combine_several_results_of_a_chain_that_waits(tmp_path, cluster, monkeypatch, offset):
-    monkeypatch.setattr(pool, "_PARTNER_BYTES", LARGE)
-    gate, entry = tmp_path / "gate", cluster._launcher._pool
-
-    def make(number):
-        until(gate.exists)
-        return np.full(LARGE, number)
-
-    cluster.register(make)
-    cluster.register(np.negative, name="negate")
-    steps = [Step(f"m{i}", "make", (i,)) for i in range(12)]
-    steps += [Step(f"n{i}", "negate", (Ref(f"m{i}"),)) for i in range(12)]
-    with cluster.open_run("chains") as run:
-        chains = cluster.submit(Workflow(steps))
-        until(lambda: len(entry._submitted) == 12)
-        # The end of one chain, and both results of the same or the next one.
-        inputs = [{f"n{i}", f"m{i + offset}", f"n{i + offset}"} for i in range(0, 12, 2)]
-        totals = [
-            cluster.submit(lambda tables: sum(table[0] for table in tables), [Ref(name, run=chains) for name in names])
-            for names in inputs
-        ]
-        until(lambda: entry._node.runs.partners(run.id, len(steps) - 2, 3))  # The last sum has arrived.
-        gate.touch()
-
-        assert [total.result(PATIENCE_S) for total in totals] == [-i * offset for i in range(0, 12, 2)]
+    assert run["changed"] == (2, 1)
+    until(lambda: not written_bytes(dask))
 
 
 def test_the_users_of_a_result_stay_with_it_while_other_steps_wait(cluster, tmp_path):
@@ -374,9 +323,9 @@ def test_the_users_of_a_result_stay_with_it_while_other_steps_wait(cluster, tmp_
     table = cluster.submit(lambda: np.full(LARGE, int(current_step().node)))
     holder = str(table.result()[0])
     others = [cluster.submit(wait) for _ in range(3)]
-    until(lambda: len(cluster._launcher._pool._submitted) == 3)
+    until(lambda: len(cluster._launcher.pool._submitted) == 3)
     users = [cluster.submit(lambda _: current_step().node, table) for _ in range(12)]
-    until(lambda: len(cluster._launcher._pool._submitted) == 15)
+    until(lambda: len(cluster._launcher.pool._submitted) == 15)
     gate.touch()
 
     assert [user.result() for user in users] == [holder] * 12
@@ -388,10 +337,10 @@ def test_the_users_of_a_result_stay_with_it_while_other_steps_wait(cluster, tmp_
 
 def test_only_the_wanted_results_of_a_graph_reach_the_notebook(dask, cluster):
     tables = [delayed(np.full)(LARGE, i) for i in range(4)]
-    before = sent_bytes(dask)
+    before = sum(each.transfer_outgoing_count_total for each in dask.workers.values())
 
     assert compute([delayed(change)(table) for table in tables], scheduler=cluster) == ([(i + 1, i) for i in range(4)],)
-    assert sent_bytes(dask) - before < 4 * 8 * LARGE
+    assert sum(each.transfer_outgoing_count_total for each in dask.workers.values()) - before < 4
     until(lambda: not tasks(dask))
 
 

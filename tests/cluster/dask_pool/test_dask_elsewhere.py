@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
+import gc
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -12,8 +13,7 @@ import pytest
 import trustme
 
 from mpreg_lab import DaskCluster, Ref, Step, Workflow, current_step
-from mpreg_lab.cluster.dask_pool import connection
-from mpreg_lab.cluster.dask_pool.turns import Changes, Tenant, Turns
+from mpreg_lab.cluster.dask_pool import connection, pool
 from mpreg_lab.errors import (
     ClusterError,
     ConnectError,
@@ -22,6 +22,7 @@ from mpreg_lab.errors import (
     RunCancelledError,
     StepTimeoutError,
 )
+from mpreg_lab.view.cluster import cluster_text
 from tests.cluster.dask_clusters import LARGE, crash, dask_cluster, stored, tasks
 from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
 
@@ -92,22 +93,60 @@ def test_workers_with_another_python_are_named_and_get_no_steps(dask, monkeypatc
         assert any("cannot run steps: it has Python" in str(warning.message) for warning in recwarn)
 
 
-async def test_a_program_that_has_stopped_waiting_or_has_ended_does_not_keep_others_from_a_worker():
-    turns, (first, second, third) = Turns(), [Tenant(Changes(name)) for name in "abc"]
+@pytest.mark.parametrize("role", ["scheduler", "worker", "client"])
+def test_a_version_of_dask_that_lacks_something_is_named(role, monkeypatch, recwarn):
+    monkeypatch.setitem(connection.internals._USED, role, "no_such_part")
+    with (
+        dask_cluster(1) as dask,
+        pytest.raises((ConnectError, RoutingError), match=rf"distributed \d.* its {role} has no 'no_such_part'"),
+        DaskCluster(dask) as cluster,
+    ):
+        cluster.call("echo", 1)
 
-    async def order():
-        async with turns.entered(second):
-            pass
 
-    turns.enter(first)
-    waiting = asyncio.ensure_future(order())
-    await asyncio.sleep(0)
-    turn = turns.request(third)
-    waiting.cancel()
-    await asyncio.wait((waiting,))
-    assert not turn.done()
-    turns.remove(first)
-    assert turn.done()
+def test_an_adaptive_cluster_returns_to_zero_unless_large_results_are_held(monkeypatch):
+    monkeypatch.setattr(pool, "_SAVED_BYTES", 16 * LARGE)
+    with dask_cluster(0) as dask, DaskCluster(dask) as cluster:
+        dask.adapt(minimum=0, maximum=1, interval="50ms")
+        cluster.register(np.ones, name="ones")
+        cluster.register(len)
+
+        def run_with(length):
+            return cluster.run(Workflow([Step("data", "ones", (length,)), Step("size", "len", (Ref("data"),))]))
+
+        small = run_with(LARGE)
+        until(lambda: not cluster.nodes)
+        assert small["data"].sum() == LARGE
+        assert not cluster.status().notice
+
+        large = run_with(4 * LARGE)
+        until(lambda: cluster.status().notice)
+        assert cluster.nodes
+        assert re.search(r"6 MB of results: 'data'.*cluster\.runs\.clear\(\)", cluster_text(cluster.status()))
+        del large
+        cluster.runs.clear()
+        until(lambda: gc.collect() >= 0 and not cluster.nodes)
+        assert not cluster.status().notice
+        assert small.rerun(from_step="size")["size"] == LARGE
+
+
+def test_small_items_share_tasks_and_each_names_its_worker(dask):
+    with DaskCluster(dask) as cluster:
+        assert list(cluster.map(abs, range(-600, 0), chunksize=200)) == [*range(600, 0, -1)]
+        assert next(cluster._launcher.pool._numbers) < 300
+        assert {step.node for step in cluster.runs[-1].wait().record.steps.values()} <= {"0", "1"}
+        assert sum(cluster.map(abs, range(5000))) == sum(range(5000))
+        assert next(cluster._launcher.pool._numbers) < 2500
+
+
+def test_the_items_behind_a_slow_one_of_a_batch_run_elsewhere(dask, tmp_path):
+    ledger = Ledger(tmp_path / "ledger")
+    hang = first_hangs(ledger)
+    with DaskCluster(dask) as cluster:
+        results = cluster.map(lambda _: hang(), range(10), chunksize=10)
+        until(lambda: ledger.starts == 10)
+        ledger.gate.touch()
+        assert sorted(results) == [*range(1, 11)]
 
 
 def test_a_timeout_counts_from_the_start_of_a_step(dask, tmp_path):

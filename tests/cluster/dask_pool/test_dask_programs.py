@@ -5,19 +5,23 @@ from __future__ import annotations
 import importlib
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
 import sysconfig
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import distributed
+import psutil
 import pytest
 import sortedcontainers
 
-from mpreg_lab import DaskCluster, Ref, Step, Workflow, current_step
+import mpreg_lab
+from mpreg_lab import DaskCluster, Ref, Step, Workflow
 from mpreg_lab.errors import ConnectError, NodeLostError, RoutingError, UnserialisableResultError
 from tests.cluster.ledger import Ledger, until
 
@@ -185,6 +189,7 @@ def test_a_worker_that_cannot_run_steps_is_named_and_avoided(programs, tmp_path,
 
 NOTEBOOK = """
 import os, sys, settings
+import mpreg_lab
 from mpreg_lab import DaskCluster
 
 def read():
@@ -212,7 +217,9 @@ def test_programs_that_share_a_worker_each_see_their_own_modules_and_environment
 
 
 @pytest.mark.filterwarnings("ignore::distributed.versions.VersionMismatchWarning")
-def test_a_worker_that_is_frozen_or_serves_another_program_does_not_hold_up_a_notebook(programs, tmp_path, monkeypatch):
+def test_a_worker_that_is_frozen_or_runs_steps_of_another_program_does_not_hold_up_a_notebook(
+    programs, tmp_path, monkeypatch
+):
     def on(name):
         return Workflow([Step("x", "version", node=name)])
 
@@ -237,12 +244,139 @@ def test_a_worker_that_is_frozen_or_serves_another_program_does_not_hold_up_a_no
             other.register(lambda: (start(), time.sleep(600)), name="version")
             other.submit(on("b"))
             until(lambda: ledger.starts == 1)
-            assert set(cluster.map(lambda _: current_step().node, range(2))) == {"a"}
             cluster.register(lambda: 3, name="version")
-            waiting = cluster.submit(on("b"))
-            assert cluster.call("version") == 3
-            other.stop()
-            assert waiting.wait()["x"] == 3
+            assert cluster.run(on("b"))["x"] == 3
+
+
+GUEST = """
+import os, sys, time
+import mpreg_lab, pandas_like, settings
+from mpreg_lab import DaskCluster
+
+def read():
+    import model
+    return settings.OWNER, os.environ["OWNER"], open("data.txt").read(), model.NAME, getattr(mpreg_lab, "MARK", None)
+
+def change():
+    import logging, random, warnings
+    logging.root.setLevel(5)
+    warnings.simplefilter("ignore")
+    pandas_like.OPTIONS["precision"] = 1
+    time.sleep(600)
+
+address, owner, folder = sys.argv[1:]
+with DaskCluster(address) as cluster:
+    os.chdir(folder)
+    os.umask(0o007)
+    settings.OWNER = os.environ["OWNER"] = owner
+    held = cluster.submit(bytes, 2_000_000), cluster.submit(change)
+    for line in sys.stdin:
+        print(*cluster.submit(read).result(), cluster.submit(len, held[0]).result(), flush=True)
+    held[1].cancel()
+    cluster.stop()
+"""
+
+LOOK = """
+def look():
+    import logging, multiprocessing, os, random, sys, warnings
+    import pandas_like, settings
+    from multiprocessing.reduction import ForkingPickler
+
+    umask = os.umask(0o022)
+    os.umask(umask)
+    packages = {name.partition(".")[0] for name in list(sys.modules)} - sys.stdlib_module_names
+    functions = os.chdir, os.putenv, os.umask, random.seed, sys.modules["__main__"], sys.stdout, sys.excepthook
+    return {
+        "process": (os.getpid(), os.getcwd(), umask, multiprocessing.current_process().daemon),
+        "environment": dict(os.environ),
+        "imports": (list(sys.path), type(sys.path).__name__, list(map(id, sys.meta_path))),
+        "packages": sorted(name for name in packages if not name.startswith(("mpreg_agent_", "_"))),
+        "settings": (settings.OWNER, pandas_like.OPTIONS, logging.root.level, repr(warnings.filters)),
+        "functions": (list(map(id, functions)), hasattr(ForkingPickler, "reducer_override")),
+    }
+"""
+
+REMOVE = """
+async def remove(dask_scheduler):
+    for name, plugin in list(dask_scheduler.plugins.items()):
+        if name.startswith("mpreg_agent"):
+            await plugin.remove()
+"""
+
+
+def children_of(process: subprocess.Popen[bytes]) -> list[psutil.Process]:
+    found = []
+    for child in psutil.Process(process.pid).children():
+        with suppress(psutil.Error):  # It has ended.
+            found += [child] if "mpreg_lab steps" in child.cmdline() else []
+    return found
+
+
+def has_ended(process: psutil.Process) -> bool:
+    with suppress(psutil.NoSuchProcess):
+        return process.status() == psutil.STATUS_ZOMBIE
+    return True
+
+
+def test_a_worker_is_the_same_before_during_and_after_two_notebooks_of_which_one_is_killed(programs, tmp_path):
+    shared = module(tmp_path / "shared", "settings", "OWNER = 'default'\n")
+    module(shared, "pandas_like", "OPTIONS = {'precision': 6}\n")
+    module(shared, "model", "NAME = 'of the worker'\n")
+    for owner in "ab":
+        (module(tmp_path / owner, "model", f"NAME = 'model-{owner}'\n") / "data.txt").write_text(f"data-{owner}")
+    other_version = tmp_path / "b" / "mpreg_lab"
+    shutil.copytree(Path(mpreg_lab.__file__).parent, other_version, ignore=shutil.ignore_patterns("__pycache__"))
+    with (other_version / "__init__.py").open("a") as file:
+        file.write("\nMARK = 'other-version'\n")
+    programs.start_worker("shared", first=shared, threads=3)
+    worker = programs.processes["shared"]
+
+    def start(owner):
+        path = os.pathsep.join(map(str, (tmp_path / owner, shared, Path(mpreg_lab.__file__).parents[1])))
+        command = [sys.executable, "-P", "-c", GUEST, programs.address, owner, str(tmp_path / owner)]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
+        return subprocess.Popen(command, env={**os.environ, "PYTHONPATH": path}, **pipes)
+
+    def ask(notebook):
+        notebook.stdin.write("\n")
+        return notebook.stdout.readline().split()
+
+    with distributed.Client(programs.address, set_as_default=False) as client:
+
+        def look():
+            return client.submit(in_notebook(LOOK)["look"], pure=False).result()
+
+        before = look()
+        folder = Path(*client.run(lambda dask_worker: dask_worker.local_directory).values())
+        with start("a") as first, start("b") as second:
+            try:
+                assert ask(first) == ["a", "a", "data-a", "model-a", "None", "2000000"]
+                assert ask(second) == ["b", "b", "data-b", "model-b", "other-version", "2000000"]
+                assert (len(children_of(worker)), len([*folder.glob("mpreg-*")])) == (2, 2)
+                assert look() == before
+
+                first.kill()
+                until(lambda: len(children_of(worker)) == 1)
+                assert ask(second)[0] == "b"
+                assert look() == before
+            finally:
+                first.kill()
+        until(lambda: not children_of(worker) and not [*folder.glob("mpreg-*")])
+        assert look() == before
+
+        client.run_on_scheduler(in_notebook(REMOVE)["remove"])
+        names = [
+            *client.run_on_scheduler(lambda dask_scheduler: [*dask_scheduler.plugins, *dask_scheduler.handlers]),
+            *client.run(lambda dask_worker: [*dask_worker.plugins, *dask_worker.handlers]).popitem()[1],
+        ]
+        assert not [name for name in names if "mpreg" in name]
+
+    with DaskCluster(programs.address) as cluster:
+        cluster.submit(time.sleep, 600)
+        until(lambda: any(node.running for node in cluster.status().nodes))
+        [child] = children_of(worker)
+        programs.kill("shared")
+        until(lambda: has_ended(child))
 
 
 def test_runs_end_with_the_scheduler_and_the_next_one_finds_its_successor(programs, monkeypatch):

@@ -16,7 +16,7 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
-from distributed.protocol import dask_deserialize, dask_serialize
+from distributed.protocol.serialize import dask_deserialize, dask_serialize
 
 from mpreg_lab.system.bare_children import file_in_memory
 
@@ -57,7 +57,7 @@ class Held:
 
 
 dask_serialize.register(Held, lambda value: ({}, value.parts()))  # type: ignore[no-untyped-call]  # it has no hints
-dask_deserialize.register(Held, lambda _, parts: Held([*map(memoryview, parts)]))  # type: ignore[no-untyped-call]
+dask_deserialize.register(Held, lambda _, parts: Held([memoryview(part) for part in parts]))  # type: ignore[no-untyped-call]
 
 
 class Folder:

@@ -31,7 +31,7 @@ from typing import Any
 
 import distributed
 import psutil
-from distributed.protocol import deserialize_bytes, serialize_bytes, to_serialize
+from distributed.protocol.serialize import deserialize_bytes, serialize_bytes, to_serialize
 
 from mpreg_lab.system.bare_children import BareChild, file_in_memory
 
@@ -177,6 +177,12 @@ class Guest:
             self._why = why
             self.child.end()
 
+    def give_up(self) -> None:
+        """End the child at once. The files stay, because they can have results."""
+        self._release()
+        with self._lock:
+            self._end_child("was ended")
+
     def close(self) -> None:
         """Cancel all steps, end the child, and remove the files. Takes up to _LEAVE_S."""
         self._release()
@@ -184,8 +190,7 @@ class Guest:
         self._sender.shutdown(wait=False)
         if self._reader is not None:
             self._reader.join(_LEAVE_S)
-        with self._lock:
-            self._end_child("closed")
+        self.give_up()
         if self._reader is not None:
             self._reader.join(_LEAVE_S)
         if self.folder is not None:
@@ -237,8 +242,8 @@ class Guest:
                 with self._lock:
                     del self._inboxes[number]
         if not answer:
-            if verb == "await_end" and self.child is not None and self._why:
-                return None
+            if verb == "await_end" and (self._send is None or self._why):
+                return None  # There is no child in which a call could run.
             raise ConnectionError("the process of its steps has ended")
         if answer[0] == "error":
             raise RuntimeError(answer[1])
@@ -280,8 +285,10 @@ class Guest:
             if (answer := inbox.get())[:1] == ("prepared",):
                 self._prepared_s[number] = answer[1]
                 self._execute(key, inbox, self._send)
-            elif answer[:1] == ("failed",):
-                raise OSError(answer[1])
+            elif answer[:1] == ("failed",) or (not answer and self._why):  # The program gives up after some tries.
+                raise OSError(
+                    answer[1] if answer else f"the process of the steps {self._why} when it received the task"
+                )
         finally:
             with self._lock:
                 del self._inboxes[number]
@@ -433,7 +440,7 @@ async def open_session(session: str, needs: dict[str, str], archives: dict[str, 
     try:
         return socket.gethostname(), await guest.open(needs, archives), ""
     except (UnfitError, OSError, RuntimeError) as error:
-        await asyncio.to_thread(guest.close)
+        guest.give_up()
         return socket.gethostname(), [], str(error)
 
 

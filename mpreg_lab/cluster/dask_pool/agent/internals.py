@@ -40,8 +40,9 @@ def misfit(objects: Mapping[str, Any]) -> str:
             try:
                 functools.reduce(getattr, path.split("."), found)
             except AttributeError:
+                version = distributed.__version__  # type: ignore[attr-defined]
                 return (
-                    f"distributed {distributed.__version__} does not fit this version of mpreg_lab: its {role} has no "
+                    f"distributed {version} does not fit this version of mpreg_lab: its {role} has no "
                     f"{path!r}. Upgrade mpreg_lab, or install an earlier release of distributed (2024.8 or later)"
                 )
     return ""

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import pickle
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import IO, Any, ClassVar
+from typing import IO, Any
+
+import msgpack  # type: ignore[import-untyped]  # Dask depends on it
 
 Stored = list[bytes | memoryview]
 """The head and the buffers of a packed value."""
@@ -18,6 +19,8 @@ FILE_BYTES = 1_000_000
 STARTED = b"mpreg_lab has started\n"
 """Precedes the first message of a child. Python can print other lines before."""
 _ALIGNMENT = 64
+_LONG_BYTES = 1 << 16
+"""Longer strings of bytes follow their message, so that they are not copied."""
 
 
 class Pipe:
@@ -29,28 +32,34 @@ class Pipe:
 
     def send(self, *message: Any) -> None:
         """Send a message, unless the other process has ended. Blocks while that process does not read."""
+        long: Stored = []
+        head = msgpack.packb(_without_long(message, long), unicode_errors="surrogatepass")
         with self._sending, suppress(OSError, ValueError):
-            _Pickler(self._outgoing, 5).dump(message)
+            self._outgoing.writelines((len(head).to_bytes(8), head, *long))  # type: ignore[arg-type]
             self._outgoing.flush()
 
     def receive(self) -> tuple[Any, ...]:
-        """Wait for a message. It is empty if the other process has ended."""
+        """Wait for a message. It is empty if the other process has ended. Lists arrive as tuples."""
         try:
-            message: tuple[Any, ...] = _Unpickler(self._incoming).load()
-        except (EOFError, OSError, pickle.UnpicklingError):
+            head, options = self._read(0, self._read(0, (8).to_bytes())), {"unicode_errors": "surrogatepass"}
+            message: tuple[Any, ...] = msgpack.unpackb(head, use_list=False, ext_hook=self._read, **options)
+        except (EOFError, OSError):
             return ()
         return message
 
+    def _read(self, _: int, length: bytes) -> bytes:
+        if len(content := self._incoming.read(size_bytes := int.from_bytes(length))) < size_bytes:
+            raise EOFError
+        return content
 
-class _Pickler(pickle.Pickler):
-    dispatch_table: ClassVar = {memoryview: lambda view: (memoryview, (pickle.PickleBuffer(view),))}  # type: ignore[misc]
 
-
-class _Unpickler(pickle.Unpickler):
-    def find_class(self, module: str, name: str) -> type:
-        if (module, name) != ("builtins", "memoryview"):
-            raise pickle.UnpicklingError(f"{module}.{name} is not a built-in value")
-        return memoryview
+def _without_long(value: Any, long: Stored) -> Any:
+    if isinstance(value, tuple | list):
+        return [_without_long(each, long) for each in value]
+    if isinstance(value, bytes | memoryview) and len(value) > _LONG_BYTES:
+        long.append(value)
+        return msgpack.ExtType(0, len(value).to_bytes(8))
+    return value
 
 
 def write(file: IO[bytes], parts: Stored) -> None:
