@@ -42,7 +42,7 @@ class DaskCluster(BaseCluster):
 
     A step runs on a worker that has its resources, matched by the names in `dask worker --resources "gpu=1"`. Steps do
     not consume resources. Workers need the same version of Python, and the libraries that the functions import. They
-    receive this package if they lack it.
+    receive this package if they lack it, and run the steps in a child process.
 
     Args:
         where: The address of a scheduler (`"tcp://host:8786"`), a `distributed.Client`, or an object with a

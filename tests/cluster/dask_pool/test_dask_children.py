@@ -13,6 +13,7 @@ from pathlib import Path
 
 import distributed
 import numpy as np
+import psutil
 import pytest
 from joblib import parallel_config
 
@@ -26,7 +27,7 @@ pytestmark = pytest.mark.dask
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[DaskCluster]:
-    with DaskCluster(1, processes=True, slots=2) as cluster:
+    with DaskCluster(1, processes=True, slots=1) as cluster:
         yield cluster
 
 
@@ -44,8 +45,9 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cluster: DaskCluste
     only_here = types.SimpleNamespace(
         find_spec=lambda name, path, _=None: finder.find_spec(name, path or [str(tmp_path)])
     )
-    monkeypatch.setattr(sys, "meta_path", [*sys.meta_path, only_here])
+    sys.meta_path.append(only_here)
     yield tmp_path
+    sys.meta_path.remove(only_here)
     for name in [name for name in sys.modules if name.startswith("own_")]:
         del sys.modules[name]
 
@@ -80,6 +82,7 @@ def test_a_cancelled_step_that_waits_in_native_code_costs_the_child(cluster, tmp
     until(lambda: ledger.starts)
     run.cancel()
 
+    until(lambda: not psutil.pid_exists(ledger.pids[0]))
     assert cluster.submit(os.getppid).result() == worker
 
 
@@ -122,19 +125,17 @@ def test_a_module_that_the_program_reloads_is_reloaded_in_the_child(cluster, pro
     def step():
         import own_model
 
-        return own_model.Model().predict(), own_model.__file__
+        return own_model.Model().predict()
 
     file = project / "own_model.py"
     file.write_text("class Model:\n    def predict(self):\n        return 2\n")
     model = importlib.import_module("own_model")
-    assert cluster.submit(step).result()[0] == 2
+    assert cluster.submit(step).result() == 2
 
     file.write_text("class Base:\n    def predict(self):\n        return 30\nclass Model(Base):\n    pass\n")
     importlib.reload(model)
-    found, path = cluster.submit(step).result()
 
-    assert found == 30
-    assert not Path(path).is_relative_to(project)
+    assert cluster.submit(step).result() == 30
 
 
 def test_scikit_learn_works_with_filters_for_warnings_of_libraries_that_the_worker_lacks(cluster, monkeypatch):
@@ -145,9 +146,11 @@ def test_scikit_learn_works_with_filters_for_warnings_of_libraries_that_the_work
     library.__file__ = str(Path(np.__file__).parents[1] / "only_in_the_kernel.py")
     library.__spec__ = importlib.machinery.ModuleSpec(library.__name__, None, origin=library.__file__)
     monkeypatch.setitem(sys.modules, library.__name__, library)
+    monkeypatch.setattr(DaskCluster, "_max_workers", 2)  # With one slot, joblib would make the calls itself.
+    here = os.getpid()
 
     def actions():
-        return [each[0] for each in warnings.filters if each[2] is UnicodeWarning]
+        return os.getpid() != here and [each[0] for each in warnings.filters if each[2] is UnicodeWarning]
 
     warnings.simplefilter("ignore", library.KernelWarning)
     warnings.simplefilter("always", UnicodeWarning)

@@ -60,7 +60,12 @@ def change(table):
 
 
 def on_disk(dask: Any) -> list[Any]:
-    return [key for each in dask.workers.values() for key, value in dict(each.data.fast.d).items() if value.is_on_disk]
+    return [
+        key
+        for each in dask.workers.values()
+        for key, value in dict(each.data.fast.d).items()
+        if value and value.is_on_disk
+    ]
 
 
 def results_on(dask: Any, name: str) -> list[Any]:

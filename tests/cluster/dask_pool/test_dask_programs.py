@@ -246,6 +246,7 @@ def test_a_worker_that_is_frozen_or_runs_steps_of_another_program_does_not_hold_
             until(lambda: ledger.starts == 1)
             cluster.register(lambda: 3, name="version")
             assert cluster.run(on("b"))["x"] == 3
+            other.stop()
 
 
 GUEST = """
@@ -258,7 +259,7 @@ def read():
     return settings.OWNER, os.environ["OWNER"], open("data.txt").read(), model.NAME, getattr(mpreg_lab, "MARK", None)
 
 def change():
-    import logging, random, warnings
+    import logging, warnings
     logging.root.setLevel(5)
     warnings.simplefilter("ignore")
     pandas_like.OPTIONS["precision"] = 1
@@ -272,7 +273,6 @@ with DaskCluster(address) as cluster:
     held = cluster.submit(bytes, 2_000_000), cluster.submit(change)
     for line in sys.stdin:
         print(*cluster.submit(read).result(), cluster.submit(len, held[0]).result(), flush=True)
-    held[1].cancel()
     cluster.stop()
 """
 
