@@ -62,8 +62,10 @@ def main() -> None:
 
     def listen() -> None:
         while message := pipe.receive():
-            # An import waits for its answer with the lock of all imports, which the main thread may need.
-            session.take(*message) if message[1:3] == ("order", "source") else inbox.put(message)
+            if message[1:3] == ("order", "source"):
+                session.take(*message)  # An import waits for it with the lock of all imports, which others may need.
+            else:
+                inbox.put(message)
             del message  # It can contain values.
         children.end_at_once()
 

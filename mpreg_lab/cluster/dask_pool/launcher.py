@@ -266,7 +266,7 @@ class DaskLauncher(Launcher):
         async def answer(worker: WorkerHandle) -> None:
             source = None
             with suppress(Exception):  # Finders run any code, and the child waits.
-                source = await asyncio.to_thread(source_of, module)
+                source = source_of(module)
             with suppress(MpregError):  # The worker has left.
                 await worker.call("source", number, source)
 

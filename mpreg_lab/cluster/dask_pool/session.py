@@ -278,9 +278,14 @@ class Session:
             with self._lock:
                 self._end(task)
 
-        if not task.left and not task.is_over:
-            task.is_over = True
-            self.loop.spawn(end_later()) if task.job.dropped and not self.is_closed else self._end(task)
+        if task.left or task.is_over:
+            return
+        task.is_over = True
+        if task.job.dropped and not self.is_closed:
+            self._post(task.key[2], "cancelled")
+            self.loop.spawn(end_later())
+        else:
+            self._end(task)
 
     def _end(self, task: _Task) -> None:
         del self._tasks[task.key[2]]

@@ -255,8 +255,9 @@ class Guest:
         """Cancel calls of a task, or all of them."""
         with self._lock:
             if is_whole and number in self._inboxes:
-                self._cancelled_s[number] = time.monotonic()
-        self._tell(number, "drop", calls)
+                self._cancelled_s.setdefault(number, time.monotonic())
+        if calls:
+            self._tell(number, "drop", calls)
 
     async def items(self, wanted: Sequence[tuple[Any, Sequence[int]]], lists: list[Held]) -> list[Held]:
         """Return some items of each list, or the whole one if that is not possible."""
@@ -320,6 +321,8 @@ class Guest:
         while (message := self._next(key[2], inbox))[:1] not in ((), ("end",)):
             if message[0] == "secede":
                 distributed.secede()  # type: ignore[no-untyped-call]  # it has no hints
+            elif message[0] == "cancelled":  # Only such calls are left.
+                self.drop(key[2], (), is_whole=True)
             else:
                 send(key[2], "called", _call_plainly(message[1]))
 
