@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import multiprocessing
 import os
 import sys
 import time
@@ -61,6 +62,15 @@ def test_a_crash_costs_its_step_but_neither_the_worker_nor_its_results(cluster):
         cluster.submit(os._exit, 3).result()
 
     assert cluster.submit(lambda rows: (os.getppid(), rows.sum()), table).result() == (worker, 1_000_000)
+
+
+def test_a_crash_is_noticed_although_a_subprocess_of_the_step_goes_on(cluster):
+    def crash():
+        multiprocessing.Process(target=time.sleep, args=(600,)).start()
+        os._exit(4)
+
+    with pytest.raises(NodeLostError, match="exited with code 4"):
+        cluster.submit(crash).result()
 
 
 def test_a_crash_in_a_batch_costs_only_its_item(cluster, tmp_path):

@@ -49,7 +49,7 @@ _STUCK_S = 1.0
 _LEAVE_S = 3.0
 """How long a child may take to clean up."""
 _LOOK_S = 0.1
-_CRASHED = "has crashed"
+_CRASHED, _CANCELLED = "has crashed", "was ended to stop a cancelled step"
 _BOOT = f"""
 import json, sys
 sys.path[:] = json.loads(open(0, "rb", buffering=0, closefd=False).readline())
@@ -92,7 +92,7 @@ class Guest:
         self._orders = count(-1, -1)
         self._cancelled_s: dict[int, float] = {}
         self._prepared_s: dict[int, float] = {}
-        """On the clock of the child, which its journal uses."""
+        """For the tasks that may have started: on the clock of the child, which its journal uses."""
         self._is_over = False
         self._why = ""
         """Why the child ends."""
@@ -107,6 +107,8 @@ class Guest:
         folder = self.folder = self.folder or Folder(self._worker.folder)
         if missing := await asyncio.to_thread(_missing, needs, archives, folder.path / "site-packages"):
             return missing
+        if self._is_over:
+            raise UnfitError("the session has ended")
         if self._session in programs:
             self._send = programs[self._session](self._take, self._worker.variables()).take
         else:
@@ -177,6 +179,12 @@ class Guest:
             self._why = why
             self.child.end()
 
+    def _notice_end(self) -> None:
+        """End the subprocesses of a child that has crashed. Its forks would keep its pipe open."""
+        with self._lock:
+            if self.child is not None and self.child.poll() is not None:
+                self._end_child(_CRASHED)
+
     def give_up(self) -> None:
         """End the child at once. The files stay, because they can have results."""
         self._release()
@@ -199,6 +207,7 @@ class Guest:
     def usage(self) -> tuple[float, int, int]:
         """Return the processor share, the memory and the files. End a child that Dask's nanny would end."""
         cpu, used_bytes = 0.0, 0
+        self._notice_end()
         if self.child is not None and self.child.returncode is None:
             with suppress(psutil.Error):
                 process = self._process = self._process or psutil.Process(self.child.pid)
@@ -283,13 +292,16 @@ class Guest:
             return
         try:
             self._send(number, "prepare", key, frame, lent)
-            if (answer := inbox.get())[:1] == ("prepared",):
-                self._prepared_s[number] = answer[1]
+            answer = self._next(inbox)
+            with self._lock:
+                if is_prepared := answer[:1] == ("prepared",) and not self._why:
+                    self._prepared_s[number] = answer[1]
+            if is_prepared:
                 self._execute(key, inbox, self._send)
-            elif answer[:1] == ("failed",) or (not answer and self._why):  # The program gives up after some tries.
-                raise OSError(
-                    answer[1] if answer else f"the process of the steps {self._why} when it received the task"
-                )
+            elif answer[:1] == ("failed",):  # The program gives up after some tries.
+                raise OSError(answer[1])
+            elif not answer and self._why not in ("", _CANCELLED):
+                raise OSError(f"the process of the steps {self._why} when it received the task")
         finally:
             with self._lock:
                 del self._inboxes[number]
@@ -318,7 +330,7 @@ class Guest:
             send(key[2], "start", None if isinstance(answer, bool) else answer)
         if answer is True:
             raise distributed.Reschedule
-        while (message := self._next(key[2], inbox))[:1] not in ((), ("end",)):
+        while (message := self._next(inbox))[:1] not in ((), ("end",)):
             if message[0] == "secede":
                 distributed.secede()  # type: ignore[no-untyped-call]  # it has no hints
             elif message[0] == "cancelled":  # Only such calls are left.
@@ -326,14 +338,16 @@ class Guest:
             else:
                 send(key[2], "called", _call_plainly(message[1]))
 
-    def _next(self, number: int, inbox: queue.SimpleQueue[tuple[Any, ...]]) -> tuple[Any, ...]:
+    def _next(self, inbox: queue.SimpleQueue[tuple[Any, ...]]) -> tuple[Any, ...]:
+        """Wait for a message, and watch the child meanwhile."""
         while True:
             with suppress(queue.Empty):
                 return inbox.get(timeout=_STUCK_S / 4)
+            self._notice_end()
             with self._lock:
-                tasks, due_s = [each for each in self._inboxes if each >= 0], time.monotonic() - _STUCK_S
-                if all(self._cancelled_s.get(each, due_s) < due_s for each in tasks):
-                    self._end_child("was ended to stop a cancelled step")
+                due_s = time.monotonic() - _STUCK_S
+                if self._prepared_s and all(self._cancelled_s.get(each, due_s) < due_s for each in self._prepared_s):
+                    self._end_child(_CANCELLED)
 
 
 def _call_plainly(call: Any) -> Any:
@@ -443,7 +457,7 @@ async def open_session(session: str, needs: dict[str, str], archives: dict[str, 
     try:
         return socket.gethostname(), await guest.open(needs, archives), ""
     except (UnfitError, OSError, RuntimeError) as error:
-        guest.give_up()
+        await asyncio.to_thread(guest.close if host.guest(session) is None else guest.give_up)
         return socket.gethostname(), [], str(error)
 
 
