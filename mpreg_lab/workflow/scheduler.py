@@ -545,6 +545,16 @@ class RunScheduler:
         while key >= 0 and self._is_sent[key]:
             self._node[key], key = worker, self._next[key]
 
+    def _batch_taken_from_pool(self, keys: Sequence[int], worker: NodeName) -> None:
+        """Note where steps of a batch have run."""
+        taken = [key for key in keys if self._node[key] == POOL and self.is_current(key, 1) and key not in self._lent]
+        if taken and self._batcher is not None:
+            rows, step = compact(taken), self._steps[taken[0]]
+            self._batcher.ended_many(POOL, step, rows, 0.0)
+            self._batcher.began_many(worker, step, rows)
+            fill(self._node, rows, worker)
+            fill(self._table.node, rows, worker)
+
     def _waiting(self, event: Waiting) -> None:
         key, node = event.key, self._node[event.key]
         if node is None or not self.is_current(key, event.attempt) or event.waiting is (key in self._lent):
@@ -655,9 +665,7 @@ class RunScheduler:
     def _returned_many(self, event: ReturnedMany) -> None:
         keys, table, results, now_s = event.keys, self._table, self.results, event.now_s
         if self._node[keys[0]] == POOL and event.worker is not None:
-            taken = compact([key for key in keys if self._node[key] == POOL])
-            fill(self._node, taken, event.worker)
-            fill(table.node, taken, event.worker)
+            self._batch_taken_from_pool(keys, event.worker)
         node, count = self._node[keys[0]], len(keys)
         is_expected = all(read(self._is_sent, keys)) and set(read(self._attempt, keys)) == {1}
         is_special = results.lost or self._lent or table.progress or set(read(self._node, keys)) != {node}

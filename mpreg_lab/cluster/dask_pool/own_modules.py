@@ -80,7 +80,9 @@ class ProgramFinder:
         for name in sorted(self._own.intersection(sys.modules)):
             module, source = sys.modules[name], self._ask(name)
             if source is not None and source[0] and not _has_text(getattr(module, "__file__", None), source[1]):
-                module.__file__ = str(self._write(name, source))
+                file = self._write(name, source)
+                file.touch()
+                module.__file__ = str(file)
 
     def _spec_for(self, name: str, source: Source, local: ModuleSpec | None) -> ModuleSpec | None:
         origin, text, is_package = source
@@ -104,6 +106,7 @@ class ProgramFinder:
         file = self._folder.joinpath(*name.split("."), *["__init__"] * source[2]).with_suffix(".py")
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_bytes(source[1])
+        os.utime(file, (0, 0))  # Otherwise, it would count as edited since the start of this process.
         remove(Path(importlib.util.cache_from_source(str(file))))  # It can have the same time and size.
         return file
 

@@ -139,7 +139,7 @@ class PoolRouter(Router):
         self._count_ends(step, 1, ran_s)
 
     def ended_many(self, node: NodeName, step: Step, keys: Sequence[int], total_s: float) -> None:
-        self._count_ends(step, len(keys), total_s)
+        self._count_ends(step, len(keys), None if node == POOL else total_s)  # They only move to their worker.
 
     def _count_ends(self, step: Step, count: int, ran_s: float | None) -> None:
         if ran_s is not None:
