@@ -25,7 +25,11 @@ from mpreg_lab import DaskCluster, Ref, Step, Workflow
 from mpreg_lab.errors import ConnectError, NodeLostError, RoutingError, UnserialisableResultError
 from tests.cluster.ledger import Ledger, until
 
-pytestmark = [pytest.mark.dask, pytest.mark.slow]
+pytestmark = [
+    pytest.mark.dask,
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore::distributed.versions.VersionMismatchWarning"),  # The workers lack numpy.
+]
 
 LOOPBACK = ("--host", "127.0.0.1", "--no-dashboard", "--dashboard-address", "127.0.0.1:0")
 LACKING = ("mpreg", "msgspec", "xxhash", "websockets", "joblib", "numpy", "pandas", "pyarrow", "scipy", "bokeh")
@@ -216,7 +220,6 @@ def test_programs_that_share_a_worker_each_see_their_own_modules_and_environment
             assert seen == ["('default', None)", "('other', 'other')"]
 
 
-@pytest.mark.filterwarnings("ignore::distributed.versions.VersionMismatchWarning")
 def test_a_worker_that_is_frozen_or_runs_steps_of_another_program_does_not_hold_up_a_notebook(
     programs, tmp_path, monkeypatch
 ):
