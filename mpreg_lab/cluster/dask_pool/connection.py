@@ -133,10 +133,10 @@ class Connection:
             self._closing.push_async_callback(self._close_client)
             # Dask cancels all futures when it loses its connection, or when its cluster is restarted.
             self._sentinel = self.future(("session", self.session))
+            client.subscribe_topic(self.session, take)
             if problem := internals.misfit({"client": client, "future": self._sentinel}):
                 raise NotImplementedError(problem)
             internals.send_promptly(client)
-            client.subscribe_topic(self.session, take)
             await client.register_plugin(_OnScheduler("internals.Relay()"), name=_NAME)
             await client.register_plugin(_OnWorkers("host.Host()"), name=_NAME)
             await getattr(client.scheduler, internals.OPEN)(session=self.session, client=client.id)
