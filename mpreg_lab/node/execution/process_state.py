@@ -77,18 +77,6 @@ class ProcessState:
                 self._keep_variable(name, value)
             self._restore()
 
-    @property
-    def location(self) -> tuple[str, list[str], dict[bytes, bytes], int]:
-        """The directory, the import path, the environment variables and the umask with which steps begin."""
-        return self._directory, self._import_path, self._environment, self._umask
-
-    def adopt(self) -> None:
-        """Let steps begin with the present directory, import path and variables, unless a step is running."""
-        with self._lock:
-            if not self._running:
-                self._directory = _directory() or "/"
-                self._import_path, self._environment = list(sys.path), dict(variables())
-
     def begin(self, step: Attempt, pandas: Options) -> None:
         """Prepare the process for a step."""
         with self._lock:
