@@ -35,7 +35,7 @@ class Pipe:
         long: Stored = []
         head = msgpack.packb(_without_long(message, long), unicode_errors="surrogatepass")
         with self._sending, suppress(OSError, ValueError):
-            self._outgoing.writelines((len(head).to_bytes(8), head, *long))  # type: ignore[arg-type]
+            self._outgoing.writelines((len(head).to_bytes(8), head, *long))
             self._outgoing.flush()
 
     def receive(self) -> tuple[Any, ...]:
