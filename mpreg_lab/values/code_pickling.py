@@ -30,17 +30,22 @@ from .skeletons import empty_class, empty_enum, enum_state, members_of, ordered_
 _checked: ContextVar[frozenset[int]] = ContextVar("mpreg_checked", default=frozenset())
 
 
+def reduce_code(code: CodeType) -> tuple[Any, ...]:
+    """Reduce code as cloudpickle does, but with its file name."""
+    import cloudpickle
+
+    make, args = cloudpickle.Pickler.dispatch_table[CodeType](code)
+    return make, tuple(code.co_filename if arg == "<dynamic-code>" else arg for arg in args)
+
+
 @functools.cache
 def code_pickler() -> Any:
     """Return the class of picklers that include code."""
     import cloudpickle  # The import takes 40 ms, and most values do not need it.
 
-    reduce_code = cloudpickle.Pickler.dispatch_table[CodeType]
-
     def with_source(code: CodeType) -> tuple[Any, ...]:
         make, args = reduce_code(code)
         name = code.co_filename
-        args = tuple(name if arg == "<dynamic-code>" else arg for arg in args)
         entry: tuple[Any, ...] = linecache.cache.get(name, ())
         in_no_file = len(entry) == 4 and entry[1] is None
         return (_made_code, (make, args, name, entry[2])) if in_no_file else (make, args)

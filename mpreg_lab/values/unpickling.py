@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import pickle
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from .mappings import writable
@@ -31,6 +31,16 @@ def loads(packed: Packed, copy: Callable[[Any], Any] = writable) -> Any:
         if error.name not in _MOVED:
             raise
     return _EarlierUnpickler(io.BytesIO(head), buffers=buffers and copy(buffers)).load()
+
+
+def load_with(data: bytes, objects: Sequence[Any]) -> Any:
+    """Unpickle a value whose persistent ids are the positions of these objects."""
+
+    class Unpickler(pickle.Unpickler):
+        def persistent_load(self, position: int) -> Any:
+            return objects[position]
+
+    return Unpickler(io.BytesIO(data)).load()
 
 
 _SAME_NAME = (

@@ -48,6 +48,9 @@ def test_there_is_exactly_one_module_that_unpickles():
         for line in unpickling(ast.parse(path.read_text(encoding="utf-8")))
     ]
     assert sorted(found) == [
+        # It runs in Dask's workers, which lack this package and unpickle each task.
+        "cluster/dask_pool/agent/host.py: call, classes = cloudpickle.loads",
+        "values/unpickling.py: class Unpickler",
         "values/unpickling.py: class _EarlierUnpickler",
         "values/unpickling.py: load_plain = pickle.loads",
         "values/unpickling.py: return pickle.loads",

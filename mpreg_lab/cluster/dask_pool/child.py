@@ -1,17 +1,18 @@
 """The main program of the process in which the steps of one program run on a Dask worker. It never imports Dask.
 
-It is prepared like a node process. But it begins with the directory, environment and import path of its worker, and
-only follows what the program has changed since it created its cluster.
+It is prepared like a node process. But it has the directory, environment and import path of its worker, except for what
+the program has changed since it created its cluster.
 """
 
 from __future__ import annotations
 
 import asyncio
+import importlib
 import json
 import mmap
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from itertools import count
@@ -19,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.cluster.launcher import Location
@@ -31,10 +33,13 @@ from mpreg_lab.node.execution import journal
 from mpreg_lab.node.execution.module_copies import modules
 from mpreg_lab.node.execution.process_state import ProcessState
 from mpreg_lab.system import children
+from mpreg_lab.system.environment import key_of
 from mpreg_lab.system.machine import return_freed_memory, tune_memory_for_steps
+from mpreg_lab.values.libraries import own_modules
 from mpreg_lab.values.main_module import stand_in_for_main
 from mpreg_lab.values.module_state import Place
 
+from . import in_worker
 from .agent.pipe import STARTED, Pipe
 from .own_modules import ProgramFinder, Source
 from .session import Post, Session
@@ -85,7 +90,9 @@ class ChildSession(Session):
     def __init__(self, post: Post) -> None:
         super().__init__(post)
         self._start = Location.here()
-        self._changed: dict[bytes, bytes | None] = {}
+        """That of the worker."""
+        self._own: tuple[str | None, Sequence[str], dict[bytes, bytes | None], int | None] = None, (), {}, None
+        """What the program has changed: the directory, the import path, variables and the umask."""
         self._state = ProcessState()
         self._settings = Follower()
         self._asked: dict[int, Future[Source | None]] = {}
@@ -105,6 +112,34 @@ class ChildSession(Session):
         if hasattr(self, "executor"):
             self.loop.spawn(self.executor.node_values.cleaned(_CLEAN_UP_S)).result()
 
+    def _on_follow(self, number: int, before: Sequence[Any], now: Sequence[Any]) -> None:
+        """Take what `client.run`, a plugin or `upload_file` has changed in the worker. See `host._surroundings`."""
+        directory, path, variables, uploads = now
+        changed = {name: None for name, _ in before[2]} | dict(variables)
+        changed = {
+            key_of(name): None if value is None else os.fsencode(value)
+            for name, value in changed.items() - {*before[2]}
+        }
+        sent = [entry for entry in self._start.import_path if entry not in before[1] and entry not in path]
+        environment = self._start.environment | changed
+        self._start = replace(self._start, directory=directory, import_path=(*sent, *path), environment=environment)
+        self._relocate(changed)
+        importlib.invalidate_caches()
+        for file, _ in {*uploads} - {*before[3]}:
+            for name, module in own_modules().items():
+                if "." not in name and Path(module.__file__ or "").is_relative_to(file):
+                    try:
+                        importlib.reload(module)
+                    except Exception:  # noqa: BLE001  # runs code of the user; a step that imports it gets the error
+                        sys.modules.pop(name, None)
+
+    def _relocate(self, names: Iterable[bytes]) -> None:
+        """Combine the locations of the worker and the program, given the variables that may have changed."""
+        start, (directory, added, variables, umask) = self._start, self._own
+        environment = {name: start.environment.get(name) for name in names} | variables
+        path = *[entry for entry in added if entry not in start.import_path], *start.import_path
+        self._state.relocate(directory or start.directory, path, environment, start.umask if umask is None else umask)
+
     def _ask(self, name: str) -> Source | None:
         number = next(self._questions)
         answer = self._asked[number] = Future()
@@ -117,7 +152,7 @@ class ChildSession(Session):
         self, name: str, folder: str, reserve_bytes: int | None, noted: str, key: bytes
     ) -> tuple[bool, bool]:
         has_disk, _ = await super()._order_open(name, folder, reserve_bytes, noted, key)
-        self.executor.caller.process_state = self._state
+        self.executor.caller.process_state, self.executor.caller.explain = self._state, in_worker.explain
         self._looking = self.loop.spawn(self._look_around())
         pools.set_authkey(key)
         self._finder = ProgramFinder(self._ask, Path(folder, "modules"))
@@ -147,10 +182,8 @@ class ChildSession(Session):
     def _order_relocate(
         self, directory: str | None, added: Sequence[str], variables: Sequence[Any], umask: int | None, settings: str
     ) -> bool:
-        start, before, self._changed = self._start, self._changed, dict(variables)
-        environment = {name: start.environment.get(name) for name in before} | self._changed
-        path = *[entry for entry in added if entry not in start.import_path], *start.import_path
-        self._state.relocate(directory or start.directory, path, environment, start.umask if umask is None else umask)
+        before, self._own = self._own[2], (directory, added, dict(variables), umask)
+        self._relocate(before)
         self._settings.apply(_for_this_machine(settings))
         return directory is None or Path(directory).is_dir()
 

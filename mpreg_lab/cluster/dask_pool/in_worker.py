@@ -1,38 +1,71 @@
-"""Functions that use their Dask worker. They run on the thread of their task, as those of plain tasks do."""
+"""Functions that need their Dask worker or its client. They run on the thread of their task, as plain tasks do."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
+import io
+import traceback
+import warnings
+from collections import ChainMap
 from collections.abc import Callable
+from contextlib import ExitStack
 from contextvars import copy_context
+from dataclasses import astuple
 from functools import partial
-from types import FunctionType
-from typing import Any
+from types import CodeType, FunctionType
+from typing import Any, ClassVar
 
+import cloudpickle
+
+from mpreg_lab import runtime
 from mpreg_lab.node.execution.caller import INTERNAL
-from mpreg_lab.step_context import current_step
+from mpreg_lab.step_context import current_step, enter_step
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.bytecode import mentions
-from mpreg_lab.values.libraries import module_of
+from mpreg_lab.values.code_pickling import module_as_code, reduce_code
+from mpreg_lab.values.libraries import is_of_library, module_of, own_modules
 from mpreg_lab.values.parts import Parts
+from mpreg_lab.values.payload import add_note
+from mpreg_lab.values.unpickling import load_with
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 
 PREFIX = "in the worker: "
 """Precedes the name of such a function in a call."""
-_NAMES = frozenset(("get_worker", "get_client", "worker_client"))
+_NAMES = frozenset(
+    (
+        *("get_worker", "get_client", "worker_client", "secede", "rejoin", "fire_and_forget"),
+        *("Event", "Lock", "MultiLock", "Queue", "Semaphore", "Variable"),
+    )
+)
 
 ways: dict[tuple[RunId, StepName], tuple[Callable[[Any], Any], bool]] = {}
 """For each such step, what passes a call to its task and returns the outcome, and whether these must be bytes."""
+_packing = runtime.Lock()
 
 
-def uses_worker(parts: Parts, libraries: set[str]) -> bool:
-    """Return whether a function with these parts and libraries asks Dask for its worker or a client."""
-    functions = [each for each in parts.references if type(each) is FunctionType]
-    values = [part.value for part in parts.found if type(part.value) is FunctionType]
-    names = {each.__name__ for each in (*functions, *values) if module_of(each).startswith("distributed.")}
-    names.update(*[mentions(each.__code__).names for each in functions])
-    return not libraries.isdisjoint(("dask", "distributed")) and not names.isdisjoint(_NAMES)
+def uses_worker(parts: Parts) -> bool:
+    """Return whether a function or class with these parts needs the worker or its client."""
+    for value in (*parts.references, *[part.value for part in parts.found]):
+        definition = value if isinstance(value, FunctionType | type) else type(value)
+        if module_of(definition).startswith("distributed.") and definition.__name__ in _NAMES:
+            return True
+    for names in [mentions(each.__code__) for each in parts.references if type(each) is FunctionType]:
+        words = {*names.names, *[word for _, module, _ in names.imports for word in module.split(".")]}
+        if ("distributed" in words or "distributed" in parts.libraries) and not words.isdisjoint(_NAMES):
+            return True
+    return False
+
+
+def explain(error: BaseException) -> None:
+    """Name the likely cause if Dask has raised an exception in a child."""
+    modules = [str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_tb(error.__traceback__)]
+    if __name__ not in modules and any(name.startswith("distributed.") for name in modules):
+        add_note(
+            error,
+            "Steps run in a child process of their Dask worker, which has neither the worker nor its client. To run "
+            "this one in the worker, call distributed.get_worker() in the function of the step itself",
+        )
 
 
 def call_in_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -40,15 +73,14 @@ def call_in_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -
     if function is INTERNAL[SENT_FUNCTION]:  # The worker cannot import it.
         function, args = args[0], args[1:]
     step, given = current_step(), partial(function, *args, **kwargs)
-    call = given
-    if inspect.iscoroutinefunction(function):
-        call = partial(lambda: asyncio.run(given()))
+    call = partial(lambda: asyncio.run(given())) if inspect.iscoroutinefunction(function) else given
     way, as_bytes = ways[step.run, step.step]
     if as_bytes:
-        # Only such functions need Dask in a child.
-        from distributed.protocol.serialize import deserialize_bytes, serialize_bytes
-
-        has_raised, outcome = deserialize_bytes(way(serialize_bytes(call, on_error="raise")))
+        packed, classes = _packed(call)
+        if b"current_step" in packed:  # Other functions must not make the worker import this package.
+            now = astuple(step)
+            packed, classes = _packed(lambda: enter_step(*now) or call())  # type: ignore[func-returns-value]
+        has_raised, outcome = load_with(way(packed), classes)
     else:
         has_raised, outcome = way(partial(_with_variables, [*copy_context().items()], call))
     if has_raised:
@@ -62,3 +94,41 @@ def _with_variables(variables: list[Any], call: Callable[[], Any]) -> Any:
     for variable, value in variables:
         context.run(variable.set, value)
     return context.run(call)
+
+
+def _packed(call: Callable[[], Any]) -> tuple[bytes, list[type]]:
+    """Return a call with the code of the user's modules, of which a worker would keep the first version."""
+    with _packing:
+        try:
+            with ExitStack() as as_code:
+                for name in own_modules():
+                    as_code.enter_context(module_as_code(name))
+                return _Pickler().packed(call)
+        except Exception as error:  # noqa: BLE001  # runs code of the user's classes
+            found = _Pickler().packed(call)
+            warnings.warn(
+                f"your modules cannot be sent to the Dask worker as code ({error}). It imports them itself, and does "
+                "not notice later edits. After an edit, use client.upload_file or restart the workers",
+                RuntimeWarning,
+                stacklevel=1,
+            )
+            return found
+
+
+class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no hints
+    """Lists the user's classes after a call. The outcome refers to them by position, as copies would replace them."""
+
+    dispatch_table: ClassVar = ChainMap({CodeType: reduce_code}, cloudpickle.Pickler.dispatch_table)
+
+    def __init__(self) -> None:
+        self._file, self._classes = io.BytesIO(), list[type]()
+        super().__init__(self._file)
+
+    def packed(self, call: Callable[[], Any]) -> tuple[bytes, list[type]]:
+        self.dump((call, self._classes))
+        return self._file.getvalue(), self._classes
+
+    def reducer_override(self, obj: Any) -> Any:
+        if isinstance(obj, type) and not is_of_library(obj):
+            self._classes.append(obj)
+        return super().reducer_override(obj)

@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack, nullcontext, suppress
 from functools import partial
 from types import FunctionType, MethodType
 from typing import Any, cast
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 from msgspec.structs import replace
 
@@ -27,7 +27,7 @@ from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.system.children import describe_end
 from mpreg_lab.transport.base import Connection as NodeConnection
 from mpreg_lab.transport.peer import Peer
-from mpreg_lab.types import POOL, ClusterId, FunctionName, NodeName
+from mpreg_lab.types import POOL, ClusterId, FunctionName, NodeName, StepName
 from mpreg_lab.values.bytecode import mentions
 from mpreg_lab.values.fingerprint import only_references
 from mpreg_lab.values.libraries import is_library, module_of, unimportable, would_be_library
@@ -98,6 +98,7 @@ class DaskLauncher(Launcher):
         self._compared = WeakSet[Any]()
         """The kinds of the functions that have been inspected, and do not use their worker."""
         self._inspected: dict[FunctionName, tuple[Registration, bool]] = {}
+        self._classes = WeakKeyDictionary[type, bool]()
         self._argument_types = WeakSet[type]()
         self._warned: set[tuple[str, str]] = set()
 
@@ -417,12 +418,32 @@ class DaskLauncher(Launcher):
         if (kind := _kind_of(function)) in self._compared:
             return False
         parts = Parts(only_references).add("", function)
-        libraries = _libraries_of(parts)
-        if not (found := not isinstance(kind, type) and uses_worker(parts, libraries)):
+        # Of an object, only the class counts, because the answer is kept for its other objects.
+        if not (found := self.need_worker((kind,)) if isinstance(kind, type) else uses_worker(parts)):
             self._compared.add(kind)
         if not self.by_reference:
-            await self._compare(libraries)
+            await self._compare(_libraries_of(parts))
         return found
+
+    def need_worker(self, classes: Iterable[type]) -> bool:
+        """Return whether the objects of one of these classes need the worker or its client."""
+        for kind in {*classes}:
+            if (found := self._classes.get(kind)) is None:
+                found = self._classes[kind] = uses_worker(Parts(only_references).add("", kind))
+            if found:
+                return True
+        return False
+
+    def warn_of_worker(self, step: StepName) -> None:
+        """Say once that a step runs in the worker."""
+        if not self.by_reference and ("", "") not in self._warned:
+            self._warned.add(("", ""))
+            text = (
+                f"step {step!r} needs its Dask worker or a client. Such steps run in the worker's process, as plain "
+                "tasks do: with its directory, environment variables and library settings, and not the notebook's. "
+                "The modules that they import when they are called are also the worker's"
+            )
+            asyncio.get_running_loop().call_soon(warnings.warn, text, RuntimeWarning)
 
     async def compare_libraries_of(self, values: Iterable[Any]) -> None:
         """Compare the libraries that define the classes of arguments."""
@@ -480,7 +501,9 @@ def _kind_of(function: Any) -> object:
     """Return what determines the libraries of a callable, apart from its variables."""
     while type(function) in (partial, MethodType) or (isinstance(function, StandIn) and function.code):
         function = function.code[0] if isinstance(function, StandIn) else getattr(function, _INNER[type(function)])
-    return function.__code__ if type(function) is FunctionType else type(function)
+    if type(function) is FunctionType:
+        return function.__code__
+    return function if isinstance(function, type) else type(function)
 
 
 def _libraries_of(parts: Parts) -> set[str]:

@@ -16,7 +16,7 @@ from pathlib import Path
 from types import FrameType
 
 from mpreg_lab.system.files import remove
-from mpreg_lab.values.libraries import is_library, would_be_library
+from mpreg_lab.values.libraries import is_installed, is_library, would_be_library
 
 Source = tuple[str, bytes, bool]
 """The path of a module, its text, and whether it is a package. The path of a namespace package is empty."""
@@ -67,7 +67,7 @@ class ProgramFinder:
         later = [finder for finder in sys.meta_path[sys.meta_path.index(self) + 1 :] if hasattr(finder, "find_spec")]
         local = next(filter(None, (finder.find_spec(name, path) for finder in later)), None)
         # Libraries import many others, and try missing ones again and again.
-        if not parent and _is_library_importing() and (name in self._others or _is_installed(local)):
+        if not parent and _is_library_importing() and (name in self._others or is_installed(local)):
             return local
         if (source := self._ask(name)) is None:
             self._others.add(name)
@@ -116,10 +116,6 @@ def _has_text(path: str | None, text: bytes) -> bool:
         return Path(path or "").read_bytes().replace(b"\r\n", b"\n") == text.replace(b"\r\n", b"\n")
     except OSError:
         return False
-
-
-def _is_installed(spec: ModuleSpec | None) -> bool:
-    return spec is not None and not {"site-packages", "dist-packages"}.isdisjoint(Path(spec.origin or "").parts)
 
 
 def _is_library_importing() -> bool:

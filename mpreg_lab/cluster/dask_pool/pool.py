@@ -101,6 +101,8 @@ class Members(Protocol):
     async def connected(self) -> Connection: ...
     async def inspect(self, function: Any) -> bool: ...
     async def inspect_registered(self, name: FunctionName) -> bool: ...
+    def need_worker(self, classes: Iterable[type]) -> bool: ...
+    def warn_of_worker(self, step: StepName) -> None: ...
     async def compare_libraries_of(self, values: Iterable[Any]) -> None: ...
 
 
@@ -351,6 +353,8 @@ class DaskPool:
     async def _inspect(self, task: Task) -> None:
         """Compare the libraries of the functions of a task, and find those that use their worker."""
         found = task.in_worker = frozenset([c.key for c in task.sent_calls if await self._uses_worker(task, c)])
+        if found:
+            self._members.warn_of_worker(next(call.step for call in task.sent_calls if call.key in found))
         if found and task.chain.batch is not None:  # Each of its calls is passed to the thread of a task.
             left, inputs = {*task.items}, task.inputs
             self._end(task)
@@ -362,13 +366,19 @@ class DaskPool:
                     self._enqueue(single)
 
     async def _uses_worker(self, task: Task, call: Call) -> bool:
+        def known(value: Any) -> Any:
+            if type(value) is not Ref:
+                return value
+            shared = getattr(task.inputs.get(value.step), "payload", None)
+            return shared.value() if shared is not None and shared.is_loaded and not value.path else None
+
+        args, kwargs = call.arguments.value() if call.arguments.is_loaded else ((None,), {})
+        values = [*map(known, (*args, *kwargs.values()))]
         if call.function != SENT_FUNCTION:
-            return await self._members.inspect_registered(call.function)
-        function = call.arguments.value()[0][0] if call.arguments.is_loaded else None
-        if type(function) is Ref:
-            shared = getattr(task.inputs.get(function.step), "payload", None)
-            function = shared.value() if shared is not None and shared.is_loaded and not function.path else None
-        return function is not None and await self._members.inspect(function)
+            found = await self._members.inspect_registered(call.function)
+        else:
+            found = (function := values.pop(0)) is not None and await self._members.inspect(function)
+        return found or self._members.need_worker(map(type, values))
 
     async def _prepare(self, connection: Connection, task: Task) -> None:
         """Give Dask the large values that a chain needs from this process."""

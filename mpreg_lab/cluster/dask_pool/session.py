@@ -240,7 +240,8 @@ class Session:
         return task.called.get()
 
     def _on_called(self, number: int, outcome: Any) -> None:
-        self._tasks[number].called.put(outcome)
+        if (task := self._tasks.get(number)) is not None:
+            task.called.put(outcome)
 
     def _leave_slot(self, task: _Task) -> None:
         if task.has_slot:

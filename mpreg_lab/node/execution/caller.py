@@ -98,6 +98,8 @@ class Caller:
         self.checks_results = True
         self.variables: Sequence[tuple[ContextVar[Any], Any]] = ()
         self.process_state: ProcessState | None = None
+        self.explain: Callable[[BaseException], None] = lambda _: None
+        """Can add a note to the exception of a call."""
         self._process = os.getpid()  # A function can fork it.
         self._changed_variables = ChangedVariables()
         self.node = node
@@ -339,6 +341,7 @@ class Caller:
         if os.getpid() != self._process:
             end_child(error)
         ran_s = runtime.monotonic() - began_s
+        self.explain(error)
         exception, description = reportable(error, (__file__, *files))
         return CallFailed(
             call.key,

@@ -7,6 +7,7 @@ import multiprocessing
 import os
 import sys
 import time
+import traceback
 import types
 import warnings
 from collections.abc import Iterator
@@ -18,10 +19,10 @@ import psutil
 import pytest
 from joblib import parallel_config
 
-from mpreg_lab import DaskCluster, Step, Workflow
+from mpreg_lab import DaskCluster, Step, Workflow, current_step
 from mpreg_lab.cluster.dask_pool import launcher
 from mpreg_lab.errors import NodeLostError
-from tests.cluster.ledger import Ledger, until
+from tests.cluster.ledger import PATIENCE_S, Ledger, until
 
 pytestmark = pytest.mark.dask
 
@@ -30,6 +31,12 @@ pytestmark = pytest.mark.dask
 def cluster() -> Iterator[DaskCluster]:
     with DaskCluster(1, processes=True, slots=1) as cluster:
         yield cluster
+
+
+@pytest.fixture(scope="module")
+def client(cluster: DaskCluster) -> Iterator[distributed.Client]:
+    with distributed.Client(cluster._launcher._address, set_as_default=False) as client:
+        yield client
 
 
 @pytest.fixture
@@ -87,7 +94,15 @@ def test_a_crash_in_a_batch_costs_only_its_item(cluster, tmp_path):
 def test_a_cancelled_step_that_waits_in_native_code_costs_the_child(cluster, tmp_path):
     ledger, worker = Ledger(tmp_path / "ledger"), cluster.submit(os.getppid).result()
     start = ledger.start
-    cluster.register(lambda: (start(), os.read(os.pipe()[0], 1)), name="stuck")
+
+    def stuck():
+        try:
+            start()
+            os.read(os.pipe()[0], 1)
+        finally:  # The interrupt can arrive before the first call.
+            os.read(os.pipe()[0], 1)
+
+    cluster.register(stuck)
     run = cluster.submit(Workflow([Step("x", "stuck")]))
     until(lambda: ledger.starts)
     run.cancel()
@@ -96,27 +111,35 @@ def test_a_cancelled_step_that_waits_in_native_code_costs_the_child(cluster, tmp
     assert cluster.submit(os.getppid).result() == worker
 
 
-def test_a_function_that_uses_its_worker_runs_there(cluster):
-    def nested(x):
-        from distributed import worker_client
+def test_the_child_follows_what_is_changed_in_its_worker(cluster, client, tmp_path, monkeypatch):
+    def look():
+        return os.environ.get("OF_WORKER"), os.environ.get("OF_BOTH"), importlib.import_module("uploaded").RATE
 
-        with worker_client() as client:
-            return client.submit(abs, x).result()
+    def upload(rate):
+        (tmp_path / "uploaded.py").write_text(f"RATE = {rate}\n")
+        client.upload_file(str(tmp_path / "uploaded.py"))
 
-    def fail():
-        raise KeyError(distributed.get_worker().name)
+    monkeypatch.setenv("OF_BOTH", "notebook")
+    child = cluster.submit(os.getpid).result()
+    client.run(lambda: os.environ.update(OF_WORKER="set", OF_BOTH="worker"))
+    upload(1)
+    assert cluster.submit(look).result() == ("set", "notebook", 1)
 
-    def get_client():
-        return os.getppid()
+    client.run(lambda: os.environ.pop("OF_WORKER"))
+    monkeypatch.delenv("OF_BOTH")
+    upload(22)
+    assert cluster.submit(look).result() == (None, "worker", 22)
+    assert cluster.submit(os.getpid).result() == child
 
-    worker = cluster.submit(os.getppid).result()
-    found = cluster.map(lambda _: (distributed.get_worker().name, os.getpid()), range(4), chunksize=4)
 
-    assert list(found) == [("node-1", worker)] * 4
-    assert cluster.submit(nested, -2).result() == 2
-    with pytest.raises(KeyError, match="node-1"):
-        cluster.submit(fail).result()
-    assert cluster.submit(lambda: get_client() + 0).result() == worker
+def test_more_steps_than_dask_gets_at_first_can_wait_for_their_own_function(cluster):
+    def depth(n):
+        return n and 1 + cluster.call("depth", n - 1)
+
+    cluster.register(depth)
+    run = cluster.submit(Workflow([Step(f"s{i}", "depth", (1,)) for i in range(45)]))
+
+    assert [*run.wait(PATIENCE_S * 2).results.values()] == [1] * 45
 
 
 def test_a_step_imports_modules_that_only_the_program_has(cluster, project):
@@ -166,6 +189,87 @@ def test_scikit_learn_works_with_filters_for_warnings_of_libraries_that_the_work
     warnings.simplefilter("always", UnicodeWarning)
     with parallel_config("mpreg", cluster=cluster):
         assert parallel.Parallel(n_jobs=2)([parallel.delayed(actions)()]) == [["always"]]
+
+
+# --- functions that need their worker ---
+
+in_the_worker = pytest.mark.filterwarnings("ignore:step .* needs its Dask worker")
+
+
+@in_the_worker
+def test_a_function_that_uses_its_worker_runs_there(cluster):
+    def nested(x):
+        from dask.distributed import worker_client
+
+        with worker_client() as client:
+            return client.submit(abs, x).result()
+
+    def fail():
+        raise KeyError(distributed.get_worker().name)
+
+    def get_client():
+        return os.getppid()
+
+    worker = cluster.submit(os.getppid).result()
+    found = cluster.map(lambda _: (distributed.get_worker().name, os.getpid()), range(4), chunksize=4)
+
+    assert list(found) == [("node-1", worker)] * 4
+    assert cluster.submit(nested, -2).result() == 2
+    with pytest.raises(KeyError, match="node-1") as caught:
+        cluster.submit(fail).result()
+    assert "raise KeyError(distributed" in "".join(traceback.format_exception(caught.value))
+    assert cluster.submit(lambda: get_client() + 0).result() == worker
+
+
+@in_the_worker
+def test_the_objects_of_dask_work_in_functions_methods_and_arguments(cluster, client):
+    class Place:
+        def __call__(self):
+            return distributed.get_worker().name
+
+    def locked():
+        with distributed.Lock("rate"):
+            return distributed.Variable("rate").get()
+
+    variable = distributed.Variable("rate", client=client)
+    variable.set(7)
+
+    assert cluster.submit(locked).result() == 7
+    assert cluster.submit(Place()).result() == "node-1"
+    assert cluster.submit(lambda place: place(), Place()).result() == "node-1"
+    assert cluster.submit(lambda rate: rate.get() + 1, variable).result() == 8
+
+
+def test_an_error_says_how_to_reach_the_worker_if_that_was_not_noticed(cluster):
+    with pytest.raises(ValueError, match=r"(?s)No worker found.*child process.*get_worker\(\)"):
+        cluster.submit(lambda name: getattr(distributed, name)(), "get_worker").result()
+
+
+@in_the_worker
+def test_the_worker_runs_the_present_code_of_a_module_and_does_not_keep_it(cluster, client, project):
+    text = "import distributed\nclass Rate(int): pass\ndef rate():\n    return distributed.get_worker() and Rate({})\n"
+    (project / "own_rates.py").write_text(text.format(1))
+    rates = importlib.import_module("own_rates")
+    assert cluster.submit(rates.rate).result() == 1
+
+    (project / "own_rates.py").write_text(text.format(222))
+    importlib.reload(rates)
+    found = cluster.submit(rates.rate).result()
+
+    assert (found, type(found)) == (222, rates.Rate)
+    assert [*client.run(lambda: {"own_rates", "mpreg_lab"} & {*sys.modules}).values()] == [set()]
+
+
+@pytest.mark.slow
+def test_a_function_in_the_worker_knows_its_step_and_is_named_once(recwarn):
+    with DaskCluster(1, processes=True) as cluster:
+        cluster.register(lambda: (distributed.get_worker().name, current_step().step), name="where")
+        run = cluster.run(Workflow([Step("a", "where"), Step("b", "where")]))
+
+    assert run.results == {"a": ("node-1", "a"), "b": ("node-1", "b")}
+    [text] = [str(each.message) for each in recwarn if "needs its Dask worker" in str(each.message)]
+    assert "step 'a'" in text
+    assert "environment variables" in text
 
 
 @pytest.mark.slow

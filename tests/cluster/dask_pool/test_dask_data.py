@@ -325,12 +325,15 @@ def test_the_users_of_a_result_stay_with_it_while_other_steps_wait(cluster, tmp_
     def wait():
         until(gate.exists)
 
+    def submitted():
+        return sum(len(task.calls) + len(task.items) for task in [*cluster._launcher.pool._submitted.values()])
+
     table = cluster.submit(lambda: np.full(LARGE, int(current_step().node)))
     holder = str(table.result()[0])
     others = [cluster.submit(wait) for _ in range(3)]
-    until(lambda: len(cluster._launcher.pool._submitted) == 3)
+    until(lambda: submitted() == 3)
     users = [cluster.submit(lambda _: current_step().node, table) for _ in range(12)]
-    until(lambda: len(cluster._launcher.pool._submitted) == 15)
+    until(lambda: submitted() == 15)
     gate.touch()
 
     assert [user.result() for user in users] == [holder] * 12

@@ -29,9 +29,11 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+import cloudpickle
 import distributed
 import psutil
-from distributed.protocol.serialize import deserialize_bytes, serialize_bytes, to_serialize
+from distributed.protocol.serialize import to_serialize
+from tblib import pickling_support  # type: ignore[import-untyped]  # Dask depends on it
 
 from mpreg_lab.system.bare_children import BareChild, file_in_memory
 
@@ -49,6 +51,7 @@ _STUCK_S = 1.0
 _LEAVE_S = 3.0
 """How long a child may take to clean up."""
 _LOOK_S = 0.1
+_UPLOADED = (".py", ".zip", ".egg", ".pyz")
 _CRASHED, _CANCELLED = "has crashed", "was ended to stop a cancelled step"
 _BOOT = f"""
 import json, sys
@@ -99,6 +102,9 @@ class Guest:
         self._journal = ""
         self._reader: threading.Thread | None = None
         self._process: Any = None
+        self._told: tuple[Any, ...] = ()
+        """The `_surroundings` that the child knows."""
+        self._telling = threading.Lock()
 
     # --- its life ---
 
@@ -124,12 +130,13 @@ class Guest:
         with self._lock:
             if self._is_over:
                 raise UnfitError("the session has ended")
+            self._told = _surroundings(self._worker.folder)
             child = self.child = BareChild(["-P", "-c", _BOOT, "mpreg_lab steps"])
         assert child.stdin is not None
         assert child.stdout is not None
         sent = [str(path) for path in [folder / "site-packages"] if path.is_dir()]
         with suppress(OSError):
-            child.stdin.write(json.dumps([*sent, *[entry or str(Path.cwd()) for entry in sys.path]]).encode() + b"\n")
+            child.stdin.write(json.dumps([*sent, *self._told[1]]).encode() + b"\n")
             child.stdin.flush()
         last = b""
         while not (line := child.stdout.readline()).endswith(STARTED):
@@ -291,6 +298,11 @@ class Guest:
         if self._send is None or not self._expect(number, inbox.put):
             return
         try:
+            if self.child is not None:
+                with self._telling:
+                    if (now := _surroundings(self._worker.folder)) != self._told:
+                        self._send(0, "follow", self._told, now)
+                        self._told = now
             self._send(number, "prepare", key, frame, lent)
             answer = self._next(inbox)
             with self._lock:
@@ -352,16 +364,44 @@ class Guest:
 
 def _call_plainly(call: Any) -> Any:
     """Make a call as a plain task does. Return whether it has raised, and its outcome; as bytes if it came as such."""
-    is_packed = not callable(call)
+    is_packed, classes = not callable(call), ()
     try:
-        outcome = False, (deserialize_bytes(call) if is_packed else call)()
-        return serialize_bytes(outcome, on_error="raise") if is_packed else outcome
+        if is_packed:
+            call, classes = cloudpickle.loads(call)
+        outcome = False, call()
+        return _Outcome(classes).packed(outcome) if is_packed else outcome
     except BaseException as error:  # noqa: BLE001  # user code
         if not is_packed:
             return True, error
         with suppress(Exception):
-            return serialize_bytes((True, error), on_error="raise")
-        return serialize_bytes((True, RuntimeError(repr(error))))
+            pickling_support.install(error)  # As Dask does, to keep the traceback.
+            return _Outcome(classes).packed((True, error))
+        return _Outcome(()).packed((True, RuntimeError(repr(error))))
+
+
+class _Outcome(cloudpickle.Pickler):  # type: ignore[misc]  # it has no hints
+    """Pickles the classes that came with a call as their positions. See `in_worker.py`."""
+
+    def __init__(self, classes: Sequence[type]) -> None:
+        self._file, self._positions = io.BytesIO(), {id(kind): at for at, kind in enumerate(classes)}
+        super().__init__(self._file)
+
+    def persistent_id(self, value: Any) -> int | None:
+        return self._positions.get(id(value))
+
+    def packed(self, outcome: tuple[bool, Any]) -> bytes:
+        self.dump(outcome)
+        return self._file.getvalue()
+
+
+def _surroundings(folder: str) -> tuple[Any, ...]:
+    """Return the directory, the import path, the environment and the uploaded modules of this worker."""
+    directory, uploads = "/", []
+    with suppress(OSError):
+        directory = str(Path.cwd())
+        with os.scandir(folder) as entries:
+            uploads = [(each.path, each.stat().st_mtime_ns) for each in entries if each.name.endswith(_UPLOADED)]
+    return directory, [entry or directory for entry in map(str, sys.path)], [*os.environ.copy().items()], uploads
 
 
 class Host(distributed.WorkerPlugin):
