@@ -68,7 +68,7 @@ EVERYWHERE = {"msgspec"}
 LIBRARIES = {
     "annotationlib": ("values.parts",),  # part of Python 3.14
     "anywidget": ("notebook",),
-    "cloudpickle": ("values.code_pickling",),
+    "cloudpickle": ("values.code_pickling", "cluster.dask_pool.agent.host", "cluster.dask_pool.in_worker"),
     "comm": ("notebook",),
     "dask": ("cluster.dask_pool",),
     "distributed": ("cluster.dask_pool",),
@@ -89,6 +89,7 @@ LIBRARIES = {
     "pickle": ("errors", "protocol", "values"),
     "pyodide": ("browser",),
     "pyodide_js": ("browser",),
+    "tblib": ("cluster.dask_pool.agent.host",),
     "psutil": ("cluster.dask_pool.agent.host", "examples.monitoring", "system.library"),
     "pytest": ("testing",),
     "pytest_asyncio": ("testing",),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import re
+import sysconfig
 from collections.abc import Iterator
 from typing import Any
 
@@ -92,6 +93,14 @@ def test_workers_with_another_python_are_named_and_get_no_steps(dask, monkeypatc
         with pytest.raises(RoutingError, match=r"worker '\d' on .*has Python 3\.\d+, and the notebook has 3\.4"):
             cluster.call("echo", 1)
         assert any("cannot run steps: it has Python" in str(warning.message) for warning in recwarn)
+
+
+def test_the_platform_of_a_worker_is_known_while_python_reads_its_configuration(monkeypatch):
+    monkeypatch.setattr(sysconfig, "_CONFIG_VARS", {})  # As another thread finds it in Python 3.11.
+    found = connection.host.environment()["platform"]
+    monkeypatch.undo()
+
+    assert found == sysconfig.get_config_var("EXT_SUFFIX")
 
 
 @pytest.mark.parametrize("role", ["scheduler", "worker", "client"])

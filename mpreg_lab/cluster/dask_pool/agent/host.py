@@ -16,7 +16,6 @@ import os
 import queue
 import socket
 import sys
-import sysconfig
 import threading
 import time
 import zipfile
@@ -25,6 +24,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
+from importlib.machinery import EXTENSION_SUFFIXES
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -532,7 +532,8 @@ def _missing(needs: dict[str, str], archives: dict[str, bytes], target: Path) ->
 
 def environment() -> dict[str, str]:
     """Return what must be equal for bytecode, and for compiled modules."""
-    return {"python": "{}.{}".format(*sys.version_info), "platform": str(sysconfig.get_config_var("EXT_SUFFIX"))}
+    # Not from `sysconfig`: in Python 3.11, it answers None while another thread asks for the first time.
+    return {"python": "{}.{}".format(*sys.version_info), "platform": max(EXTENSION_SUFFIXES, key=len)}
 
 
 def _folder_of(package: str) -> Path | None:
