@@ -60,11 +60,11 @@ def job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys) -> Iterator[Job
     sys.modules.pop("job_steps", None)
 
 
-def started(workflow: str, *words: str) -> subprocess.Popen[str]:
+def started(workflow: str, *words: str, log=subprocess.PIPE) -> subprocess.Popen[str]:
     Path("flow").write_text(workflow)
     command = [sys.executable, "-m", "mpreg_lab", "run", "flow", "--functions", "job_steps.py", *words]
     environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[1]), "PYTHONUNBUFFERED": ""}
-    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment)
+    return subprocess.Popen(command, stdout=log, stderr=subprocess.PIPE, text=True, env=environment)
 
 
 def test_exit_codes_tell_success_partial_results_and_failure_apart(job: Job):
@@ -290,6 +290,19 @@ def test_a_job_goes_on_when_the_reader_of_its_log_has_ended(job: Job):
         Path("go").touch()
 
     assert process.returncode == 3
+
+
+def test_a_job_goes_on_when_its_log_cannot_be_written(job: Job):
+    Path("log").touch()
+    with (
+        Path("log").open() as only_readable,
+        started("a = scale(1)", "--report", "r.json", log=only_readable) as process,
+    ):
+        errors = process.stderr.read()
+
+    assert (process.returncode, errors.count("\n")) == (0, 1)
+    assert "cannot write the log" in errors
+    assert Path("r.json").exists()
 
 
 @pytest.mark.dask

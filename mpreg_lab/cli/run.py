@@ -34,7 +34,7 @@ from mpreg_lab.workflow.plan import did_you_mean
 
 from .functions import Offered, load_offered
 from .settings import value_of
-from .usage import ExitCode, Terminated, UsageError, complain, ignore_closed_pipe, tls_of, token_of
+from .usage import ExitCode, Terminated, UsageError, complain, discard_output, tls_of, token_of
 
 _Target = Client | DaskCluster | LocalCluster
 
@@ -250,7 +250,10 @@ def _write(text: str) -> None:
     try:
         print(terminal.readable(text), end="", flush=True)
     except OSError as error:
-        ignore_closed_pipe(error)  # The job goes on without its log.
+        discard_output()
+        if not console.is_broken_pipe(error):
+            with suppress(OSError):  # It can be the same file.
+                complain(f"cannot write the log: {error.strerror}. The job goes on without it")
 
 
 def _answer(run: Run, answers: list[object]) -> int:

@@ -44,6 +44,11 @@ def ignore_closed_pipe(error: OSError) -> None:
     """Discard further output if the error means that its reader (head, less) has ended. Otherwise, raise the error."""
     if not console.is_broken_pipe(error):
         raise error
+    discard_output()
+
+
+def discard_output() -> None:
+    """Discard what has not been written to standard output yet, and all that follows."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
