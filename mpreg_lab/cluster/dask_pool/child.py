@@ -127,7 +127,8 @@ class ChildSession(Session):
         importlib.invalidate_caches()
         for file, _ in {*uploads} - {*before[3]}:
             for name, module in own_modules().items():
-                if "." not in name and Path(module.__file__ or "").is_relative_to(file):
+                is_uploaded = "." not in name and Path(module.__file__ or "").is_relative_to(file)
+                if is_uploaded and name not in self._finder.own:
                     try:
                         importlib.reload(module)
                     except Exception:  # noqa: BLE001  # runs code of the user; a step that imports it gets the error

@@ -51,18 +51,21 @@ class ProgramFinder:
     Args:
         ask: Returns `source_of` in the program.
         folder: Where copies are written.
+
+    Attributes:
+        own: The names of the modules that the program has provided.
     """
 
     def __init__(self, ask: Callable[[str], Source | None], folder: Path) -> None:
         self._ask, self._folder = ask, folder
         self._process = os.getpid()  # A fork cannot ask.
-        self._own: set[str] = set()
+        self.own: set[str] = set()
         self._others: set[str] = set()
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
         """Return the program's version of a module. None: the other finders decide."""
         package, parent = name.partition(".")[0], name.rpartition(".")[0]
-        if package in sys.stdlib_module_names or (parent and parent not in self._own) or os.getpid() != self._process:
+        if package in sys.stdlib_module_names or (parent and parent not in self.own) or os.getpid() != self._process:
             return None
         later = [finder for finder in sys.meta_path[sys.meta_path.index(self) + 1 :] if hasattr(finder, "find_spec")]
         local = next(filter(None, (finder.find_spec(name, path) for finder in later)), None)
@@ -72,12 +75,12 @@ class ProgramFinder:
         if (source := self._ask(name)) is None:
             self._others.add(name)
             return local
-        self._own.add(name)
+        self.own.add(name)
         return self._spec_for(name, source, local)
 
     def refresh(self) -> None:
         """Update the files of the imported modules, so that the changed ones can be reloaded."""
-        for name in sorted(self._own.intersection(sys.modules)):
+        for name in sorted(self.own.intersection(sys.modules)):
             module, source = sys.modules[name], self._ask(name)
             if source is not None and source[0] and not _has_text(getattr(module, "__file__", None), source[1]):
                 file = self._write(name, source)

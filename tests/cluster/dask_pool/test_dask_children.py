@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import importlib.util
 import multiprocessing
 import os
 import sys
@@ -130,6 +131,17 @@ def test_the_child_follows_what_is_changed_in_its_worker(cluster, client, tmp_pa
     upload(22)
     assert cluster.submit(look).result() == (None, "worker", 22)
     assert cluster.submit(os.getpid).result() == child
+
+
+def test_an_upload_does_not_undo_what_the_program_has_changed_in_its_module(cluster, client, project):
+    file = project / "own_limits.py"
+    file.write_text("class Limits:\n    rows = 1\ndef rows():\n    return Limits.rows\n")
+    limits = importlib.import_module("own_limits")
+    limits.Limits.rows = 5
+
+    for name in ("first", "second"):
+        client.register_plugin(distributed.UploadFile(str(file), load=False), name=name)
+        assert cluster.submit(limits.rows).result() == 5
 
 
 def test_more_steps_than_dask_gets_at_first_can_wait_for_their_own_function(cluster):
