@@ -144,6 +144,22 @@ def test_an_upload_does_not_undo_what_the_program_has_changed_in_its_module(clus
         assert cluster.submit(limits.rows).result() == 5
 
 
+def test_a_library_that_the_worker_has_just_got_can_be_used_to_load_a_function(cluster, client, tmp_path, monkeypatch):
+    folder = tmp_path / "site-packages"
+    folder.mkdir()
+    (folder / "late_library.py").write_text("def rate():\n    return 7\n")
+    spec = importlib.util.spec_from_file_location("late_library", folder / "late_library.py")
+    library = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(library)
+    monkeypatch.setitem(sys.modules, "late_library", library)
+    cluster.call("echo", 1)
+
+    client.run(lambda path: sys.path.append(path), str(folder))  # noqa: PLW0108  # the list must be the worker's
+    cluster.register(library.rate)
+
+    assert cluster.call("rate") == 7
+
+
 def test_more_steps_than_dask_gets_at_first_can_wait_for_their_own_function(cluster):
     def depth(n):
         return n and 1 + cluster.call("depth", n - 1)

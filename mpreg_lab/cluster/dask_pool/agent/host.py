@@ -239,6 +239,14 @@ class Guest:
             with suppress(RuntimeError):  # It was closed.
                 self._sender.submit(self._send, *message)
 
+    def _tell_surroundings(self) -> None:
+        """Let the child follow changes in the worker. Can block."""
+        if self.child is not None and self._send is not None:
+            with self._telling:
+                if (now := _surroundings(self._worker.folder)) != self._told:
+                    self._send(0, "follow", self._told, now)
+                    self._told = now
+
     def _expect(self, number: int, inbox: Callable[[tuple[Any, ...]], object]) -> bool:
         with self._lock:
             if self._send is None or self._is_over or self._why or number in self._inboxes:
@@ -252,6 +260,9 @@ class Guest:
         answer: tuple[Any, ...] = ()
         if self._expect(number, lambda message: loop.call_soon_threadsafe(inbox.put_nowait, message)):
             try:
+                if verb != "open":  # Orders can import modules.
+                    with suppress(RuntimeError):  # It was closed.
+                        self._sender.submit(self._tell_surroundings)
                 self._tell(number, "order", verb, args)
                 answer = await inbox.get()
             finally:
@@ -298,11 +309,7 @@ class Guest:
         if self._send is None or not self._expect(number, inbox.put):
             return
         try:
-            if self.child is not None:
-                with self._telling:
-                    if (now := _surroundings(self._worker.folder)) != self._told:
-                        self._send(0, "follow", self._told, now)
-                        self._told = now
+            self._tell_surroundings()
             self._send(number, "prepare", key, frame, lent)
             answer = self._next(inbox)
             with self._lock:
