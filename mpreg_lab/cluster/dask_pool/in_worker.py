@@ -19,6 +19,7 @@ from typing import Any, ClassVar
 import cloudpickle
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.tracking import runs_elsewhere
 from mpreg_lab.node.execution.caller import INTERNAL
 from mpreg_lab.step_context import current_step, enter_step
 from mpreg_lab.types import RunId, StepName
@@ -76,6 +77,7 @@ def call_in_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -
     call = partial(lambda: asyncio.run(given())) if inspect.iscoroutinefunction(function) else given
     way, as_bytes = ways[step.run, step.step]
     if as_bytes:
+        runs_elsewhere("the files that it reads in its Dask worker")
         packed, classes = _packed(call)
         if b"current_step" in packed:  # Other functions must not make the worker import this package.
             now = astuple(step)

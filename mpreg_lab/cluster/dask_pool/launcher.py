@@ -441,7 +441,8 @@ class DaskLauncher(Launcher):
             text = (
                 f"step {step!r} needs its Dask worker or a client. Such steps run in the worker's process, as plain "
                 "tasks do: with its directory, environment variables and library settings, and not the notebook's. "
-                "The modules that they import when they are called are also the worker's"
+                "The modules that they import when they are called are also the worker's. The cache only checks "
+                "the files that they name, or those of cache(files=...)"
             )
             asyncio.get_running_loop().call_soon(warnings.warn, text, RuntimeWarning)
 

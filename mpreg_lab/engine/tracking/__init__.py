@@ -9,9 +9,10 @@ tracked.
 """
 
 from .digests import keep_digests_in
+from .hooks import runs_elsewhere
 from .kept import KeptFiles
 from .ledger import Inputs
 from .states import file_changes
 from .watch import FileWatch
 
-__all__ = ["FileWatch", "Inputs", "KeptFiles", "file_changes", "keep_digests_in"]
+__all__ = ["FileWatch", "Inputs", "KeptFiles", "file_changes", "keep_digests_in", "runs_elsewhere"]

@@ -275,6 +275,13 @@ def _on_send(ledger: Ledger, origin: Origin, connection: Any, *_: object) -> Non
                 ledger.untracked[NETWORK] = None
 
 
+def runs_elsewhere(unseen: str) -> None:
+    """Note that the current call, if it is watched, continues in another process. `unseen` names what is missed."""
+    if (ledger := _current.get()) is not None:
+        ledger.untracked[unseen] = None
+        ledger.lose_sight()
+
+
 def _on_process(ledger: Ledger, _: Origin, *args: Any) -> None:
     ledger.untracked[SUBPROCESS] = None
     ledger.lose_sight()

@@ -23,6 +23,7 @@ from joblib import parallel_config
 from mpreg_lab import DaskCluster, Step, Workflow, current_step
 from mpreg_lab.cluster.dask_pool import launcher
 from mpreg_lab.errors import NodeLostError
+from mpreg_lab.view.reasons import untracked_line
 from tests.cluster.ledger import PATIENCE_S, Ledger, until
 
 pytestmark = pytest.mark.dask
@@ -266,6 +267,14 @@ def test_the_objects_of_dask_work_in_functions_methods_and_arguments(cluster, cl
     assert cluster.submit(Place()).result() == "node-1"
     assert cluster.submit(lambda place: place(), Place()).result() == "node-1"
     assert cluster.submit(lambda rate: rate.get() + 1, variable).result() == 8
+
+
+@in_the_worker
+def test_the_cache_says_that_it_does_not_see_the_files_of_a_step_in_the_worker(cluster):
+    cluster.register(lambda: distributed.get_worker().name, name="name_of_worker")
+    run = cluster.run(Workflow([Step("x", "name_of_worker", cache=True)]))
+
+    assert "files that it reads in its Dask worker" in untracked_line(run.record.table.cache.values())
 
 
 def test_an_error_says_how_to_reach_the_worker_if_that_was_not_noticed(cluster):
