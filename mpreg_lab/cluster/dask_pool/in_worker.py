@@ -51,6 +51,9 @@ def uses_worker(parts: Parts) -> bool:
         definition = value if isinstance(value, FunctionType | type) else type(value)
         if module_of(definition).startswith("distributed.") and definition.__name__ in _NAMES:
             return True
+        # Only a client has the data of a persisted collection, and computes others on the cluster.
+        if module_of(definition).startswith(("dask.", "dask_expr.")) and hasattr(definition, "__dask_graph__"):
+            return True
     for names in [mentions(each.__code__) for each in parts.references if type(each) is FunctionType]:
         words = {*names.names, *[word for _, module, _ in names.imports for word in module.split(".")]}
         if ("distributed" in words or "distributed" in parts.libraries) and not words.isdisjoint(_NAMES):
@@ -61,7 +64,8 @@ def uses_worker(parts: Parts) -> bool:
 def explain(error: BaseException) -> None:
     """Name the likely cause if Dask has raised an exception in a child."""
     modules = [str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_tb(error.__traceback__)]
-    if __name__ not in modules and any(name.startswith("distributed.") for name in modules):
+    is_of_dask = any(name.startswith("distributed.") for name in modules) or "".join(modules[-1:]).startswith("dask.")
+    if is_of_dask and __name__ not in modules:
         add_note(
             error,
             "Steps run in a child process of their Dask worker, which has neither the worker nor its client. To run "

@@ -14,6 +14,7 @@ import warnings
 from collections.abc import Iterator
 from pathlib import Path
 
+import dask
 import distributed
 import numpy as np
 import psutil
@@ -267,6 +268,15 @@ def test_the_objects_of_dask_work_in_functions_methods_and_arguments(cluster, cl
     assert cluster.submit(Place()).result() == "node-1"
     assert cluster.submit(lambda place: place(), Place()).result() == "node-1"
     assert cluster.submit(lambda rate: rate.get() + 1, variable).result() == 8
+
+
+@in_the_worker
+def test_a_collection_of_dask_is_computed_on_its_cluster(cluster, client):
+    persisted = client.persist(dask.delayed(abs)(-4))
+    client.gather(distributed.futures_of(persisted))
+
+    assert cluster.submit(lambda value: value.compute(), persisted).result() == 4
+    assert cluster.submit(lambda: persisted.compute() + 1).result() == 5
 
 
 @in_the_worker
