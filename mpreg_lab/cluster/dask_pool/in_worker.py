@@ -56,7 +56,9 @@ def uses_worker(parts: Parts) -> bool:
             return True
     for names in [mentions(each.__code__) for each in parts.references if type(each) is FunctionType]:
         words = {*names.names, *[word for _, module, _ in names.imports for word in module.split(".")]}
-        if ("distributed" in words or "distributed" in parts.libraries) and not words.isdisjoint(_NAMES):
+        libraries = parts.libraries | {module.partition(".")[0] for level, module, _ in names.imports if not level}
+        is_distributed = "distributed" in libraries or ("dask" in libraries and "distributed" in words)
+        if is_distributed and not words.isdisjoint(_NAMES):
             return True
     return False
 

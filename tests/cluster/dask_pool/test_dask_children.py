@@ -287,6 +287,14 @@ def test_the_cache_says_that_it_does_not_see_the_files_of_a_step_in_the_worker(c
     assert "files that it reads in its Dask worker" in untracked_line(run.record.table.cache.values())
 
 
+def test_another_library_with_the_names_of_dask_runs_in_the_child(cluster):
+    torch = types.SimpleNamespace(distributed=1, Event=2)
+
+    assert cluster.submit(lambda: torch.distributed + torch.Event and os.getpid()).result() == (
+        cluster.submit(os.getpid).result()
+    )
+
+
 def test_an_error_says_how_to_reach_the_worker_if_that_was_not_noticed(cluster):
     with pytest.raises(ValueError, match=r"(?s)No worker found.*child process.*get_worker\(\)"):
         cluster.submit(lambda name: getattr(distributed, name)(), "get_worker").result()
