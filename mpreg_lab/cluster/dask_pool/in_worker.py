@@ -80,7 +80,10 @@ def call_in_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -
     if function is INTERNAL[SENT_FUNCTION]:  # The worker cannot import it.
         function, args = args[0], args[1:]
     step, given = current_step(), partial(function, *args, **kwargs)
-    call = partial(lambda: asyncio.run(given())) if inspect.iscoroutinefunction(function) else given
+
+    def call() -> Any:  # Pickle sends a local function as code, so the worker need not import this package.
+        return asyncio.run(result) if inspect.iscoroutine(result := given()) else result
+
     way, as_bytes = ways[step.run, step.step]
     if as_bytes:
         runs_elsewhere("the files that it reads in its Dask worker")

@@ -280,6 +280,15 @@ def test_a_collection_of_dask_is_computed_on_its_cluster(cluster, client):
 
 
 @in_the_worker
+def test_an_object_with_an_async_call_is_awaited_in_the_worker(cluster):
+    class Place:
+        async def __call__(self):
+            return distributed.get_worker().name
+
+    assert cluster.submit(Place()).result() == "node-1"
+
+
+@in_the_worker
 def test_the_cache_says_that_it_does_not_see_the_files_of_a_step_in_the_worker(cluster):
     cluster.register(lambda: distributed.get_worker().name, name="name_of_worker")
     run = cluster.run(Workflow([Step("x", "name_of_worker", cache=True)]))
