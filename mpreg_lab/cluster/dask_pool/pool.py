@@ -510,7 +510,9 @@ class DaskPool:
     def started(self, number: int, address: str) -> None:
         """Handle the claim of a task."""
         task, worker = self._submitted.get(number), self._members.all_workers.get(address)
-        if task is not None and worker is not None:
+        if task is not None and task.ended_on == address:
+            self.recalled(number)
+        elif task is not None and worker is not None:
             task.worker, task.queued_s = worker, runtime.monotonic() - task.arrived_s
             worker.running += 1
             self._members.on_load()
@@ -573,6 +575,8 @@ class DaskPool:
 
     def child_ended(self, worker: WorkerHandle, reason: str, crash: Crash, prepared_s: Mapping[int, float]) -> None:
         """Handle the end of the process in which a worker runs steps. Only those that were running there are lost."""
+        for number in prepared_s.keys() & self._submitted.keys():
+            self._submitted[number].ended_on = worker.address
         for task in [task for task in self._submitted.values() if task.worker is worker]:
             attempts = dict.fromkeys(task.items, 1) | {call.key: call.attempt for call in task.calls}
             noted = [each for each in crash.outcomes(task.run, {*attempts}) if each.attempt == attempts[each.key]]
@@ -670,7 +674,7 @@ class DaskPool:
             task.watcher.cancel()
         if self._connection is not None:
             self._connection.wire.release(task.frame)
-        task.key, task.frame, task.future, task.watcher = (), b"", None, None
+        task.key, task.frame, task.future, task.watcher, task.ended_on = (), b"", None, None, ""
 
     def _forget(self, task: Task, keys: Iterable[int]) -> None:
         for key in keys:

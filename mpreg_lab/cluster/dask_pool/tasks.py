@@ -65,6 +65,7 @@ class Task:
         addresses: The workers that this task is restricted to. Empty: any.
         avoids: Whether it is restricted only because other workers could not run it.
         worker: The worker that has claimed it.
+        ended_on: The address of a worker whose child has ended while this task waited for its claim there.
         queued_s: The time from its arrival to its claim.
     """
 
@@ -89,6 +90,7 @@ class Task:
     future: Any = None
     watcher: asyncio.Future[None] | None = None
     worker: WorkerHandle | None = None
+    ended_on: str = ""
     queued_s: float = 0.0
     errors: int = 0
     alone_since_s: float | None = None

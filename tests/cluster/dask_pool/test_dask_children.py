@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import importlib
 import importlib.util
 import multiprocessing
@@ -92,6 +93,26 @@ def test_a_crash_in_a_batch_costs_only_its_item(cluster, tmp_path):
 
     assert [(x, type(found)) for x, found in enumerate(results) if found != x] == [(12, NodeLostError)]
     assert ledger.starts == 30
+
+
+def test_a_batch_that_is_claimed_after_a_crash_is_not_lost(cluster, client):
+    def crash_before_next_claim(dask_worker):
+        [host] = [plugin for name, plugin in dask_worker.plugins.items() if name.startswith("mpreg_agent")]
+
+        async def claim(key):
+            del host.worker.claim
+            guest = host.guest(key[1])
+            guest.child.kill()
+            await asyncio.to_thread(guest._reader.join)
+            await asyncio.sleep(0.05)  # Lets the report overtake the claim. Either order must work.
+            return await host.worker.claim(key)
+
+        host.worker.claim = claim
+
+    cluster.call("echo", 1)
+    client.run(crash_before_next_claim)
+
+    assert list(cluster.map(abs, range(-5, 0), chunksize=5)) == [5, 4, 3, 2, 1]
 
 
 def test_a_cancelled_step_that_waits_in_native_code_costs_the_child(cluster, tmp_path):
