@@ -95,6 +95,22 @@ def test_a_crash_in_a_batch_costs_only_its_item(cluster, tmp_path):
     assert ledger.starts == 30
 
 
+def test_a_crash_leaves_no_files_of_results_that_were_not_reported(cluster, client):
+    def crash():
+        [folder] = Path(local).glob("mpreg-*")
+        (folder / "result-unreported").touch()
+        os._exit(1)
+
+    [local] = client.run(lambda dask_worker: dask_worker.local_directory).values()
+    table = cluster.submit(np.ones, 1_000_000)
+    assert cluster.submit(len, table).result() == 1_000_000
+    with pytest.raises(NodeLostError):
+        cluster.submit(crash).result()
+
+    assert not [*Path(local).glob("mpreg-*/result-unreported")]
+    assert cluster.submit(np.sum, table).result() == 1_000_000
+
+
 def test_a_batch_that_is_claimed_after_a_crash_is_not_lost(cluster, client):
     def crash_before_next_claim(dask_worker):
         [host] = [plugin for name, plugin in dask_worker.plugins.items() if name.startswith("mpreg_agent")]

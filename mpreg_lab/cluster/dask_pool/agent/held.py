@@ -115,6 +115,11 @@ class Folder:
         with suppress(OSError):  # Windows refuses while it is mapped. It then goes with the folder.
             Path(path).unlink()
 
+    def remove_unreported(self) -> None:
+        """Remove the results that a child has written, but not reported before its end."""
+        for path in {*map(str, self.path.glob("result-*"))} - self._sizes.copy().keys():
+            self._remove(path)
+
     def close(self) -> None:
         """Remove all files."""
         shutil.rmtree(self.path, ignore_errors=True)

@@ -168,6 +168,8 @@ class Guest:
             if not self._is_over:
                 why = "" if self._why is _CRASHED else self._why
                 noted = zlib.compress(file.read(), 1), tuple(self._prepared_s.copy().items())
+                if self.folder is not None:
+                    self.folder.remove_unreported()
                 self._host.replace(self._session, self)
                 self._worker.report(self._session, ("ended", child.returncode, why, *noted), {})
         self._release()
