@@ -40,8 +40,8 @@ _NAMES = frozenset(
     )
 )
 
-ways: dict[tuple[RunId, StepName], tuple[Callable[[Any], Any], bool]] = {}
-"""For each such step, what passes a call to its task and returns the outcome, and whether these must be bytes."""
+ways: dict[tuple[RunId, StepName, int], tuple[Callable[[Any], Any], bool]] = {}
+"""For each such attempt, what passes a call to its task and returns the outcome, and whether these must be bytes."""
 _packing = runtime.Lock()
 
 
@@ -84,7 +84,7 @@ def call_in_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -
     def call() -> Any:  # Pickle sends a local function as code, so the worker need not import this package.
         return asyncio.run(result) if inspect.iscoroutine(result := given()) else result
 
-    way, as_bytes = ways[step.run, step.step]
+    way, as_bytes = ways[step.run, step.step, step.attempt]
     if as_bytes:
         runs_elsewhere("the files that it reads in its Dask worker")
         packed, classes = _packed(call)

@@ -96,7 +96,7 @@ class _Task:
         self.last: StepName | None = None
         self.has_started = self.is_over = self.is_async = False
         self.has_slot = True
-        self.in_worker: list[tuple[RunId, StepName]] = []
+        self.in_worker: list[tuple[RunId, StepName, int]] = []
         self.called: runtime.SimpleQueue[Any] = runtime.SimpleQueue()
 
 
@@ -200,7 +200,9 @@ class Session:
         job = Job(calls.run, calls_of(chain), values, pack, _ENTRY, direct=lambda: True, settings=calls.settings)
         task = _Task(key, job, inputs)
         task.is_async = not task.is_batch and all(each is not None and each[1] for each in found)
-        task.in_worker = [(job.run, c.step) for c in chain.calls if c.function.startswith(in_worker.PREFIX)]
+        task.in_worker = [
+            (job.run, call.step, call.attempt) for call in chain.calls if call.function.startswith(in_worker.PREFIX)
+        ]
         return task
 
     def _on_start(self, number: int, dropped: Sequence[int] | None) -> None:
