@@ -153,10 +153,10 @@ def test_the_items_behind_a_slow_one_of_a_batch_run_elsewhere(dask, tmp_path):
     ledger = Ledger(tmp_path / "ledger")
     hang = first_hangs(ledger)
     with DaskCluster(dask) as cluster:
-        results = cluster.map(lambda _: hang(), range(10), chunksize=10)
+        results = cluster.map(lambda x: hang() and x, range(10), chunksize=10)
         until(lambda: ledger.starts == 10)
         ledger.gate.touch()
-        assert sorted(results) == [*range(1, 11)]
+        assert list(results) == [*range(10)]
 
 
 def test_a_timeout_counts_from_the_start_of_a_step(dask, tmp_path):
