@@ -193,7 +193,7 @@ def test_a_library_that_the_worker_has_just_got_can_be_used_to_load_a_function(c
     monkeypatch.setitem(sys.modules, "late_library", library)
     cluster.call("echo", 1)
 
-    client.run(lambda path: sys.path.append(path), str(folder))  # noqa: PLW0108  # the list must be the worker's
+    client.run(lambda path: sys.path.append(path), str(folder))
     cluster.register(library.rate)
 
     assert cluster.call("rate") == 7
