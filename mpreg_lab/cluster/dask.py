@@ -136,6 +136,18 @@ class DaskCluster(BaseCluster):
         return self._watch.status()
 
     @hide_internal_frames
+    def release_results(self) -> None:
+        """Discard the large results on the workers, so that an adaptive cluster can shrink.
+
+        They count as lost, and a rerun computes them again. Runs, views and the values that you have read remain.
+
+        Raises:
+            ClusterError: If steps are running or waiting for a worker.
+        """
+        self._check_running()
+        self._loop.call(self._launcher.pool.release_results(), doing="release_results()")
+
+    @hide_internal_frames
     def __call__(self, graph: Any, keys: Any, **_: Any) -> Any:
         """Compute a graph for `dask.compute(..., scheduler=cluster)`. Intermediate results stay on the workers.
 
@@ -269,6 +281,7 @@ class DaskCluster(BaseCluster):
         """Kills, pauses and restarts workers: `cluster.faults.kill("a")`. Faults on links need a LocalCluster."""
         return _WorkerFaults(self, self._loop, self._fault_log)
 
+    release_results_async = async_variant(release_results)
     add_async = async_variant(add)
     stop_node_async = async_variant(stop_node)
     kill_async = async_variant(kill)

@@ -385,7 +385,7 @@ class DaskLauncher(Launcher):
     def _warn(self, worker: WorkerHandle, text: str) -> None:
         if (worker.machine, text) not in self._warned:  # A machine can have many workers.
             self._warned.add((worker.machine, text))
-            asyncio.get_running_loop().call_soon(warnings.warn, f"{worker} {text}", RuntimeWarning)
+            _warn_soon(f"{worker} {text}")
 
     # --- functions ---
 
@@ -444,7 +444,7 @@ class DaskLauncher(Launcher):
                 "The modules that they import when they are called are also the worker's. The cache only checks "
                 "the files that they name, or those of cache(files=...)"
             )
-            asyncio.get_running_loop().call_soon(warnings.warn, text, RuntimeWarning)
+            _warn_soon(text)
 
     async def compare_libraries_of(self, values: Iterable[Any]) -> None:
         """Compare the libraries that define the classes of arguments."""
@@ -486,6 +486,10 @@ class DaskLauncher(Launcher):
         assert isinstance(self._node.router, PoolRouter)
         self._node.router.set_workers(present, left, infos, on_named)
         self.on_load()
+
+
+def _warn_soon(text: str) -> None:
+    asyncio.get_running_loop().call_soon(warnings.warn_explicit, text, RuntimeWarning, host.PACKAGE, 0)
 
 
 async def _after(earlier: asyncio.Future[None] | None, order: Awaitable[None]) -> None:

@@ -26,6 +26,7 @@ from mpreg_lab import runtime
 from mpreg_lab.cluster.sending.sent_functions import Registration
 from mpreg_lab.engine.output import failure
 from mpreg_lab.errors import (
+    ClusterError,
     ConnectError,
     ConnectionLostError,
     MpregError,
@@ -202,7 +203,7 @@ class DaskPool:
 
     async def fetch(self, node: NodeName, run: RunId, step: StepName) -> Payload:
         value = self._values.get(run, {}).get(step)
-        if value is None:
+        if value is None or (value.future is None and value.at_hand is None):
             raise StepNotFinishedError(
                 f"Dask no longer has the result of step {step!r}. Compute it again: run.rerun(from_step={step!r})",
                 step=step,
@@ -253,6 +254,16 @@ class DaskPool:
         finally:
             self._is_saving = False
 
+    async def release_results(self) -> None:
+        """See `DaskCluster.release_results`."""
+        if self._by_call:
+            raise ClusterError("steps are running or waiting, and may need the results. Wait for them, or cancel them")
+        for value in tuple(self._results):
+            value.future = None
+        self._report_lost_results()
+        self._keep_workers = False
+        self._members.on_load()
+
     def _only_there(self) -> list[Value]:
         return [value for value in self._results if value.is_stored and value.at_hand is None]
 
@@ -268,7 +279,7 @@ class DaskPool:
         return (
             f"workers stay for {size_bytes / 1e6:,.0f} MB of results: {names}"
             + (f" and {len(values) - 3:,} more" if len(values) > 3 else "")
-            + '. To release them, delete their runs and futures and call cluster.runs.clear(), or use keep="returned"'
+            + '. Discard them with cluster.release_results(), or run with keep="returned"'
         )
 
     # --- submitting ---

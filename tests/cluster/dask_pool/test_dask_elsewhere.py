@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import re
 import sysconfig
 from collections.abc import Iterator
@@ -21,6 +20,7 @@ from mpreg_lab.errors import (
     NodeLostError,
     RoutingError,
     RunCancelledError,
+    StepNotFinishedError,
     StepTimeoutError,
 )
 from mpreg_lab.view.cluster import cluster_text
@@ -132,12 +132,33 @@ def test_an_adaptive_cluster_returns_to_zero_unless_large_results_are_held(monke
         large = run_with(4 * LARGE)
         until(lambda: cluster.status().notice)
         assert cluster.nodes
-        assert re.search(r"6 MB of results: 'data'.*cluster\.runs\.clear\(\)", cluster_text(cluster.status()))
-        del large
-        cluster.runs.clear()
-        until(lambda: gc.collect() >= 0 and not cluster.nodes)
+        assert re.search(r"6 MB of results: 'data'.*cluster\.release_results\(\)", cluster_text(cluster.status()))
+        cluster.release_results()
+        until(lambda: not cluster.nodes)
         assert not cluster.status().notice
+        with pytest.raises(StepNotFinishedError, match=r"'data'.*rerun"):
+            large["data"]
+        assert large.rerun(from_step="size")["size"] == 4 * LARGE
         assert small.rerun(from_step="size")["size"] == LARGE
+
+
+def test_results_are_only_released_when_no_step_runs_and_those_that_were_read_stay_readable(dask, tmp_path):
+    ledger = Ledger(tmp_path / "ledger")
+    with DaskCluster(dask) as cluster:
+        read, unread = cluster.submit(np.ones, LARGE), cluster.submit(np.ones, LARGE)
+        assert (read.result().sum(), cluster.submit(len, unread).result()) == (LARGE, LARGE)
+        running = cluster.submit(first_hangs(ledger))
+        until(lambda: ledger.starts)
+        with pytest.raises(ClusterError, match="running"):
+            cluster.release_results()
+        ledger.gate.touch()
+        running.result()
+        cluster.release_results()
+
+        until(lambda: not stored(dask))
+        assert read.result().sum() == LARGE
+        with pytest.raises(NodeLostError, match="again"):
+            cluster.submit(len, unread).result()
 
 
 def test_small_items_share_tasks_and_each_names_its_worker(dask):
