@@ -24,7 +24,7 @@ from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.protocol.messages import Each
 from mpreg_lab.types import StepName
 from mpreg_lab.values.differences import warn_again
-from mpreg_lab.values.items import Brief, BriefResults, arguments_in, items_of
+from mpreg_lab.values.items import Brief, BriefResults, FlatArguments, arguments_in, items_of
 from mpreg_lab.values.payload import Payload, add_note, loaded_error
 from mpreg_lab.values.unpickling import load_plain
 from mpreg_lab.workflow.attributes import name_of
@@ -200,7 +200,7 @@ class Mapping:
         iterables, self._iterables = self._iterables, []
         try:
             if self._buffered is None:
-                calls, before_s = mapped_arguments(iterables), runtime.process_time()
+                calls, before_s = FlatArguments(mapped_arguments(iterables), len(iterables)), runtime.process_time()
                 for first in range(0, len(calls), _MOST_ROWS * self._chunksize):
                     self._add(calls[first : first + _MOST_ROWS * self._chunksize])
                 self._packed_s = runtime.process_time() - before_s

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, repeat
 from sys import getsizeof
 from types import FunctionType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 from .fingerprint import is_plain
 from .libraries import is_library, is_of_library, module_of
@@ -61,6 +61,40 @@ class BriefResults(dict[K, Any]):
         return map(super().get, keys, repeat(...))
 
 
+class FlatArguments(Sequence[tuple[Any, ...]]):
+    """The positional arguments of calls that have `width` each. Unpickling it gives a list.
+
+    A tuple for each call would take more memory than the arguments, and make the garbage collector visit all objects.
+    """
+
+    def __init__(self, values: list[Any], width: int) -> None:
+        self.values, self._width = values, width or 1
+
+    def __len__(self) -> int:
+        return len(self.values) // self._width
+
+    @overload
+    def __getitem__(self, position: int) -> tuple[Any, ...]: ...
+    @overload
+    def __getitem__(self, position: slice) -> FlatArguments: ...
+    def __getitem__(self, position: int | slice) -> tuple[Any, ...] | FlatArguments:
+        found, width = range(len(self))[position], self._width
+        if isinstance(found, int):
+            return tuple(self.values[found * width : (found + 1) * width])
+        assert found.step == 1
+        return FlatArguments(self.values[found.start * width : found.stop * width], width)
+
+    def __iter__(self) -> Iterator[tuple[Any, ...]]:
+        return zip(*[iter(self.values)] * self._width, strict=False)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _as_tuples, (self.values, self._width)
+
+
+def _as_tuples(values: list[Any], width: int) -> list[tuple[Any, ...]]:
+    return list(FlatArguments(values, width))
+
+
 def brief_of(value: Any, *, any_class: bool) -> Any:
     """Return a result as a Brief. Ellipsis if it is large. See `small_pickle`."""
     kind = type(value)
@@ -86,14 +120,15 @@ def payload_of(brief: Brief) -> Payload:
     return Payload.packed(brief) if type(brief) is bytes else Payload(brief)
 
 
-def items_of(calls: Sequence[tuple[Any, ...]], *, as_bytes: bool) -> list[Any] | None:
+def items_of(calls: Sequence[tuple[Any, ...]], *, as_bytes: bool) -> Sequence[Item] | None:
     """Return an Item for the positional arguments of each call. None unless they are small data.
 
     Args:
         as_bytes: Whether each item must be one pickle, so that a message can have it.
     """
-    if not as_bytes and _are_small_constants(list(chain.from_iterable(calls))):
-        return list(calls)
+    values = calls.values if isinstance(calls, FlatArguments) else list(chain.from_iterable(calls))
+    if not as_bytes and _are_small_constants(values):
+        return calls
     items: list[bytes] = []
     size_bytes = start = 0
     while start < len(calls):
@@ -117,7 +152,9 @@ def _are_small_constants(values: Sequence[Any]) -> bool:
     kinds = set(map(type, values))
     if kinds <= SCALARS:
         return True
-    return kinds <= BRIEF_TYPES and max(map(str.__sizeof__ if kinds == {str} else getsizeof, values)) < MOST_BYTES
+    if kinds == {str} and max(map(len, values)) < MOST_BYTES // 5:  # A character has up to four bytes.
+        return True
+    return kinds <= BRIEF_TYPES and max(map(getsizeof, values)) < MOST_BYTES
 
 
 class _DataPickler(pickle.Pickler):

@@ -31,16 +31,16 @@ def limited(items: Iterable[T], what: str, error: type[MpregError] = WorkflowErr
     return found
 
 
-def mapped_arguments(iterables: Sequence[Iterable[Any]]) -> list[tuple[Any, ...]]:
-    """Return the arguments of each call of `map`. Raises WorkflowError if there are more than MAX_MAPPED."""
+def mapped_arguments(iterables: Sequence[Iterable[Any]]) -> list[Any]:
+    """Return the arguments of all calls of `map` in one list. Raises WorkflowError beyond MAX_MAPPED calls."""
+    found = iterables[0] if len(iterables) == 1 else chain.from_iterable(zip(*iterables, strict=False))
     if not iterables or any(map(_is_in_memory, iterables)):
-        return list(zip(*iterables, strict=False))
+        return list(iter(found))
     if not all(isinstance(items, range) and items[MAX_MAPPED:] for items in iterables):
-        # One flat list, because a tuple for each call would take most of the memory.
         most = MAX_MAPPED * len(iterables)
-        values = list(islice(chain.from_iterable(zip(*iterables, strict=False)), most + 1))
+        values = list(islice(found, most + 1))
         if len(values) <= most:
-            return list(zip(*[iter(values)] * len(iterables), strict=True))
+            return values
         values.clear()  # The traceback keeps this frame.
     raise WorkflowError(
         f"map() would make more than {MAX_MAPPED:,} calls. It reads all items before the first call, so the iterables "

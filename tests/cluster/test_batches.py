@@ -298,6 +298,13 @@ def test_map_returns_exceptions_in_place_of_results(cluster):
     assert not cluster.runs[-1].wait().partial
 
 
+@pytest.mark.parametrize("width", [1, 3])
+def test_each_call_of_a_long_map_gets_its_own_arguments(cluster, width):
+    columns = [[f"{column}{row}" for row in range(700 + column)] for column in range(width)]
+
+    assert list(cluster.map(lambda *texts: texts, *columns, chunksize=150)) == list(zip(*columns, strict=False))
+
+
 def test_only_the_failed_items_of_a_map_with_chunksize_run_again(cluster, tmp_path):
     paths = [tmp_path / name for name in "abcd"]
     for path in paths[:3]:
