@@ -12,7 +12,7 @@ from collections.abc import Sequence
 import psutil
 
 from benchmarks.memory.engines import CONTENDERS, LOOP, PEER
-from benchmarks.memory.loads import LOADS, Size
+from benchmarks.memory.loads import LOADS, ON_THE_PAGE, Size
 from benchmarks.memory.measuring import ROOT, Figures, LoadError, measure
 from benchmarks.memory.page import tables
 from benchmarks.sections import replace_section
@@ -36,7 +36,7 @@ def compare(load: str, contenders: Sequence[str], size: Size) -> dict[str, Figur
 
 
 def main() -> int:
-    """Return 1 if a load has failed on mpreg_lab. Only a run of all loads and contenders writes the page."""
+    """Return 1 if a load has failed on mpreg_lab. Only a run without arguments writes the page."""
     compared = [name for name in CONTENDERS if name != LOOP]
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.memory", description=__doc__, epilog=f"Loads: {', '.join(LOADS)}"
@@ -46,7 +46,7 @@ def main() -> int:
     options = parser.parse_args()
     if unknown := [text for text in options.loads if not any(text in name for name in LOADS)]:
         parser.error(f"no load has {unknown[0]!r} in its name. Loads: {', '.join(LOADS)}")
-    chosen = [name for name in LOADS if any(text in name for text in options.loads or [""])]
+    chosen = [name for name in LOADS if any(text in name for text in options.loads)] or ON_THE_PAGE
 
     machine = f"{os.cpu_count()} processors, Python {platform.python_version()}"
     if psutil.cpu_percent(1) > 20:
@@ -57,7 +57,7 @@ def main() -> int:
         results[load] = compare(load, options.only, Size())
     text = f"Machine: {machine}.\n\n{tables(results)}"
     print(text)
-    if len(chosen) == len(LOADS) and set(options.only) == set(compared):
+    if not options.loads and set(options.only) == set(compared):
         replace_section(ROOT / "docs" / "measurements.md", "memory", text)
     return any(type(why) is str for found in results.values() for name, why in found.items() if name != PEER)
 

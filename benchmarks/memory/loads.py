@@ -158,3 +158,8 @@ LOADS = {
     "many-20k/futures": Load("20,000 calls", "futures", partial(_futures, 20_000)),
 }
 """The part of a name after the slash says how the load is written."""
+ON_THE_PAGE = (
+    *("reduce/cell", "reduce/futures", "reduce/map", "tree/workflow", "pairs/cell", "shuffle/workflow"),
+    *("shared-array/workflow", "shared-argument/map", "uneven/workflow"),
+)
+"""The loads that are measured unless others are named."""
