@@ -11,6 +11,7 @@ import pytest
 from mpreg_lab import DaskCluster, Group, LocalCluster, Ref, Step, Workflow, parse_workflow
 from mpreg_lab.client import mapping
 from mpreg_lab.errors import NotCachedError
+from mpreg_lab.node.cache import changes
 from mpreg_lab.view.reasons import cache_texts, changed_lines, reasons_line
 from tests.cluster.launching import ON_DASK
 
@@ -193,6 +194,17 @@ def test_a_step_whose_change_was_undone_only_depends_on_an_outdated_one(analyst)
         run = analyst.run(text)
         assert analyst.predicted.states["result"] == state
     assert run.record.steps["result"].status == "cached"
+
+
+def test_a_step_with_more_versions_than_are_remembered_is_not_called_outdated(analyst, monkeypatch):
+    monkeypatch.setattr(changes, "_MOST_FORMER", 1)
+    text = "paths = find(str(folder)) | cache(False)\nresult = clean([len(paths)], least=LEAST)"
+    analyst.cluster.register(len)
+    for least in (0, 1, 2, 0):
+        analyst.names["LEAST"] = least
+        run = analyst.run(text)
+
+    assert (analyst.predicted.states["result"], run.record.steps["result"].status) == ("dependent", "cached")
 
 
 def test_a_removed_argument_is_named(analyst):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import difflib
 import functools
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
@@ -21,7 +22,7 @@ NEW = Reason(ReasonKind.NEW, "new")
 _MOST_NAMED_INPUTS = 3
 _MOST_DIFF_LINES = 40
 _MOST_FORMER = 300
-_KEYS, _INPUTS, _FORMER = "keys", "inputs", "former"
+_KEYS, _INPUTS, _FORMER, _FORGOTTEN = "keys", "inputs", "former", "forgotten"
 
 
 class Line(msgspec.Struct):
@@ -50,14 +51,24 @@ class Line(msgspec.Struct):
     def add_former(self, earlier: Line) -> None:
         """Note which digests earlier runs had. The cache may still have their results."""
         former = dict(earlier.seen.get(_FORMER, {}))
-        for name, digests in sorted(earlier.seen.items(), key=lambda item: -len(item[1])):
-            if name not in (_KEYS, _INPUTS, _FORMER):
+        for name, digests in earlier.seen.items():
+            if name not in (_KEYS, _INPUTS, _FORMER, _FORGOTTEN):
                 former |= {f"{name} {digest}": "" for digest in digests if digest not in self.seen.get(name, ())}
+        names = {entry: entry.rpartition(" ")[0] for entry in former}
+        counts, forgotten = Counter(names.values()), {*earlier.seen.get(_FORGOTTEN, ())}
+        # The items of a fan-out go first, so that the few versions of its code stay.
+        for entry in sorted(former, key=lambda entry: -counts[names[entry]])[:-_MOST_FORMER]:
+            del former[entry]
+            forgotten.add(names[entry])
         if former:
-            self.seen[_FORMER] = dict([*former.items()][-_MOST_FORMER:])
+            self.seen[_FORMER] = former
+        if forgotten := forgotten & self.seen.keys():
+            self.seen[_FORGOTTEN] = dict.fromkeys(sorted(forgotten), "")
 
-    def has_had(self, name: str, digest: str) -> bool:
-        """Whether a part or an argument had this digest in this run or an earlier one."""
+    def may_have_had(self, name: str, digest: str) -> bool:
+        """Whether a part or an argument had this digest in this run or an earlier one, or that is not known."""
+        if name in self.seen.get(_FORGOTTEN, ()):
+            return True
         return digest in self.seen.get(name, ()) or f"{name} {digest}" in self.seen.get(_FORMER, ())
 
 
@@ -87,8 +98,10 @@ def reasons_for(
 
 
 def _own_changes(lookup: Lookup, last: Line, *, is_member: bool) -> tuple[Reason, ...]:
-    parts = [part for part in lookup.parts if not last.has_had(f"{part.kind} {part.name}", part.digest)]
-    changed = [each for each in lookup.arguments if not each.is_pending and not last.has_had(each.name, each.digest)]
+    parts = [part for part in lookup.parts if not last.may_have_had(f"{part.kind} {part.name}", part.digest)]
+    changed = [
+        each for each in lookup.arguments if not each.is_pending and not last.may_have_had(each.name, each.digest)
+    ]
     if is_member and any(_makes_new_step(argument, last, lambda _: False) for argument in changed):
         return (NEW,)
     return _described(parts, changed, last)
