@@ -18,6 +18,7 @@ from weakref import WeakKeyDictionary
 
 from mpreg_lab.weak_set import WeakSet
 
+from . import arriving_classes
 from .bytecode import mentions
 from .class_rules import registrations
 from .libraries import is_always_code, is_library, unimportable
@@ -190,6 +191,8 @@ def _made_class(identifier: str, build: Callable[..., type], args: tuple[Any, ..
             known = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID[identifier] = build(_class_versions, *args)
             cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS[known] = identifier
             _class_versions[known] = 0
+    if _class_versions.get(known) != _OWN:
+        arriving_classes.begin(known)
     return known
 
 
@@ -218,13 +221,15 @@ def _set_class_state(kind: type, state: tuple[int, Callable[[type, Any], object]
     Each result that contains an instance also contains the class, as it was when the instance was created.
     """
     version, set_state, attributes = state
-    if version > _class_versions.get(kind, 0):
-        set_state(kind, attributes)
-        _class_versions[kind] = version
-        if not issubclass(kind, Enum):
-            for deleted in _received_names.get(kind, set()).difference(attributes[0]).intersection(vars(kind)):
-                type.__delattr__(kind, deleted)
-            _received_names[kind] = set(attributes[0])
+    with arriving_classes.setting[0]:
+        if version > _class_versions.get(kind, 0):
+            set_state(kind, attributes)
+            _class_versions[kind] = version
+            if not issubclass(kind, Enum):
+                for deleted in _received_names.get(kind, set()).difference(attributes[0]).intersection(vars(kind)):
+                    type.__delattr__(kind, deleted)
+                _received_names[kind] = set(attributes[0])
+    arriving_classes.end(kind)
     note_received(kind)
 
 

@@ -22,6 +22,7 @@ from mpreg_lab.engine.tracking import Inputs
 from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
 from mpreg_lab.protocol.messages import Caching, Call
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values import arriving_classes
 from mpreg_lab.values.fingerprint import Fingerprint, ReadOnce, combined, fingerprint
 from mpreg_lab.values.indirect_parts import add_indirect
 from mpreg_lab.values.libraries import version_of
@@ -40,6 +41,7 @@ _SENT = "the sent function"
 _MOST_VARIABLES = 10_000
 _LONGEST_TEXT_BYTES = 10_000
 _MOST_READINGS = 64
+_MOST_PASSES = 20
 
 
 class NotComparableError(TypeError):
@@ -122,13 +124,15 @@ class CallKey:
         callees = [each for found in arguments.values() for each in found.references if type(each) is FunctionType]
         self._reading = _reading(run, (id(function), *[id(each.__code__) for each in callees]))
         with self._reading.lock:
-            imported = None
-            while imported != len(sys.modules):  # An import adds to packages that have already been read.
-                imported = len(sys.modules)
+            for _ in range(_MOST_PASSES):
+                before = len(sys.modules), arriving_classes.settled()
                 parts = self.parts = Parts(self._reading.read, for_cache=True).add("the function", function)
                 for name, found in arguments.items():
                     parts.add(name, None, found)
                 add_indirect(parts, values)
+                # An import adds to packages that have already been read.
+                if before == (len(sys.modules), arriving_classes.settled()):
+                    break
             known = self._reading.read.known
             for address in known.keys() - {id(part.value) for part in parts.found}:
                 del known[address]  # Functions that come with their calls have new copies each time.

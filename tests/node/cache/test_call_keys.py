@@ -20,8 +20,10 @@ import pytest
 
 from mpreg_lab.node.cache.call_keys import NotComparableError, key_of
 from mpreg_lab.protocol.messages import Caching, Call
+from mpreg_lab.values import arriving_classes, code_pickling
 from mpreg_lab.values.libraries import version_of
 from mpreg_lab.values.payload import Payload
+from mpreg_lab.values.unpickling import loads
 
 
 def call_key(function, args=(), kwargs={}, resources=()):  # noqa: B006
@@ -227,3 +229,42 @@ def test_the_version_of_a_library_counts(tmp_path: Path, monkeypatch: pytest.Mon
             keys.append(call_key(made("def f():\n import units")))
 
     assert keys[0] == keys[1] != keys[2]
+
+
+_pauses: list[tuple[threading.Event, threading.Event]] = []
+
+
+def pause() -> int:
+    for is_paused, goes_on in _pauses:
+        is_paused.set()
+        goes_on.wait(30)
+    return 0
+
+
+class Pausing:
+    def __reduce__(self):
+        return pause, ()
+
+
+def test_a_class_has_its_key_while_another_copy_of_it_arrives(monkeypatch):
+    # Its methods refer to the class without slots, which is complete before it.
+    kind = made("import dataclasses\n@dataclasses.dataclass(frozen=True, slots=True)\nclass P:\n pass", "P")
+    kind.last = Pausing()
+    first, second = Payload(kind).pack(), Payload(kind).pack()
+    for each in [each for each in code_pickling._class_versions if each.__qualname__ == "P"]:
+        monkeypatch.setitem(code_pickling._class_versions, each, 0)  # As in another process.
+    loads(first)
+    expected = call_key(repr, (kind(),))
+
+    is_paused, goes_on = threading.Event(), threading.Event()
+    monkeypatch.setattr(sys.modules[__name__], "_pauses", [(is_paused, goes_on)])
+    monkeypatch.setattr(arriving_classes, "_LONGEST_S", 30)
+    monkeypatch.setattr(arriving_classes.runtime, "sleep", lambda _: goes_on.set())
+    arrival = threading.Thread(target=loads, args=(second,))
+    arrival.start()
+    is_paused.wait(30)
+    found = call_key(repr, (kind(),))
+    goes_on.set()
+    arrival.join()
+
+    assert found == expected
