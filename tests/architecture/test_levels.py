@@ -93,8 +93,8 @@ def test_the_package_is_found_at_all():
         ("engine/driver.py", "import dask.array", "dask may be imported by cluster.dask_pool; not by engine.driver"),
         (
             "client/aio.py",
-            "import cloudpickle",
-            "cloudpickle may be imported by values.code_pickling; not by client.aio",
+            "import tblib",
+            "tblib may be imported by cluster.dask_pool.agent.host; not by client.aio",
         ),
         (
             "node/entry/entry_run.py",
