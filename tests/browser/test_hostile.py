@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 from playwright.sync_api import Dialog, Request, expect
 
 from tests.browser.lab import Lab, notebook_of
@@ -55,6 +56,7 @@ OPEN_ALL = """async (view) => {
 }"""
 
 
+@pytest.mark.timeout(600)
 def test_hostile_strings_are_only_text_live_and_saved(lab: Lab):
     dialogs: list[str] = []
     outside: list[str] = []
@@ -87,7 +89,8 @@ def test_hostile_strings_are_only_text_live_and_saved(lab: Lab):
         view.evaluate(OPEN_ALL)
     view = lab.output(1).locator(".mpreg-run")
     view.locator(".mpreg-panel").get_by_role("button", name="Show", exact=True).click()
-    expect(view.frame_locator("iframe.mpreg-shown").get_by_text("its own")).to_be_visible()
+    # The kernel first answers the 400 clicks before this one.
+    expect(view.frame_locator("iframe.mpreg-shown").get_by_text("its own")).to_be_visible(timeout=300_000)
     lab.output(3).locator(".mpreg-cluster").evaluate(OPEN_ALL)
     lab.screenshot("hostile_live")
     assert_nothing_happened()
