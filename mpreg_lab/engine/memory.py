@@ -112,6 +112,8 @@ class Memory:
         """The garbage collector adds entries at any time, so it cannot take the lock."""
         self._held_bytes = 0
         self._idle_bytes = 0
+        self._freed_bytes = 0
+        """What has moved to disk since the process last returned memory to the system."""
         self._is_writing = False
         self._is_behind = False
         self._is_near_limit = False
@@ -293,7 +295,6 @@ class Memory:
     # --- the thread ---
 
     def _write_all(self) -> None:
-        freed_bytes = 0
         while True:
             with self._lock:
                 entry = self._update()
@@ -301,12 +302,12 @@ class Memory:
             self._progress.set()
             if entry is None:
                 return
-            freed_bytes += self._write(entry)
+            self._freed_bytes += self._write(entry)
             # The memory of the process decides about the next result, so it must be up to date near the limit.
-            # Otherwise, a process that only runs steps uses it for the next results.
-            is_due = freed_bytes >= _TRIM_BYTES and (self._is_over or not self.owns_process)
-            if is_due or (freed_bytes and not entry.is_idle):
-                freed_bytes = 0
+            # Otherwise, a process that only runs steps uses it for the next results. But not all gaps fit these.
+            is_due = self._freed_bytes >= _TRIM_BYTES * (1 if self._is_over or not self.owns_process else 2)
+            if is_due or (self._freed_bytes and not entry.is_idle):
+                self._freed_bytes = 0
                 return_freed_memory()
 
     def _write(self, entry: _Entry) -> int:
