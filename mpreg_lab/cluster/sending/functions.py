@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from types import ModuleType
+from types import FunctionType, ModuleType
 from typing import Any
 
 from mpreg_lab import runtime
@@ -18,9 +18,11 @@ from mpreg_lab.errors import FunctionError, MpregError
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import BUILTINS, Function, describe
 from mpreg_lab.types import FunctionName
-from mpreg_lab.values.fingerprint import CONSTANTS, only_references
+from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint, ReadOnce, only_references
+from mpreg_lab.values.libraries import is_importable
 from mpreg_lab.values.parts import Parts
 from mpreg_lab.values.payload import CannotTravelError, Payload, is_plain
+from mpreg_lab.values.snapshots import Snapshots
 from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow
@@ -62,6 +64,8 @@ class FunctionRegistry:
         self._is_busy: Callable[[FunctionName], bool] = lambda name: any(client.uses(name) for client in tuple(clients))
         self._shared = SharedState(launcher, self._is_busy, self._versions.outdate) if by_code else None
         self._large = LargeValues(loop) if by_code else None
+        self._snapshots = Snapshots[Fingerprint]()
+        """Those of the variables that the last submitted functions of modules use."""
         self._late = LateVariables()
         self._late_location = LateLocation()
         self._joined = JoinedNodes(launcher)
@@ -294,8 +298,14 @@ class FunctionRegistry:
         names = {step.function for step in steps}
         arguments = [value for value in (*values.values(), *objects) if type(value) not in _WITHOUT_CODE]
         references = only_references(arguments).references if arguments else ()
-        if references and has_shared(Parts(only_references).follow(*references)):
-            users = names | {SENT_FUNCTION} if objects else names
+        users = names | {SENT_FUNCTION} if objects else names
+        if references and all(type(each) is FunctionType and is_importable(each) for each in references):
+            # Only for functions of modules, because snapshots would keep deleted variables of the notebook alive.
+            snapshots = Snapshots(self._snapshots)
+            uses.append(Use(Parts(ReadOnce(snapshots)).follow(*references), users))
+            snapshots.end()
+            self._snapshots = snapshots
+        elif references and has_shared(Parts(only_references).follow(*references)):
             uses.append(Use(Parts().follow(*references), users))
         if uses_earlier and (classes := self._shared.classes):
             uses.append(Use(Parts().follow(*classes), ()))

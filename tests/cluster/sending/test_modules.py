@@ -12,6 +12,7 @@ import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.cluster.sending import module_files, shared_state
+from mpreg_lab.values import fingerprint
 
 _numbers = itertools.count()
 
@@ -347,3 +348,15 @@ def test_on_threads_a_variable_that_is_assigned_while_calls_wait_is_a_warning(tm
 
         assert cluster.submit(names["gated"], gate).result() == 3
     assert ["'RATE' has changed, but earlier calls of gated()" in str(each.message) for each in warned] == [True]
+
+
+def test_a_large_dict_of_a_module_is_only_read_again_when_it_has_changed(cluster, write, monkeypatch):
+    shop = write("PRICES = {i: [i] for i in range(500)}\ndef price(i): return PRICES[i][0]\n")
+    assert cluster.submit(shop.price, 7).result() == 7
+    shop.PRICES[7][0] = 70
+    assert cluster.submit(shop.price, 7).result() == 70
+
+    read, of_container = [], fingerprint._Reader._of_container
+    monkeypatch.setattr(fingerprint._Reader, "_of_container", lambda r, v: read.append(v) or of_container(r, v))
+    assert cluster.submit(shop.price, 8).result() == 8
+    assert not any(value is shop.PRICES for value in read)
