@@ -1,4 +1,4 @@
-"""Lets a thread read classes at a moment when no other thread is unpickling them.
+"""The classes that threads are unpickling.
 
 A class of the notebook arrives again with each of its instances, and gets new copies of its methods. Until all are
 replaced, it is a mixture of two copies. That works like either of them, but has other parts.
@@ -6,37 +6,21 @@ replaced, it is a mixture of two copies. That works like either of them, but has
 
 from __future__ import annotations
 
-from mpreg_lab import runtime
-from mpreg_lab.system import after_fork
+from contextlib import suppress
 
-_LONGEST_S = 1.0
-"""A class that has not arrived after this time belongs to a value that could not be unpickled."""
-_LOOK_S = 0.001
-
-_since_s: dict[tuple[int | None, int], float] = {}
-"""For each class that is arriving, by its thread and its address."""
-_latest = [object()]
-setting = [runtime.RLock()]
-"""The lock for setting the attributes of a class. A fork gets a new one, because another thread may hold it."""
-after_fork(lambda: setting.__setitem__(0, runtime.RLock()))
+addresses: list[int] = []
+"""Those of the classes that are arriving. One remains if its value could not be unpickled."""
+latest = [object()]
+"""Its item is replaced whenever a class begins to arrive."""
 
 
 def begin(kind: type) -> None:
     """Note that this thread has begun to unpickle a class."""
-    _since_s[runtime.current_thread().ident, id(kind)], _latest[0] = runtime.monotonic(), object()
+    addresses.append(id(kind))
+    latest[0] = object()
 
 
 def end(kind: type) -> None:
     """Note that the class has its attributes."""
-    _since_s.pop((runtime.current_thread().ident, id(kind)), None)
-
-
-def settled() -> object:
-    """Wait for the classes that are arriving. Return a value that stays the same until another one begins."""
-    latest = _latest[0]
-    for key, since_s in _since_s.copy().items():
-        while _since_s.get(key) == since_s and runtime.monotonic() < since_s + _LONGEST_S:
-            runtime.sleep(_LOOK_S)
-        if _since_s.get(key) == since_s:
-            _since_s.pop(key, None)
-    return latest
+    with suppress(ValueError):
+        addresses.remove(id(kind))

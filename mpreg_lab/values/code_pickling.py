@@ -221,14 +221,13 @@ def _set_class_state(kind: type, state: tuple[int, Callable[[type, Any], object]
     Each result that contains an instance also contains the class, as it was when the instance was created.
     """
     version, set_state, attributes = state
-    with arriving_classes.setting[0]:
-        if version > _class_versions.get(kind, 0):
-            set_state(kind, attributes)
-            _class_versions[kind] = version
-            if not issubclass(kind, Enum):
-                for deleted in _received_names.get(kind, set()).difference(attributes[0]).intersection(vars(kind)):
-                    type.__delattr__(kind, deleted)
-                _received_names[kind] = set(attributes[0])
+    if version > _class_versions.get(kind, 0):
+        set_state(kind, attributes)
+        _class_versions[kind] = version
+        if not issubclass(kind, Enum):
+            for deleted in _received_names.get(kind, set()).difference(attributes[0]).intersection(vars(kind)):
+                type.__delattr__(kind, deleted)
+            _received_names[kind] = set(attributes[0])
     arriving_classes.end(kind)
     note_received(kind)
 

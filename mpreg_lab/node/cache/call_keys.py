@@ -42,6 +42,8 @@ _MOST_VARIABLES = 10_000
 _LONGEST_TEXT_BYTES = 10_000
 _MOST_READINGS = 64
 _MOST_PASSES = 20
+_ARRIVAL_S = 1.0
+"""A class that has not arrived after this time belongs to a value that could not be unpickled."""
 
 
 class NotComparableError(TypeError):
@@ -125,13 +127,13 @@ class CallKey:
         self._reading = _reading(run, (id(function), *[id(each.__code__) for each in callees]))
         with self._reading.lock:
             for _ in range(_MOST_PASSES):
-                before = len(sys.modules), arriving_classes.settled()
+                before = len(sys.modules), _await_classes()
                 parts = self.parts = Parts(self._reading.read, for_cache=True).add("the function", function)
                 for name, found in arguments.items():
                     parts.add(name, None, found)
                 add_indirect(parts, values)
                 # An import adds to packages that have already been read.
-                if before == (len(sys.modules), arriving_classes.settled()):
+                if before == (len(sys.modules), _await_classes()):
                     break
             known = self._reading.read.known
             for address in known.keys() - {id(part.value) for part in parts.found}:
@@ -282,6 +284,16 @@ def key_of(
         "the list of files": repr(tuple(caching.files)),
     }
     return CallKey(RunId(f"{run}/{caching.batch}"), function, found, values, apart, tuple(described))
+
+
+def _await_classes() -> object:
+    """Wait for the classes that other threads are unpickling. Return a value that changes when another one begins."""
+    latest, until_s = arriving_classes.latest[0], runtime.monotonic() + _ARRIVAL_S
+    while arriving_classes.addresses:
+        runtime.sleep(0.001)
+        if runtime.monotonic() > until_s:
+            arriving_classes.addresses.clear()
+    return latest
 
 
 def _stand_in(
