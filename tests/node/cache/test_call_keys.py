@@ -18,9 +18,10 @@ import cloudpickle
 import pandas as pd
 import pytest
 
+from mpreg_lab.node.cache import call_keys
 from mpreg_lab.node.cache.call_keys import NotComparableError, key_of
 from mpreg_lab.protocol.messages import Caching, Call
-from mpreg_lab.values import code_pickling
+from mpreg_lab.values import arriving_classes, code_pickling
 from mpreg_lab.values.libraries import version_of
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.values.unpickling import loads
@@ -258,6 +259,7 @@ def test_a_class_has_its_key_while_another_copy_of_it_arrives(monkeypatch):
 
     is_paused, goes_on = threading.Event(), threading.Event()
     monkeypatch.setattr(sys.modules[__name__], "_pauses", [(is_paused, goes_on)])
+    monkeypatch.setattr(arriving_classes, "addresses", [])
     monkeypatch.setattr(call_keys, "_ARRIVAL_S", 30)
     monkeypatch.setattr(call_keys.runtime, "sleep", lambda _: goes_on.set())
     arrival = threading.Thread(target=loads, args=(second,))
