@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from concurrent.futures import CancelledError
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from os import PathLike
@@ -13,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from mpreg_lab.client.blocking import async_variant, hide_internal_frames
-from mpreg_lab.errors import ClusterError, ClusterSpecError, UnknownNodeError, require
+from mpreg_lab.errors import ClusterError, ClusterSpecError, ClusterStoppedError, UnknownNodeError, require
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.types import FunctionName, NodeName, Resource
 from mpreg_lab.view.cluster_status import ClusterStatus
@@ -124,7 +126,16 @@ class DaskCluster(BaseCluster):
     @property
     def nodes(self) -> dict[str, Member]:
         """The present workers by name."""
-        return {str(member.name): member for member in self._launcher.members}
+
+        async def present() -> list[Member]:
+            return self._launcher.members
+
+        members = self._launcher.members
+        if self.running and not self._loop.here:
+            # The loop reports a lost step in the middle of a change of its workers.
+            with suppress(ClusterStoppedError, CancelledError):
+                members = self._loop.call(present())
+        return {str(member.name): member for member in members}
 
     def status(self) -> ClusterStatus:
         """Return the state of the workers. Steps are those of this cluster, processor and memory those of all programs.

@@ -95,7 +95,7 @@ class ChildSession(Session):
         """What the program has changed: the directory, the import path, variables and the umask."""
         self._state = ProcessState()
         self._settings = Follower()
-        self._asked: dict[int, Future[Source | None]] = {}
+        self._asked: dict[int, Future[Source | str | None]] = {}
         self._questions = count()
 
     async def _look_around(self) -> None:
@@ -145,7 +145,9 @@ class ChildSession(Session):
         number = next(self._questions)
         answer = self._asked[number] = Future()
         self.send(("imports", number, name))
-        return answer.result()
+        if isinstance(source := answer.result(), str):
+            raise ImportError(f"the notebook cannot load its module {name!r}: {source}", name=name)
+        return source
 
     # --- orders ---
 
@@ -162,7 +164,7 @@ class ChildSession(Session):
             self.executor.journal = _journal_in(noted)
         return has_disk, self.executor.journal is not None
 
-    def _order_source(self, number: int, source: Source | None) -> None:
+    def _order_source(self, number: int, source: Source | str | None) -> None:
         self._asked.pop(number).set_result(source)
 
     async def _order_compare(self, digests: Sequence[Any], again: bool, deleted: Sequence[Any]) -> bytes:
@@ -176,7 +178,7 @@ class ChildSession(Session):
         try:
             await asyncio.to_thread(self._finder.refresh)
             await asyncio.to_thread(modules.reload)
-        except MpregError as error:
+        except (MpregError, ImportError) as error:
             return str(error)
         return ""
 

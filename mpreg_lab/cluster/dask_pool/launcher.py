@@ -38,7 +38,7 @@ from .connection import Connection, host, is_in_process
 from .in_worker import uses_worker
 from .local_workers import LocalWorkers
 from .members import BUILTIN_INFOS, WorkerHandle
-from .own_modules import source_of
+from .own_modules import Source, source_of
 from .pool import DaskPool
 from .router import PoolRouter
 from .wire import Frame
@@ -265,9 +265,11 @@ class DaskLauncher(Launcher):
 
     def _on_imports(self, _: Connection, address: str, number: int, module: str) -> None:
         async def answer(worker: WorkerHandle) -> None:
-            source = None
-            with suppress(Exception):  # Finders run any code, and the child waits.
+            source: Source | str | None
+            try:
                 source = source_of(module)
+            except Exception as error:  # noqa: BLE001  # finders run any code, and the child waits
+                source = f"{type(error).__name__}: {error}"
             with suppress(MpregError):  # The worker has left.
                 await worker.call("source", number, source)
 

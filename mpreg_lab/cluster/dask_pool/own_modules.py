@@ -26,7 +26,7 @@ _PACKAGE = __name__.partition(".")[0]
 
 def source_of(name: str) -> Source | None:
     """Return a module of the user in the program's process, without importing it. None: there is no such module."""
-    with suppress(ImportError, KeyError, OSError, ValueError):
+    with suppress(ModuleNotFoundError, KeyError, FileNotFoundError, NotADirectoryError, ValueError):
         if not would_be_library(name) and (spec := _spec_of(name)) is not None:
             is_package = spec.submodule_search_locations is not None
             if spec.origin is None and is_package:
@@ -49,7 +49,7 @@ class ProgramFinder:
     """Precedes the finders of Python in `sys.meta_path` of a child.
 
     Args:
-        ask: Returns `source_of` in the program.
+        ask: Returns `source_of` in the program. Raises ImportError if that fails.
         folder: Where copies are written.
 
     Attributes:

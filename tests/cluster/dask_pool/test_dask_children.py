@@ -24,6 +24,7 @@ from joblib import parallel_config
 
 from mpreg_lab import DaskCluster, Step, Workflow, current_step
 from mpreg_lab.cluster.dask_pool import launcher
+from mpreg_lab.cluster.dask_pool.pool import DaskPool
 from mpreg_lab.errors import NodeLostError
 from mpreg_lab.view.reasons import untracked_line
 from tests.cluster.ledger import PATIENCE_S, Ledger, until
@@ -73,6 +74,17 @@ def test_a_crash_costs_its_step_but_neither_the_worker_nor_its_results(cluster):
         cluster.submit(os._exit, 3).result()
 
     assert cluster.submit(lambda rows: (os.getppid(), rows.sum()), table).result() == (worker, 1_000_000)
+
+
+def test_a_worker_is_listed_while_its_child_is_replaced(cluster, monkeypatch):
+    worker_left = DaskPool.worker_left
+    monkeypatch.setattr(DaskPool, "worker_left", lambda *args: worker_left(*args) or time.sleep(0.3))
+    names = [*cluster.nodes]
+
+    with pytest.raises(NodeLostError):
+        cluster.submit(os._exit, 1).result()
+
+    assert [*cluster.nodes] == names
 
 
 def test_a_crash_is_noticed_although_a_subprocess_of_the_step_goes_on(cluster):
@@ -219,6 +231,24 @@ def test_a_step_imports_modules_that_only_the_program_has(cluster, project):
     assert "own_package" not in sys.modules
     with pytest.raises(ModuleNotFoundError, match="own_absent"):
         cluster.submit(importlib.import_module, "own_absent").result()
+
+
+@pytest.mark.parametrize("error", [PermissionError, ImportError, RuntimeError])
+def test_a_module_that_the_program_cannot_load_is_not_replaced_by_that_of_the_worker(
+    cluster, client, tmp_path, monkeypatch, error
+):
+    name = f"own_{error.__name__}"
+    (tmp_path / f"{name}.py").write_text("RATE = 'of the worker'\n")
+    client.run(lambda: __import__("sys").path.append(str(tmp_path)))
+
+    def find_spec(wanted, *_):
+        if wanted == name:
+            raise error("the drive is gone")
+
+    monkeypatch.setattr(sys, "meta_path", [types.SimpleNamespace(find_spec=find_spec), *sys.meta_path])
+
+    with pytest.raises(ImportError, match=f"notebook cannot load .*'{name}': {error.__name__}: the drive is gone"):
+        cluster.submit(lambda name: importlib.import_module(name).RATE, name).result()
 
 
 def test_a_module_that_the_program_reloads_is_reloaded_in_the_child(cluster, project):

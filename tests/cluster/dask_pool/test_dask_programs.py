@@ -22,6 +22,7 @@ import sortedcontainers
 
 import mpreg_lab
 from mpreg_lab import DaskCluster, Ref, Step, Workflow
+from mpreg_lab.cluster.dask_pool.pool import DaskPool
 from mpreg_lab.errors import ConnectError, NodeLostError, RoutingError, UnserialisableResultError
 from tests.cluster.ledger import Ledger, until
 
@@ -81,7 +82,8 @@ class Programs:
 def scheduler(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Programs]:
     programs = Programs(tmp_path_factory.mktemp("dask"))
     yield programs
-    programs.kill("scheduler")
+    for name in [*programs.processes]:
+        programs.kill(name)
 
 
 @pytest.fixture
@@ -383,6 +385,9 @@ def test_a_worker_is_the_same_before_during_and_after_two_notebooks_of_which_one
 
 
 def test_runs_end_with_the_scheduler_and_the_next_one_finds_its_successor(programs, monkeypatch):
+    connection_lost = DaskPool.connection_lost
+    # The program learns of the failures before the loop has gone on.
+    monkeypatch.setattr(DaskPool, "connection_lost", lambda *args: connection_lost(*args) or time.sleep(0.3))
     programs.start_worker("first")
     with DaskCluster(programs.address) as cluster:
         running, queued = (cluster.submit(time.sleep, 600) for _ in range(2))
