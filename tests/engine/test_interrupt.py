@@ -13,7 +13,8 @@ from types import ModuleType
 import pytest
 
 from mpreg_lab import LocalCluster
-from mpreg_lab.engine.interrupt import interrupt, interruptible
+from mpreg_lab.engine.interrupt import _running, interrupt, interruptible
+from tests.cluster.ledger import until
 
 
 def count(end: int | None = None) -> int:
@@ -94,9 +95,12 @@ def test_code_of_this_package_is_not_interrupted():
 
     with LocalCluster(1) as cluster, ThreadPoolExecutor() as threads:
         calling = threads.submit(interruptible, "it", cluster.submit(wait).result)
-        assert begun.wait(10)
-        assert not interrupt("it")
-        goes_on.set()
+        try:
+            assert begun.wait(10)
+            until(lambda: "it" in _running.values())
+            assert not interrupt("it")
+        finally:
+            goes_on.set()
 
         assert calling.result() is None
 

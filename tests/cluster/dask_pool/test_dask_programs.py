@@ -143,8 +143,8 @@ def test_a_run_survives_workers_that_are_killed_retired_and_added(programs, tmp_
 
 
 def test_what_a_worker_lacks_is_sent_or_named_with_its_machine(programs, tmp_path, monkeypatch, recwarn):
-    monkeypatch.syspath_prepend(module(tmp_path / "here", "only_here", "class Order:\n    size = 3\n"))
-    monkeypatch.setitem(sys.modules, "only_here", importlib.import_module("only_here"))
+    monkeypatch.syspath_prepend(module(tmp_path / "here", "orders_here", "class Order:\n    size = 3\n"))
+    orders = importlib.import_module("orders_here")
     there = module(tmp_path / "there", "only_there", "class Model: pass\n")
     for name in ("tqdm", "sortedcontainers"):
         (there / f"{name}-0.1.dist-info").mkdir()
@@ -158,7 +158,7 @@ def test_what_a_worker_lacks_is_sent_or_named_with_its_machine(programs, tmp_pat
     with DaskCluster(programs.address) as cluster:
         for name in ("mean", "bar", "model"):
             cluster.register(names[name])
-        early = cluster.submit(lambda order: order.size, sys.modules["only_here"].Order())
+        early = cluster.submit(lambda order: order.size, orders.Order())
         programs.start_worker("late", first=there)
         assert early.result() == 3
         told = "\n".join(str(warning.message) for warning in recwarn)
