@@ -152,8 +152,12 @@ def _watch(orders: int, take: Callable[[bytes], object]) -> None:
     children.end_at_once()
 
 
-# Unbuffered, because other code reads the following lines.
-_READ_PATH = "import json, sys; sys.path[:] = json.loads(open(0, 'rb', buffering=0, closefd=False).readline())"
+_READ_PATH = (
+    # The working directory comes first, and may have a file that is named like a standard module.
+    "import sys; sys.path[:] = filter(None, sys.path); import json; "
+    # Unbuffered, because other code reads the following lines.
+    "sys.path[:] = json.loads(open(0, 'rb', buffering=0, closefd=False).readline())"
+)
 BOOT = f"{_READ_PATH}; from mpreg_lab.cluster.node_process import main; main()"
 """The code that starts the process. It first reads the import path."""
 BOOT_SEVERAL = f"{_READ_PATH}; from mpreg_lab.cluster.node_process import fork; fork(); {BOOT}"

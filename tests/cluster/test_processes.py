@@ -176,6 +176,16 @@ def test_a_module_on_the_import_path_of_the_notebook_is_imported_by_the_nodes(tm
         assert other.call("answer") == 42
 
 
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_nodes_start_next_to_a_file_that_is_named_like_a_standard_module(tmp_path, monkeypatch, nodes):
+    (tmp_path / "json.py").write_text("print('an exercise')\n")
+    monkeypatch.setattr(sys, "path", [*filter(None, sys.path), ""])  # as in a notebook
+    monkeypatch.chdir(tmp_path)
+
+    with LocalCluster(nodes, processes=True) as cluster:
+        assert cluster.submit(lambda: __import__("json").dumps([1])).result() == "[1]"
+
+
 def test_a_function_of_a_module_that_nodes_cannot_import_is_sent_as_code(cluster):
     module = type(sys)("made_up")
     exec("def helper():\n    return 6\n\ndef made():\n    return 7 * helper()\n", vars(module))
