@@ -7,15 +7,18 @@ import sys
 from collections.abc import Callable, Iterator
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 import tests.kernel_ports  # noqa: F401  # sets the ports of the kernels that tests start
 from tests.platforms import is_excluded
 
 # The number of random inputs that a test tries: in `make check` and in `make check-all`. An input has no time limit,
 # because the machine may be busy with other tests.
-settings.register_profile("quick", max_examples=30, deadline=None)
-settings.register_profile("thorough", max_examples=100, deadline=None)
+_QUICK = settings(max_examples=30, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("quick", _QUICK)
+settings.register_profile("thorough", _QUICK, max_examples=100)
+# Other inputs each time: `pytest -m hypothesis --hypothesis-profile=new`.
+settings.register_profile("new", _QUICK, max_examples=1000, derandomize=False)
 settings.load_profile("quick")
 
 
