@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 from collections.abc import Callable, Iterator
@@ -20,6 +21,9 @@ settings.register_profile("thorough", _QUICK, max_examples=100)
 # Other inputs each time: `pytest -m hypothesis --hypothesis-profile=new`.
 settings.register_profile("new", _QUICK, max_examples=1000, derandomize=False)
 settings.load_profile("quick")
+
+# For the workers that tests start without this package: Dask's profiler can freeze Python 3.11.
+os.environ["DASK_DISTRIBUTED__WORKER__PROFILE__ENABLED"] = "False"
 
 
 def pytest_configure(config: pytest.Config) -> None:

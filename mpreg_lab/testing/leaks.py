@@ -7,7 +7,6 @@ import contextlib
 import functools
 import os
 import re
-import sys
 import sysconfig
 import threading
 import time
@@ -17,6 +16,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from mpreg_lab.cluster.local import running_clusters
+from mpreg_lab.frames import current_frames
 from mpreg_lab.system.sockets import open_sockets
 
 from .clients import connected_clients
@@ -153,7 +153,7 @@ def _told_thread(thread: threading.Thread) -> str:
 
 def _where(thread: threading.Thread) -> str:
     """Return the innermost frame outside the standard library, if there is one."""
-    frame = innermost = sys._current_frames().get(thread.ident or 0)
+    frame = innermost = current_frames().get(thread.ident or 0)
     while frame is not None and frame.f_code.co_filename.startswith((_LIBRARY, "<")):
         frame = frame.f_back
     frame = frame or innermost

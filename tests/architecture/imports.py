@@ -21,6 +21,7 @@ LEVELS = {
     "system": 0,
     "types": 0,
     "weak_set": 0,
+    "frames": 0,
     "step_context": 0,
     "loop_thread": 0,
     "workflow": 1,

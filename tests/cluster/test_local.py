@@ -4,7 +4,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import signal
-import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterator
@@ -28,6 +27,7 @@ from mpreg_lab.errors import (
     UnknownNodeError,
     WrongThreadError,
 )
+from mpreg_lab.frames import current_frames
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow
 from mpreg_lab.workflow.record import StepStatus
 from tests.cluster.ledger import Hanging, until
@@ -693,7 +693,7 @@ def test_waiting_with_a_timeout_does_not_end_the_run(shared):
 
 def waits(thread: threading.Thread) -> bool:
     """Whether the thread is blocked in `threading`."""
-    frame = sys._current_frames().get(thread.ident or 0)
+    frame = current_frames().get(thread.ident or 0)
     return frame is not None and (frame.f_code.co_name, frame.f_globals["__name__"]) == ("wait", "threading")
 
 

@@ -57,7 +57,8 @@ BLOCKING = {
 }
 STACK = """
     import sys, traceback
-    def stack(): return "".join(traceback.format_stack(sys._current_frames()[threading.main_thread().ident]))
+    from mpreg_lab.frames import current_frames
+    def stack(): return "".join(traceback.format_stack(current_frames()[threading.main_thread().ident]))
 """
 UNTIL_MAIN_THREAD_WAITS = f"{STACK}\n    while 'in plain_wait' not in stack(): pass"
 UNTIL_CALLBACK_WAITS = f"{STACK}\n    while 'in wait' not in stack().partition('in <lambda>')[2]: pass"

@@ -18,7 +18,7 @@ from mpreg_lab.errors import ClusterError
 from mpreg_lab.system import processes as system
 from mpreg_lab.view.cluster_status import Life
 
-from .agent.internals import LocalNanny, LocalWorker, set_status
+from .agent.internals import NO_PROFILER, LocalNanny, LocalWorker, set_status
 
 _CHECK_S = 0.01
 
@@ -145,6 +145,6 @@ class LocalWorkers:
     def _for_dask(self, spec: NodeSpec) -> dict[str, Any]:
         options = {**self._place, "nthreads": spec.slots, "resources": dict.fromkeys(spec.resources, 1)}
         if self.processes:
-            options |= {"silence_logs": logging.WARNING, "env": MATPLOTLIB_BACKEND}
+            options |= {"silence_logs": logging.WARNING, "env": MATPLOTLIB_BACKEND, "config": NO_PROFILER}
             options["memory_limit"] = spec.memory_limit_bytes or "auto"
         return {"cls": LocalNanny if self.processes else LocalWorker, "options": options}

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
+import dask.config
 import distributed
 import pytest
 
@@ -143,6 +144,19 @@ def test_within_one_process_values_are_passed_by_reference(here):
     here.register(lambda: lock, name="give")
 
     assert here.run(Workflow((Step("a", "give"), Step("b", "same", (Ref("a"),)))))["b"] is True
+
+
+@pytest.mark.parametrize("processes", [False, True])
+def test_launched_workers_have_no_profiler_which_can_freeze_python(processes):
+    with dask.config.set({"distributed.worker.profile.enabled": True}):
+        with (
+            DaskCluster(1, processes=processes) as cluster,
+            distributed.Client(cluster._launcher._address, set_as_default=False) as client,
+        ):
+            [callbacks] = client.run(lambda dask_worker: [*dask_worker.periodic_callbacks]).values()
+
+        assert dask.config.get("distributed.worker.profile.enabled")
+    assert ("heartbeat" in callbacks, "profile" in callbacks) == (True, False)
 
 
 def test_a_result_that_cannot_be_sent_fails_its_step(cluster):

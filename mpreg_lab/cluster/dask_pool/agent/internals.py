@@ -21,6 +21,9 @@ BATCH_S = 0.001
 _LOOK_S = 1.0
 """How often the scheduler is asked whether a worker that has not answered yet still has a value."""
 
+NO_PROFILER = {"distributed.worker.profile.enabled": False}
+"""For the workers that this package launches. Dask's profiler can freeze a process of Python 3.11: see `frames.py`."""
+
 _USED = {
     "scheduler": "client_comms client_send handle_worker_status_change handlers stream_comms stream_handlers tasks "
     "transitions unregister_worker_plugin update_data worker_send workers",
@@ -281,6 +284,10 @@ class Worker:
 
 class LocalWorker(distributed.Worker):
     """A worker in this process. Its end does not wait for functions, which would take up to 30 s."""
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        with dask.config.set(NO_PROFILER):
+            super().__init__(*args, **options)
 
     async def close(self, **options: Any) -> Any:  # type: ignore[override]  # all callers use keywords
         options["executor_wait"] = False

@@ -1,0 +1,18 @@
+"""What the threads of this process are executing."""
+
+from __future__ import annotations
+
+import gc
+import sys
+from types import FrameType
+
+
+def current_frames() -> dict[int, FrameType]:
+    """Same as `sys._current_frames`. In Python 3.11, a garbage collection within that can freeze the process."""
+    was_enabled = gc.isenabled()
+    try:
+        gc.disable()
+        return sys._current_frames()  # noqa: TID251  # CPython's issue 106883
+    finally:
+        if was_enabled:
+            gc.enable()
