@@ -10,8 +10,8 @@ from functools import wraps
 from typing import Any
 
 from mpreg_lab.workflow import scheduler as module
-from mpreg_lab.workflow.invariants import run_violations, violations
 from mpreg_lab.workflow.scheduler import RunScheduler
+from tests.invariants import run_violations, violations
 
 _SMALL = 40
 """Runs with at most this number of rows are checked after each event."""

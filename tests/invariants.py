@@ -9,10 +9,9 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from mpreg_lab.types import POOL, NodeName, StepName
-
-from .record import RunStatus, StepStatus
-from .scheduler import RunScheduler
-from .throttles import throttle_of
+from mpreg_lab.workflow.record import RunStatus, StepStatus
+from mpreg_lab.workflow.scheduler import RunScheduler
+from mpreg_lab.workflow.throttles import throttle_of
 
 Slots = Mapping[tuple[NodeName, StepName], int]
 """For a node and a step: the calls of `Placer.began` minus those of `Placer.ended`. Zeros are left out."""
