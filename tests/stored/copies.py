@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import shutil
+import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 from mpreg_lab import LocalCluster, Run
 
@@ -16,11 +19,29 @@ WITH_CODE = {
     "ede5bb9-python3.13": "3.13",
     "ede5bb9-python3.14": "3.14",
     "8207e20c": "3.11",
+    "3793f42e": "3.11",
     "format-2": "3.11",
     "format-3": "3.11",
     "format-2-python3.12": "3.12",
 }
 """The fixtures that have the parts `errors` and `code` of program.py, and the Python that wrote each of them."""
+
+_AS_WRITTEN = """
+import sys
+sys.modules["pyarrow"] = None
+sys.version = "3.11.7 (main, May  9 2026, 07:35:25) [GCC 12.2.0]"  # Keys contain the build that wrote the fixtures.
+exec(compile(open("program.py").read().partition("if __name__")[0], "program.py", "exec"))
+"""
+
+
+def continued(fixture: str, folder: Path, code: str) -> Any:
+    """Run code after the definitions of program.py, next to a copy of a store. Return its variable `answer`."""
+    copy_of_store(fixture, folder)
+    shutil.copy(FIXTURES.parent / "program.py", folder)
+    text = f"{_AS_WRITTEN}{code}\nsys.stdout.write(__import__('json').dumps(answer))"
+    done = subprocess.run([sys.executable, "-c", text], cwd=folder, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
 
 
 def copy_of_store(fixture: str, folder: Path) -> Path:

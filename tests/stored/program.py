@@ -233,7 +233,71 @@ def cached(store="written/store"):
         return cluster.run(Workflow(steps, returns=[step.name for step in steps], name="cached"))
 
 
-PARTS = {part.__name__: part for part in (values, errors, code, json, failure, cached)}
+def square(x):
+    return x * x
+
+
+def invert(x):
+    if x % 7 == 3:
+        print("inverting", x)  # noqa: T201
+    return 60 // (x % 10)
+
+
+def maps():
+    """Save the runs of `map`. From 16 items on, they are recorded in columns."""
+    import contextlib
+    from unittest import mock
+
+    with launched(store="written/store") as cluster:
+        cluster.register(square)
+        cluster.register(invert)
+        list(cluster.map("square", range(40)))
+        list(cluster.map("square", range(3)))
+        list(cluster.map(lambda x, y: x * RATE + y, range(20), range(100, 120)))
+        list(cluster.map("predict", [Model(i) for i in range(20)], range(20)))
+        list(cluster.map("square", range(25), chunksize=10))
+        list(cluster.map("square", iter(range(20)), buffersize=4))
+        list(cluster.options(on_error=-1, retries=1).map("invert", range(1, 25)))
+        list(cluster.options(on_error="skip").map("invert", range(1, 25)))
+        list(cluster.map("invert", range(1, 25), return_exceptions=True))
+        with contextlib.suppress(ZeroDivisionError):
+            list(cluster.map("invert", [1, 2, 3, 4, 5] * 4 + [0]))
+        cluster.runs[-1].save_failure("invert[20]", "written/item.failure")
+        with mock.patch("mpreg_lab.client.mapping._MOST_ROWS", 20):  # A larger map has a step for each chunk.
+            list(cluster.map("square", range(25), chunksize=10))
+            list(cluster.map(lambda x, y: x * RATE + y, range(25), range(100, 125), chunksize=10))
+            list(cluster.map("invert", range(1, 25), chunksize=10, return_exceptions=True))
+
+
+def applies():
+    """Save a run for each way in which `apply` takes data apart."""
+    import contextlib
+
+    import numpy as np
+    import pandas as pd
+
+    from mpreg_lab.cluster.pandas_apply import _on_values
+
+    # Its frame is saved with the exception, which must not contain a path of the writing machine.
+    _on_values.__code__ = _on_values.__code__.replace(co_filename="pandas_apply.py")
+    sales = pd.DataFrame({"count": [1, 2, 3], "price": [10, 20, 30]}, index=[7, 8, 9])
+    with launched(store="written/store") as cluster:
+        cluster.apply(pd.Series(range(40)), square)
+        cluster.apply(pd.Series(["ash", np.nan], dtype=object), lambda name: name is np.nan)
+        cluster.apply(sales, lambda row, fee: int(row["count"] * row["price"]) + fee, axis=1, fee=1)
+        cluster.apply(sales, lambda column: int(column.sum()))
+        cluster.apply(sales.groupby([0, 1, 0]), lambda group: (int(group.name), int(group["price"].sum())))
+        with contextlib.suppress(ZeroDivisionError):
+            cluster.apply(pd.Series([1, 0]), invert)
+
+
+def cached_map(store="written/store"):
+    """Run a cached `map`, and return its results and its run. Later versions must find all of the results."""
+    with launched(store=store) as cluster:
+        return list(cluster.options(cache=True).map(square, [*range(17), 3])), cluster.runs[-1]
+
+
+PARTS = {part.__name__: part for part in (values, errors, code, json, failure, cached, maps, applies, cached_map)}
 
 if __name__ == "__main__":
     assert Path(mpreg_lab.__file__).parents[1] == Path.cwd()

@@ -5,11 +5,7 @@ from __future__ import annotations
 import dataclasses
 import datetime
 import decimal
-import json
 import random
-import shutil
-import subprocess
-import sys
 import traceback
 
 import numpy as np
@@ -18,10 +14,11 @@ import pytest
 
 from mpreg_lab import LocalCluster, Run, Store
 from mpreg_lab.values.fingerprint import fingerprint
-from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, copy_of_store, runs_of
+from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, continued, copy_of_store, runs_of
 
 OF_THIS_PYTHON = [name for name, python in WITH_CODE.items() if python == PYTHON]
-with_values = pytest.mark.parametrize("store", ["ede5bb9", "format-2", "8207e20c", "format-3"], indirect=True)
+WITH_CACHE = ["8207e20c", "3793f42e"]
+with_values = pytest.mark.parametrize("store", ["ede5bb9", "format-2", "format-3", *WITH_CACHE], indirect=True)
 # The functions of these tests differ from those of program.py, which a rerun notices in newer formats.
 with_other_functions = pytest.mark.filterwarnings("ignore:the rerun reuses outdated results")
 with_code = pytest.mark.parametrize("store", OF_THIS_PYTHON, indirect=True)
@@ -159,7 +156,7 @@ def test_cached_results_load(store):
     assert store.cache.get(smallest.name, None).value() == 7
 
 
-@pytest.mark.parametrize("store", [name for name in OF_THIS_PYTHON if name == "8207e20c"], indirect=True)
+@pytest.mark.parametrize("store", [name for name in OF_THIS_PYTHON if name in WITH_CACHE], indirect=True)
 def test_values_load_that_functions_of_the_package_restore(runs):
     found = runs["cached"]["oddities"]
     assert (type(found["prices"]).__name__, found["prices"], found["prices"].currency) == ("Prices", {"tea": 2}, "EUR")
@@ -174,28 +171,20 @@ def test_values_load_that_functions_of_the_package_restore(runs):
 
 
 RUN_AGAIN = """
-import sys
-sys.modules["pyarrow"] = None
-sys.version = "3.11.7 (main, May  9 2026, 07:35:25) [GCC 12.2.0]"  # Keys contain the build that wrote the fixture.
-exec(compile(open("program.py").read().partition("if __name__")[0], "program.py", "exec"))
 run = cached("store")
 values = [run["model"].predict(1), run["scaler"](1), run["color"] is Color.RED, type(run["model"]) is Model]
 values += [run["long"] == "ab" * 40_000, run["both"], run["words"]]
-sys.stdout.write(__import__("json").dumps([values, {name: step.status for name, step in run.record.steps.items()}]))
+answer = [values, {name: step.status for name, step in run.record.steps.items()}]
 """
 
 
-def test_the_cache_of_a_release_is_used_after_an_upgrade(tmp_path):
-    copy_of_store("8207e20c", tmp_path)
-    shutil.copy(FIXTURES.parent / "program.py", tmp_path)
+@pytest.mark.parametrize("release", WITH_CACHE)
+def test_the_cache_of_a_release_is_used_after_an_upgrade(release, tmp_path):
+    values, found = continued(release, tmp_path, RUN_AGAIN)
 
-    done = subprocess.run([sys.executable, "-c", RUN_AGAIN], cwd=tmp_path, capture_output=True, text=True, check=False)
-
-    assert done.returncode == 0, done.stderr
-    values, found = json.loads(done.stdout)
     assert values == [6, 8, True, True, True, [33, 1560], ["ash", "elm"]]
     cached = {name for name, status in found.items() if status == "cached"}
-    if WITH_CODE["8207e20c"] == PYTHON:
+    if WITH_CODE[release] == PYTHON:
         assert cached == set(found) - {"oddities"}
 
 
@@ -204,7 +193,7 @@ def test_exceptions_have_the_digests_that_the_cache_keys_of_8207e20c_contain():
     assert fingerprint([ValueError(i) for i in range(20)]).digest.hex() == "d94e14c6f78ed655b100bf1991e9b8fb"
 
 
-@pytest.mark.parametrize("release", ["3e3ff67", "ede5bb9", "8207e20c"])
+@pytest.mark.parametrize("release", ["3e3ff67", "ede5bb9", "8207e20c", "3793f42e"])
 def test_a_json_file_loads(release):
     run = Run.from_json((FIXTURES / release / "run.json").read_bytes())
     assert (run.record.name, run.status, run.record.nodes) == ("exported", "failed", ("node-1",))
