@@ -18,9 +18,10 @@ from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint, combined, finge
 from mpreg_lab.values.libraries import is_library, module_of
 from mpreg_lab.values.parts import CODE, Part, Parts
 from mpreg_lab.values.reducers import attributes_of
-from mpreg_lab.workflow.attributes import attribute_of, name_of
+from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, function_name
+from mpreg_lab.workflow.wrappers import name_of
 
 Version = dict[tuple[str, bool], tuple[bytes, int]]
 """The parts of a function, by their names and whether they are code: a digest, and the address of what holds the data.

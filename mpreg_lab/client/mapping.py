@@ -27,7 +27,6 @@ from mpreg_lab.values.differences import warn_again
 from mpreg_lab.values.items import Brief, BriefResults, FlatArguments, arguments_in, items_of
 from mpreg_lab.values.payload import Payload, add_note, loaded_error
 from mpreg_lab.values.unpickling import load_plain
-from mpreg_lab.workflow.attributes import name_of
 from mpreg_lab.workflow.batch_sizes import can_be_batched
 from mpreg_lab.workflow.chunks import CATCH, CHUNK, Caught
 from mpreg_lab.workflow.fallbacks import FEWEST_FOR_SHARE, are_too_many
@@ -36,6 +35,7 @@ from mpreg_lab.workflow.model import Group, Step, Workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION, validate
 from mpreg_lab.workflow.record import StepStatus
 from mpreg_lab.workflow.step_options import RAISE, SKIP
+from mpreg_lab.workflow.wrappers import name_of
 
 from .advice import advise
 from .aio import RunOwner

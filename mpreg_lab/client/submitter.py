@@ -29,10 +29,10 @@ from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.values.copying import SubmittedMemo, copied_arguments
 from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.weak_set import WeakSet
-from mpreg_lab.workflow.attributes import callee_of, name_of
 from mpreg_lab.workflow.chunks import shape_of
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow, references, with_references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, named_groups, validate, with_sent_functions
+from mpreg_lab.workflow.wrappers import name_of
 
 from .aio import OTHER_CLUSTER, AsyncClient, RunOwner, with_saved_results
 from .arguments import are_plain, check_arguments, check_wholly, have_plain_arguments, shared_arguments
@@ -447,7 +447,7 @@ def with_futures_as_references(step: Step) -> Step:
 
 def with_keys(options: Mapping[str, Any], function: str | Callable[..., Any]) -> dict[str, Any]:
     """Return options whose limit and rate have keys. A function can be sent, or be on the nodes under another name."""
-    name = function if isinstance(function, str) else callee_of(function)
+    name = function if isinstance(function, str) else name_of(function)
     keys = {f"{main}_key": options.get(f"{main}_key") or name for main in ("limit", "rate") if options.get(main)}
     return {**options, **keys}
 

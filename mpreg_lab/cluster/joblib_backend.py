@@ -36,9 +36,9 @@ from mpreg_lab.values.handles import is_mapped
 from mpreg_lab.values.libraries import imported, module_of
 from mpreg_lab.values.payload import Payload, Separate, add_note
 from mpreg_lab.view.values import short_text
-from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import ParameterValue
 from mpreg_lab.workflow.parameters import arguments_of, candidate_of
+from mpreg_lab.workflow.wrappers import name_of, wrapper
 
 from .dask import DaskCluster
 from .local import Launched, find_cluster
@@ -349,6 +349,7 @@ class _Shared:
         self.value = value
 
 
+@wrapper
 class _Batch(_Shared):
     """Tasks that run one after the other in a single step."""
 
@@ -358,7 +359,11 @@ class _Batch(_Shared):
     def __init__(self, tasks: list[Task], nesting_level: int) -> None:
         super().__init__(tasks)
         self.nesting_level = nesting_level
-        self.__name__ = attribute_of(tasks[0][0], "__name__", "task").strip("_")
+        self.__name__ = name_of(tasks[0][0], "task").strip("_")
+
+    @property
+    def wrapped(self) -> tuple[Any, ...]:
+        return tuple([value for function, args, kwargs in self.value for value in (function, *args, *kwargs.values())])
 
     def __repr__(self) -> str:
         calls = (

@@ -19,7 +19,7 @@ import pandas as pd
 from pandas.api.typing import DataFrameGroupBy, SeriesGroupBy
 
 from mpreg_lab.values.error_pickling import add_note, notes_of
-from mpreg_lab.workflow.attributes import name_of
+from mpreg_lab.workflow.wrappers import wrapper
 
 _FEWEST_BLOCKS, _BLOCKS_PER_SLOT = 32, 8
 """Enough for uneven rows and for showing progress. The sizes do not depend on times, so that the cache finds blocks."""
@@ -137,7 +137,6 @@ class PandasEngine:
         self, on_node: Function, call: _Call, items: Sequence[tuple[Any, ...]], describe: Callable[[Any], str]
     ) -> list[Any]:
         function = partial(on_node, *call)
-        vars(function)["__name__"] = name_of(call.function)
         results: list[Any] = []
         try:
             results += self._cluster.map(function, *zip(*items, strict=True)) if items else ()
@@ -223,6 +222,7 @@ def _plain(label: Any) -> Any:
 # --- on the nodes ---
 
 
+@wrapper
 def _on_values(function: Function, args: Any, kwargs: Any, values: _Sent, kind: str, labels: Sequence[Any]) -> _Sent:
     call, results = _Call(function, args, kwargs).bound(), []
     try:
@@ -234,6 +234,7 @@ def _on_values(function: Function, args: Any, kwargs: Any, values: _Sent, kind: 
     return _Sent.of(results)
 
 
+@wrapper
 def _on_rows(function: Function, args: Any, kwargs: Any, block: _Sent, raw: bool) -> list[Any]:
     call, results = _Call(function, args, kwargs).bound(), []
 
@@ -251,6 +252,7 @@ def _on_rows(function: Function, args: Any, kwargs: Any, block: _Sent, raw: bool
     return results
 
 
+@wrapper
 def _on_piece(function: Function, args: Any, kwargs: Any, sent: _Sent, kind: str, label: Hashable) -> Any:
     piece = sent.restored()
     if kind == "group":

@@ -18,6 +18,7 @@ from mpreg_lab.values.fingerprint import Fingerprint, fingerprint
 from mpreg_lab.values.libraries import is_library, module_of
 from mpreg_lab.values.library_names import library_names
 from mpreg_lab.values.parts import Parts
+from mpreg_lab.workflow.wrappers import user_function
 
 _GENERATORS = {
     r"random\.seed": ("random", "random.Random(seed)"),
@@ -40,8 +41,7 @@ _warned: set[str] = set()
 
 def seeding_of(function: Any, run: RunId, step: StepName) -> Seeding | None:
     """Return what to pass to `begin_seeding` and `end_seeding` around a call. None: it seeds no generator."""
-    while type(function) in (partial, MethodType):
-        function = function.func if type(function) is partial else function.__func__
+    function = user_function(function)
     key: object
     if type(function) is FunctionType:
         code = function.__code__  # Calls bring copies of it, and its own hash is slow.

@@ -13,6 +13,7 @@ from mpreg_lab.values.differences import warn_once
 from mpreg_lab.values.libraries import is_library, is_own_module, module_of
 from mpreg_lab.values.parts import variables_of
 from mpreg_lab.workflow.attributes import attribute_of
+from mpreg_lab.workflow.wrappers import layers_of, user_function
 
 _MOST_FUNCTIONS = 10_000
 _MOST_HELPERS = 50
@@ -27,20 +28,17 @@ _lock = runtime.Lock()
 
 def use_connections(function: Any) -> Callable[[], None] | None:
     """Note that a call begins. Return a function to call when it has ended. None: it reaches no connection."""
-    owner = None
-    while type(function) is not FunctionType:
-        if type(function) is partial:
-            function = function.func
-        elif type(function) is MethodType:
-            function, owner = function.__func__, function.__self__
-        else:
-            return None
+    given = function
+    function = user_function(given)
+    if type(function) is not FunctionType:
+        return None
     key = id(function.__code__)
     calls = _calls[key] = _calls.get(key, 0) + 1
     if calls & (calls - 1):
         return None
     if len(_calls) > _MOST_FUNCTIONS:
         _calls.clear()
+    owner = next((each.__self__ for each in layers_of(given) if type(each) is MethodType), None)
     if not (found := _connections(function, owner)):
         return None
     _calls.pop(key, None)

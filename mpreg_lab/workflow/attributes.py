@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-from functools import partial
 from typing import Any
 
 
@@ -25,16 +24,3 @@ def signature_of(function: Any) -> inspect.Signature:
         return inspect.signature(function)
     except Exception as error:  # a user's `__getattr__`
         raise ValueError("the callable has no signature") from error
-
-
-def callee_of(function: Any) -> str:
-    """Return the name of the function that a callable calls in the end, if it is a `partial`. Otherwise, its own."""
-    while isinstance(function, partial) and "__name__" not in vars(function):
-        function = function.func
-    return name_of(function)
-
-
-def name_of(function: Any) -> str:
-    """Return the name of a callable, or of its class."""
-    name = attribute_of(function, "__name__")
-    return name if isinstance(name, str) and name else type(function).__name__

@@ -15,11 +15,11 @@ from msgspec.structs import force_setattr
 from mpreg_lab.errors import InvalidStepError, ReferenceValueError, UnknownStepError, WorkflowError
 from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 
-from .attributes import callee_of
 from .containers import SCALARS, TooDeepError, find, is_container, replaced
 from .limits import limited
 from .names import known_name, normal_name
 from .step_options import RAISE, STEP_OPTIONS, exceptions_in, paths_in
+from .wrappers import name_of
 
 SENT_FUNCTION = FunctionName("sent function")
 """Calls its first argument, a function that was sent, with the other arguments."""
@@ -218,7 +218,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
         if self.function == SENT_FUNCTION and self.args:  # The entry node does not see the function.
             for main, field in (("limit", "limit_key"), ("rate", "rate_key")):
                 if getattr(self, main) is not None and getattr(self, field) is None:
-                    force_setattr(self, field, callee_of(self.args[0]))
+                    force_setattr(self, field, name_of(self.args[0]))
         if self.cache and self.always_run:
             raise InvalidStepError(f"step {self.name!r} has both cache and always_run. Remove one", step=self.name)
 

@@ -25,7 +25,7 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.types import FunctionName, NodeName, StepName
 
-from .attributes import attribute_of, signature_of
+from .attributes import signature_of
 from .limits import MAX_STEPS as MAX_STEPS
 from .model import SENT_FUNCTION as SENT_FUNCTION
 from .model import (
@@ -43,6 +43,7 @@ from .names import normal_name
 from .parameters import parameters_of
 from .record import RunRecord, StepRecord, StepTable
 from .text import plain
+from .wrappers import name_of
 
 if TYPE_CHECKING:
     from .events import Opened
@@ -108,7 +109,7 @@ def function_name(step: Step) -> FunctionName:
     """Return the name of the function that a step calls, also if the function is sent with the step."""
     if step.function != SENT_FUNCTION or not step.args:  # Without arguments if only the plan of the step was received.
         return step.function
-    return FunctionName(attribute_of(step.args[0], "__name__", step.function))
+    return FunctionName(name_of(step.args[0], step.function))
 
 
 def expression_of(step: Step) -> FunctionType | None:

@@ -8,8 +8,7 @@ import warnings
 import zlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, nullcontext, suppress
-from functools import partial
-from types import FunctionType, MethodType
+from types import FunctionType
 from typing import Any, cast
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -30,9 +29,9 @@ from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import POOL, ClusterId, FunctionName, NodeName, StepName
 from mpreg_lab.values.bytecode import mentions
 from mpreg_lab.values.fingerprint import only_references
-from mpreg_lab.values.libraries import is_library, module_of, unimportable, would_be_library
-from mpreg_lab.values.parts import Parts
-from mpreg_lab.values.stand_in import StandIn
+from mpreg_lab.values.libraries import is_library, is_of_library, module_of, unimportable, would_be_library
+from mpreg_lab.values.parts import Parts, variables_of
+from mpreg_lab.workflow.wrappers import contents_of
 
 from .connection import Connection, host, is_in_process
 from .in_worker import uses_worker
@@ -44,7 +43,8 @@ from .router import PoolRouter
 from .wire import Frame
 
 _CHECK_S = 0.01
-_INNER = {partial: "func", MethodType: "__func__"}
+_MOST_ARGUMENTS = 20
+"""A tuple or dict up to this length is searched, because wrappers keep the arguments of their function in them."""
 _BLOCKED_S = 1.0
 """How long the program waits for an order on a worker after the last answer of another one."""
 _JOINING_S = 4.0
@@ -96,7 +96,7 @@ class DaskLauncher(Launcher):
         self._infos: dict[FunctionName, tuple[Registration, FunctionInfo]] = {}
         self._libraries: set[str] = set()
         self._compared = WeakSet[Any]()
-        """The kinds of the functions that have been inspected, and do not use their worker."""
+        """The code and the classes that have been inspected, and do not use their worker."""
         self._inspected: dict[FunctionName, tuple[Registration, bool]] = {}
         self._classes = WeakKeyDictionary[type, bool]()
         self._argument_types = WeakSet[type]()
@@ -407,7 +407,7 @@ class DaskLauncher(Launcher):
         if (placed := self.functions.get(name)) is None:
             return False
         if (known := self._inspected.get(name)) is None or known[0] is not placed:
-            self._compared.discard(_kind_of(placed.function))  # A decorator gives many functions the same code.
+            self._compared -= _kinds_in(placed.function)  # The rest of its variables can have changed.
             known = self._inspected[name] = placed, await self.inspect(placed.function)
         return known[1]
 
@@ -417,12 +417,15 @@ class DaskLauncher(Launcher):
         Returns:
             Whether it must run in the worker. See `in_worker.py`.
         """
-        if (kind := _kind_of(function)) in self._compared:
+        kinds = _kinds_in(function)
+        if all(kind in self._compared for kind in kinds):
             return False
         parts = Parts(only_references).add("", function)
+        classes = [kind for kind in kinds if isinstance(kind, type)]
         # Of an object, only the class counts, because the answer is kept for its other objects.
-        if not (found := self.need_worker((kind,)) if isinstance(kind, type) else uses_worker(parts)):
-            self._compared.add(kind)
+        found = self.need_worker(classes) or (len(classes) < len(kinds) and uses_worker(parts))
+        if not found:
+            self._compared |= kinds
         if not self.by_reference:
             await self._compare(_libraries_of(parts))
         return found
@@ -504,13 +507,29 @@ async def _after(earlier: asyncio.Future[None] | None, order: Awaitable[None]) -
     await order
 
 
-def _kind_of(function: Any) -> object:
-    """Return what determines the libraries of a callable, apart from its variables."""
-    while type(function) in (partial, MethodType) or (isinstance(function, StandIn) and function.code):
-        function = function.code[0] if isinstance(function, StandIn) else getattr(function, _INNER[type(function)])
-    if type(function) is FunctionType:
-        return function.__code__
-    return function if isinstance(function, type) else type(function)
+def _kinds_in(function: Any) -> set[Any]:
+    """Return the code and the classes of a callable, of what it wraps, and of its variables. Data is not searched.
+
+    The code alone would not do: a wrapper or a decorator gives many functions the same one.
+    """
+    kinds: set[Any] = set()
+    seen: set[int] = set()
+    todo = [function]
+    for value in todo:
+        if id(value) in seen:
+            continue
+        seen.add(id(value))
+        if type(value) is FunctionType:
+            kinds.add(value.__code__)
+            if not is_of_library(value):
+                todo += [variable for _, variable in variables_of(value)]
+        elif contents := contents_of(value):
+            todo += contents
+        elif type(value) in (tuple, dict) and len(value) <= _MOST_ARGUMENTS:
+            todo += value.copy().values() if type(value) is dict else value
+        else:
+            kinds.add(value if isinstance(value, type) else type(value))
+    return kinds
 
 
 def _libraries_of(parts: Parts) -> set[str]:

@@ -31,7 +31,8 @@ from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.values.snapshots import Snapshots
 from mpreg_lab.values.stand_in import StandIn
 from mpreg_lab.values.texts import texts_in
-from mpreg_lab.workflow.attributes import attribute_of, name_of, signature_of
+from mpreg_lab.workflow.attributes import attribute_of, signature_of
+from mpreg_lab.workflow.wrappers import name_of, wrapper
 
 from .variables import with_current_variables
 
@@ -69,8 +70,13 @@ class _PackedValues:
         return reduced(self._token, self._read())
 
 
+@wrapper
 class _Packed(StandIn):
     """Stands for a function, or for a value of one, which can be a function too."""
+
+    @property
+    def wrapped(self) -> tuple[Any, ...]:
+        return self.code
 
     def load(self) -> Any:
         return Payload.packed(*Payload(self).pack()).value()

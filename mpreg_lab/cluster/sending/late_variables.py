@@ -7,7 +7,7 @@ import os
 import warnings
 import weakref
 from collections.abc import Callable
-from types import CodeType, FunctionType, MethodType
+from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
 from mpreg_lab.step_context import is_in_step
@@ -17,6 +17,7 @@ from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint
 from mpreg_lab.values.libraries import is_of_library
 from mpreg_lab.values.parts import Parts
 from mpreg_lab.values.variables import record
+from mpreg_lab.workflow.wrappers import user_function
 
 
 class _Submitted(NamedTuple):
@@ -42,8 +43,7 @@ class LateVariables:
         Args:
             is_busy: Returns whether earlier calls of the function have not ended.
         """
-        while type(function) in (functools.partial, MethodType):
-            function = function.func if type(function) is functools.partial else function.__func__
+        function = user_function(function)
         if type(function) is not FunctionType or is_in_step():
             return
         earlier = self._submitted.get(function.__code__)
@@ -78,8 +78,7 @@ class LateLocation:
 
     def submitted(self, function: Any, is_busy: Callable[[], bool]) -> None:
         """See `LateVariables.submitted`."""
-        while type(function) in (functools.partial, MethodType):
-            function = function.func if type(function) is functools.partial else function.__func__
+        function = user_function(function)
         if type(function) is not FunctionType or is_in_step():
             return
         try:

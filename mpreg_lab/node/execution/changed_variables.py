@@ -6,7 +6,7 @@ import warnings
 from collections import Counter, deque
 from collections.abc import Callable
 from functools import partial
-from types import CodeType, FunctionType, MethodType
+from types import CodeType, FunctionType
 from typing import Any
 
 from mpreg_lab.values.class_rules import rules_of
@@ -14,6 +14,7 @@ from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint, ReadOnce, finge
 from mpreg_lab.values.libraries import is_library
 from mpreg_lab.values.parts import DEFAULTS, Part, Parts
 from mpreg_lab.values.variables import record
+from mpreg_lab.workflow.wrappers import user_function
 
 _CONTAINERS = (list, dict, set, deque, bytearray)
 _TABLES = ("ndarray", "DataFrame", "Series")
@@ -30,8 +31,7 @@ class ChangedVariables:
 
     def before(self, function: Any) -> Callable[[], None] | None:
         """Return a function to call when the call has returned. None: this call is not observed."""
-        while type(function) in (partial, MethodType):
-            function = function.func if type(function) is partial else function.__func__
+        function = user_function(function)
         if type(function) is not FunctionType:
             return None
         key = _key(function.__code__)

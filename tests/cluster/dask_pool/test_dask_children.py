@@ -6,6 +6,7 @@ import asyncio
 import importlib
 import importlib.util
 import multiprocessing
+import operator
 import os
 import sys
 import time
@@ -13,14 +14,16 @@ import traceback
 import types
 import warnings
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import dask
 import distributed
 import numpy as np
+import pandas as pd
 import psutil
 import pytest
-from joblib import parallel_config
+from joblib import Parallel, delayed, parallel_config
 
 from mpreg_lab import DaskCluster, Step, Workflow, current_step
 from mpreg_lab.cluster.dask_pool import launcher
@@ -335,6 +338,36 @@ def test_the_objects_of_dask_work_in_functions_methods_and_arguments(cluster, cl
     assert cluster.submit(Place()).result() == "node-1"
     assert cluster.submit(lambda place: place(), Place()).result() == "node-1"
     assert cluster.submit(lambda rate: rate.get() + 1, variable).result() == 8
+
+
+@in_the_worker
+def test_a_function_is_inspected_although_its_wrapper_has_had_another_one(cluster, client, monkeypatch):
+    def locked(value):
+        with distributed.Lock("table"):
+            return value + 1
+
+    def decorated(function):
+        return lambda value: function(value)
+
+    def with_joblib(function):
+        with parallel_config("mpreg", cluster=cluster):
+            return Parallel(2)([delayed(function)(1)])[0]
+
+    def add(value, rate):
+        return value + (rate if type(rate) is int else rate.get())
+
+    monkeypatch.setattr(DaskCluster, "_max_workers", 2)  # With one slot, joblib would make the calls itself.
+    ways = {
+        "apply": lambda function: cluster.apply(pd.Series([1]), function)[0],
+        "decorator": lambda function: cluster.submit(decorated(function), 1).result(),
+        "argument": lambda function: cluster.submit(partial(operator.call, function), 1).result(),
+        "joblib": with_joblib,
+    }
+    for name, way in ways.items():
+        assert (way(lambda value: -value), way(locked)) == (-1, 2), name
+    variable = distributed.Variable("added", client=client)
+    variable.set(7)
+    assert [cluster.apply(pd.Series([1]), add, rate=rate)[0] for rate in (1, variable)] == [2, 8]
 
 
 @in_the_worker
