@@ -58,6 +58,7 @@ __all__ = [
     "copy_item",
     "copy_object",
     "library_generators",
+    "owns_parts",
     "share",
 ]
 
@@ -129,7 +130,7 @@ def copied_result(value: Any) -> Any:
 
     The result is copied if something else refers to it. The caller must hold it in exactly one local variable.
     """
-    if type(value) in IMMUTABLE or (sys.getrefcount(value) <= _ONE_VARIABLE and _owns_parts(value)):
+    if type(value) in IMMUTABLE or (sys.getrefcount(value) <= _ONE_VARIABLE and owns_parts(value)):
         return value
     return copied(value)
 
@@ -455,28 +456,10 @@ def has_other_holders(value: Any) -> bool:
     return sys.getrefcount(value) > _ONE_VARIABLE
 
 
-def has_shared_items(value: Any) -> bool:
-    """Whether something else has the memory of an array, or one of a few items that are taken from a container."""
-    if type(value) not in _CONTAINERS:
-        return _is_view_of_shared(value)
-    parts = gc.get_referents(value)
-    # By index, because the reference counts are read in place.
-    for i in range(0, len(parts), len(parts) // _FEW or 1):
-        is_constant = type(parts[i]) in IMMUTABLE or type(parts[i]) is tuple or _copier_of(type(parts[i])) is share
-        if not is_constant and (sys.getrefcount(parts[i]) > ONE_PLACE + 1 or _is_view_of_shared(parts[i])):
-            return True
-    return False
-
-
-def _is_view_of_shared(value: Any) -> bool:
-    is_sole_owner = rules_of(type(value)).is_sole_owner
-    return is_sole_owner is not None and not is_sole_owner(value)
-
-
-def _owns_parts(value: Any, depth: int = 0) -> bool:
-    """Return whether it is certain that nothing else refers to the parts of the value."""
+def owns_parts(value: Any, depth: int = 0) -> bool:
+    """Return whether it is certain that nothing else refers to any mutable part of a value."""
     kind = type(value)
-    if kind is list or kind is tuple or kind is set:
+    if kind is list or kind is tuple or kind is set or kind is frozenset:
         if IMMUTABLE.issuperset(map(type, value)):
             return True
     elif kind is dict:
@@ -484,40 +467,71 @@ def _owns_parts(value: Any, depth: int = 0) -> bool:
             return True
     elif (copier := _copier_of(kind)) is share:
         return True
+    elif getweakrefcount(value):
+        return False
     elif (is_sole_owner := rules_of(kind).is_sole_owner) is not None:
         return is_sole_owner(value)
-    elif copier is not copy_object or not _shows_parts(kind) or getweakrefcount(value):
+    elif copier is not copy_object or not _shows_parts(kind):
         return False
     if depth > _DEEPEST:
         return False
-    if kind in _CONTAINERS and len(value) > _FEW and _owns_plain_parts(value):
-        return True
+    if kind in _CONTAINERS and len(value) > _FEW:
+        return _owns_many_parts(value, depth)
     parts = gc.get_referents(value)
     # By index, because the reference counts are read in place.
     for i in range(len(parts)):
         if type(parts[i]) in IMMUTABLE:
             continue
         if sys.getrefcount(parts[i]) > ONE_PLACE + 1:
-            if _copier_of(type(parts[i])) is not share:
+            if not _is_constant(parts[i]):
                 return False
-        elif not _owns_parts(parts[i], depth + 1):
+        elif not owns_parts(parts[i], depth + 1):
             return False
     return True
 
 
-def _owns_plain_parts(value: Any) -> bool:
-    """Like `_owns_parts`, level by level. False unless the value consists of built-in containers and constants."""
+def _owns_many_parts(value: Any, depth: int) -> bool:
+    """Like `owns_parts`, level by level, so that no Python code runs for each container or plain object."""
     level = [value]
-    for _ in range(_LEVELS):
-        parts = gc.get_referents(*level)
-        kinds = set(map(type, parts))
-        if kinds <= IMMUTABLE or not kinds - IMMUTABLE <= _CONTAINERS:
-            return kinds <= IMMUTABLE
-        level = list(compress(parts, map(_CONTAINERS.__contains__, map(type, parts))))
-        del parts
+    for inner_depth in range(depth + 1, _DEEPEST):
+        level, kinds = _mutable_parts(level)
+        if not level:
+            return True
         if max(map(sys.getrefcount, level)) > _MAPPED_ONCE + 1:
+            is_shared = [references > _MAPPED_ONCE + 1 for references in map(sys.getrefcount, level)]
+            if not all(map(_is_constant, compress(level, is_shared))):
+                return False
+            level = list(compress(level, map(operator.not_, is_shared)))
+        if not kinds <= {list, dict, tuple} and any(map(getweakrefcount, level)):
             return False
+        if special := {kind for kind in kinds - _CONTAINERS if not _is_plain_class(kind)}:
+            if not all(owns_parts(part, inner_depth) for part in level if type(part) in special):
+                return False
+            level = [part for part in level if type(part) not in special]
     return False
+
+
+def _mutable_parts(values: list[Any]) -> tuple[list[Any], set[type]]:
+    """Return the direct parts of some values, except those that copies share, and the types of these parts."""
+    parts = gc.get_referents(*values)
+    kinds = set(map(type, parts))
+    mutable = {kind for kind in kinds - IMMUTABLE if _copier_of(kind) is not share}
+    if not mutable:
+        return [], mutable
+    if mutable == kinds:
+        return parts, mutable
+    return list(compress(parts, map(mutable.__contains__, map(type, parts)))), mutable
+
+
+def _is_constant(value: Any) -> bool:
+    """Whether a value may have other holders. Tuples such as `(0, 0)` belong to the code that names them."""
+    if type(value) is tuple or type(value) is frozenset:
+        return are_immutable(value)
+    return _copier_of(type(value)) is share
+
+
+def _is_plain_class(kind: type) -> bool:
+    return _copier_of(kind) is copy_object and rules_of(kind).is_sole_owner is None and _shows_parts(kind)
 
 
 def _shows_parts(kind: Any) -> bool:

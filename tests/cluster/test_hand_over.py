@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
+import pandas as pd
 import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
@@ -30,7 +33,9 @@ def made(kind: str) -> Any:
         return np.arange(1_000_000)
     if kind == "objects":
         return [Row(i) for i in range(COUNT)]
-    return [{"number": i, "tags": [i], "point": np.zeros(2) if i == 1 else None} for i in range(COUNT)]
+    return [
+        {"number": i, "tags": [i], "origin": (0, 0), "point": np.zeros(2) if i == 1 else None} for i in range(COUNT)
+    ]
 
 
 def make(kind: str) -> Any:
@@ -69,6 +74,52 @@ def remembered(kind: str, way: str) -> Any:
     return value
 
 
+@functools.cache
+def cached_rows() -> list[list[int]]:
+    return [[0] for _ in range(COUNT)]
+
+
+@functools.cache
+def cached_array() -> np.ndarray:
+    return np.zeros(1_000_000)
+
+
+def new_rows() -> list[Any]:
+    return [[0] for _ in range(COUNT)]
+
+
+def with_one_shared_row() -> list[Any]:
+    rows = new_rows()
+    rows[7] = cached_rows()[0]
+    return rows
+
+
+SHARING = {
+    "slices in a tuple": (lambda: (cached_rows()[:-5], cached_rows()[-5:]), lambda value: value[0][0]),
+    "one item of many": (with_one_shared_row, lambda value: value[7]),
+    "items of new dicts": (lambda: [{"row": row} for row in cached_rows()], lambda value: value[0]["row"]),
+    "items of new tuples": (lambda: list(enumerate(cached_rows())), lambda value: value[0][1]),
+    "items of new objects": (lambda: [Row(row) for row in cached_rows()], lambda value: value[0].number),
+    "an object": (lambda: Row(cached_rows()), lambda value: value.number[0]),
+    "an object of a library": (lambda: SimpleNamespace(rows=cached_rows()), lambda value: value.rows[0]),
+    "a view in an object": (lambda: Row(cached_array()[1:]), lambda value: value.number),
+    "a view among rows": (lambda: [*new_rows(), {"view": cached_array()[:2]}], lambda value: value[-1]["view"]),
+    "cells of a table": (lambda: pd.DataFrame({"row": cached_rows() * 4}), lambda value: value["row"][0]),
+    "a column over an array": (lambda: pd.Series(cached_array(), copy=False), lambda value: value.iloc),
+}
+"""How to make a result that shares a part with a cache, and how to reach that part."""
+
+
+def sharing(way: str) -> Any:
+    return SHARING[way][0]()
+
+
+def count_in_shared_part(value: Any, way: str) -> int:
+    part = SHARING[way][1](value)
+    part[0] += 1
+    return int(part[0])
+
+
 def selected(value: list[Any]) -> list[Any]:
     value = [row for row in value if row]
     sys.address = id(value)
@@ -92,6 +143,8 @@ def cluster() -> Iterator[LocalCluster]:
     with LocalCluster(1, processes=True, slots=1) as cluster:
         for function in (make, spoil, remembered, selected, with_folder, name_of_folder, with_generator):
             cluster.register(function)
+        cluster.register(sharing)
+        cluster.register(count_in_shared_part)
         yield cluster
 
 
@@ -119,6 +172,14 @@ def test_the_next_step_does_not_modify_a_variable_that_was_returned(cluster, kee
         workflow = Workflow([Step("a", "remembered", source), Step("b", "spoil", (Ref("a"),))], keep=keep)
 
         assert [cluster.run(workflow)["b"][1] for _ in range(2)] == [True, True], source
+
+
+@pytest.mark.parametrize("keep", ["all", "returned"])
+def test_the_next_step_does_not_modify_any_part_that_a_cache_has_too(cluster, keep):
+    for way in SHARING:
+        steps = [Step("a", "sharing", (way,)), Step("b", "count_in_shared_part", (Ref("a"), way))]
+
+        assert [cluster.run(Workflow(steps, keep=keep))["b"] for _ in range(2)] == [1, 1], way
 
 
 @pytest.mark.parametrize("keep", ["all", "returned"])

@@ -2,8 +2,8 @@
 
 The next step of a chain is the only one that uses the result, so it receives the object itself. If the result must stay
 readable, it is pickled before. Steps outside the chain unpickle it. Arrays and tables that stay readable are copied
-instead, which is as fast. A result that a variable or a cache of the node has too is not handed over: the next step
-would change it for later runs.
+instead, which is as fast. The object is handed over only if it is certain that no variable or cache of the node has
+any part of it: the next step would change that part for later runs. In doubt, the step receives a copy.
 """
 
 from __future__ import annotations
@@ -14,10 +14,12 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.protocol.messages import Call
 from mpreg_lab.values.blame import CannotTravelError, is_table
-from mpreg_lab.values.copying import has_shared_items
+from mpreg_lab.values.copying import StepMemo, copied, owns_parts
+from mpreg_lab.values.differences import warn_of_uncopied
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.values.pickling import snapshot
 from mpreg_lab.values.sizes import estimated_bytes
+from mpreg_lab.values.tables import is_container_of_library
 from mpreg_lab.workflow.chunks import WithCaught
 
 from .jobs import Job
@@ -49,9 +51,16 @@ def capture(job: Job, call: Call, value: Any, is_held: bool) -> Captured | None:
         return None
     is_flat = is_table(value)
     is_worth_it = size_bytes >= _LARGE_TABLE_BYTES or not is_flat
-    is_own = is_worth_it and not is_held and job.position + 1 < len(job.calls) and not has_shared_items(value)
-    if is_own and call.is_temporary and _next_needs_only_object(job):
-        return Captured(value, None, size_bytes)
+    may_hand_over = is_worth_it and not is_held and job.position + 1 < len(job.calls)
+    if may_hand_over and call.is_temporary and _next_needs_only_object(job):
+        if owns_parts(value):
+            return Captured(value, None, size_bytes)
+        if is_container_of_library(type(value)):
+            # The copy of a table can share its columns until they change, which is much faster than a pickle.
+            memo = StepMemo()
+            copy = copied(value, memo)
+            warn_of_uncopied(memo)
+            return Captured(copy, None, size_bytes)
     began_s = runtime.monotonic()
     try:
         packed = None if is_flat else snapshot(value)
@@ -60,7 +69,9 @@ def capture(job: Job, call: Call, value: Any, is_held: bool) -> Captured | None:
     if packed is None:
         return None
     kept = Payload.packed(*packed)
-    return Captured(value if is_own else None, kept, kept.size_bytes, runtime.monotonic() - began_s)
+    took_s = runtime.monotonic() - began_s
+    is_own = may_hand_over and owns_parts(value)
+    return Captured(value if is_own else None, kept, kept.size_bytes, took_s)
 
 
 def _next_needs_only_object(job: Job) -> bool:

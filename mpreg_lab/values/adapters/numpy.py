@@ -11,7 +11,7 @@ from contextvars import Context
 from functools import cache, partial
 from pathlib import Path
 from typing import Any
-from weakref import WeakValueDictionary
+from weakref import WeakValueDictionary, getweakrefcount
 
 from mpreg_lab.values.class_rules import Rules, package_of
 from mpreg_lab.values.copying import (
@@ -147,7 +147,7 @@ def _owns_memory(array: Any) -> bool:
         return False
     if array.base is None:
         return bool(array.flags.owndata)
-    is_only_view = sys.getrefcount(array.base) <= ONE_PLACE
+    is_only_view = sys.getrefcount(array.base) <= ONE_PLACE and not getweakrefcount(array.base)
     return is_only_view and type(array.base) is numpy.ndarray and bool(array.base.flags.owndata)
 
 
