@@ -3,26 +3,57 @@
 from __future__ import annotations
 
 import itertools
-from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Sequence, Sized
+from collections import OrderedDict, deque
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
+from mpreg_lab.values.blame import is_table
 from mpreg_lab.values.copying import IMMUTABLE, SubmittedMemo, copied
 from mpreg_lab.values.fingerprint import fingerprint
+from mpreg_lab.values.items import FlatArguments
+from mpreg_lab.values.libraries import is_library, module_of
+from mpreg_lab.workflow.limits import most_mapped, too_many_calls
 
 from .futures import CallFuture, futures_in
 
 _REPEATED = 16
 """How many of the last objects are recognised if an iterator yields them again."""
 _FEW_ITEMS = 50
+_VIEWS = type({}.keys()), type({}.values()), type({}.items())
+_CONTAINERS = frozenset((list, tuple, range, str, bytes, set, frozenset, dict, deque, itertools.repeat, *_VIEWS))
 
 
 def steady(iterables: Sequence[Iterable[Any]]) -> list[Iterable[Any]]:
     """Return iterables whose items do not change when later ones are read.
 
-    A generator can yield one list again and again, and change it in between. Its items are therefore copied.
+    A generator can yield one list again and again, and change it in between. So can a loader with a length, and tqdm
+    around either. Items are therefore copied, unless they come straight from a container that holds all of them.
     """
-    return [items if isinstance(items, Sized | itertools.repeat) else _Copies().of(iter(items)) for items in iterables]
+    return [items if _holds_its_items(items) else _Copies().of(iter(items)) for items in iterables]
+
+
+def read_arguments(iterables: Sequence[Iterable[Any]]) -> FlatArguments:
+    """Return the arguments of all calls. Raises WorkflowError if the iterables may be endless."""
+    width = len(iterables)
+    most = most_mapped(iterables)
+    steady_iterables = steady(iterables)
+    if width == 1:
+        found: Iterable[Any] = steady_iterables[0]
+    else:
+        found = itertools.chain.from_iterable(zip(*steady_iterables, strict=False))
+    values = list(itertools.islice(found, most * width + 1))
+    if len(values) > most * width:
+        values.clear()  # The traceback keeps this frame.
+        raise too_many_calls(most)
+    return FlatArguments(values, width)
+
+
+def _holds_its_items(items: Iterable[Any]) -> bool:
+    # The class that defines the iteration decides, because a subclass of list can yield anything.
+    owner = next((kind for kind in type(items).__mro__ if "__iter__" in vars(kind)), None)
+    if owner is None:
+        return False
+    return owner in _CONTAINERS or (is_table(items) and is_library(module_of(owner)))
 
 
 class _Copies:

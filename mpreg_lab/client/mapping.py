@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import weakref
 from collections import abc, deque
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence, Sized
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError
 from contextlib import suppress
 from copy import deepcopy
@@ -24,13 +24,13 @@ from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.protocol.messages import Each
 from mpreg_lab.types import StepName
 from mpreg_lab.values.differences import warn_again
-from mpreg_lab.values.items import Brief, BriefResults, FlatArguments, arguments_in, items_of
+from mpreg_lab.values.items import Brief, BriefResults, arguments_in, items_of
 from mpreg_lab.values.payload import Payload, add_note, loaded_error
 from mpreg_lab.values.unpickling import load_plain
 from mpreg_lab.workflow.batch_sizes import can_be_batched
 from mpreg_lab.workflow.chunks import CATCH, CHUNK, Caught
 from mpreg_lab.workflow.fallbacks import FEWEST_FOR_SHARE, are_too_many
-from mpreg_lab.workflow.limits import MAX_STEPS, mapped_arguments
+from mpreg_lab.workflow.limits import MAX_STEPS, length_of_shortest
 from mpreg_lab.workflow.model import Group, Step, Workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION, validate
 from mpreg_lab.workflow.record import StepStatus
@@ -43,7 +43,7 @@ from .arguments import is_small
 from .blocking import hide_internal_frames, their_frames
 from .call_runs import MOST_CALLS, without_arguments
 from .futures import futures_in
-from .map_items import steady
+from .map_items import read_arguments, steady
 from .progress import Progress
 from .rows import RowOwner, RowRun
 from .submitter import Submitter, with_futures_as_references, with_keys
@@ -154,7 +154,7 @@ class Mapping:
         self._options = with_keys(options or {}, function)
         is_for_each_call = not self._options.keys() <= _FOR_CHUNKS or (return_exceptions and self._options.get("cache"))
         # A row takes a kilobyte, so each of millions of items cannot have one at the same time.
-        is_huge = chunksize > 1 and buffersize is None and _are_more_than(_MOST_ROWS, iterables)
+        is_huge = chunksize > 1 and buffersize is None and (length_of_shortest(iterables) or 0) > _MOST_ROWS
         has_chunks = is_ours and not is_for_each_call and is_huge
         self._chunksize = chunksize if has_chunks else 1
         self._batch_size = index(chunksize) if chunksize > 1 and not has_chunks else 0
@@ -176,8 +176,7 @@ class Mapping:
             self._max_failures = self._options.pop("max_failures", None)
         self._failures = 0
         self._notes: set[str] = set()
-        sized = [items for items in iterables if isinstance(items, Sized)] if self._max_failures else []
-        self._size = min(map(len, sized), default=None)
+        self._size = length_of_shortest(iterables) if self._max_failures else None
         self._open_run = client.open_run()
         self._progress = Progress(self._name, grows=buffersize is not None)
         self._run: RowRun | None = None
@@ -193,20 +192,20 @@ class Mapping:
         self._error: Exception | None = None
         """Why no more calls could be added. It is raised after the results before it."""
         self._finalizer: weakref.finalize[..., MapResults] | None = None
-        self._iterables = steady(iterables)
+        self._iterables = iterables
 
     def start(self) -> MapResults:
         """Add all calls, or as many as the buffer has room for."""
         iterables, self._iterables = self._iterables, []
         try:
             if self._buffered is None:
-                calls, before_s = FlatArguments(mapped_arguments(iterables), len(iterables)), runtime.process_time()
+                calls, before_s = read_arguments(iterables), runtime.process_time()
                 for first in range(0, len(calls), _MOST_ROWS * self._chunksize):
                     self._add(calls[first : first + _MOST_ROWS * self._chunksize])
                 self._packed_s = runtime.process_time() - before_s
                 self.close()
             else:
-                self._unread = zip(*iterables, strict=False)
+                self._unread = zip(*steady(iterables), strict=False)
                 self._read(self._buffered)
         except BaseException:
             self.cancel()
@@ -435,7 +434,7 @@ class Mapping:
     def _take_many(self, run: MapRun, key: int, keys: range) -> list[Any]:
         """Return the results of a batch from this step on. The run keeps small pickles, and releases the others."""
         found: list[Any] = []
-        if key not in run.briefs:
+        if key not in run.briefs or self._chunksize > 1:  # The result of a chunk is the list of its results.
             return found
         with suppress(KeyError):
             found.extend(map(run.briefs.pop, range(key, min(keys.stop, key + _LOADED_AT_ONCE))))
@@ -487,13 +486,6 @@ class _AwaitedStep:
         self._callbacks.append(callback)
         if self.ended.is_set():
             callback()
-
-
-def _are_more_than(count: int, iterables: Sequence[Iterable[Any]]) -> bool:
-    """Whether the iterables that have a length say that there are more calls."""
-    sized = [items[: count + 1] if isinstance(items, range) else items for items in iterables]
-    lengths = [len(items) for items in sized if isinstance(items, Sized)]
-    return min(lengths, default=0) > count
 
 
 def _step_at(step: Step, each: Each, position: int) -> Step:

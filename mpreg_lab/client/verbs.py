@@ -135,7 +135,7 @@ class Verbs(Executor, ABC):
             return_exceptions: Whether to yield the exception of a failed call in place of its result, and go on.
 
         Raises:
-            WorkflowError: Without `buffersize`, if ranges or iterators have more than 5,000,000 items.
+            WorkflowError: Without `buffersize`, if iterables without a length have more than 5,000,000 items.
             TimeoutError: If the next result is not available within the timeout.
             Exception: The exception of the next call, if it failed. The other calls are cancelled.
         """

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Sequence, Sized
-from itertools import chain, islice
+from itertools import islice
 from typing import Any, TypeVar
 
 from mpreg_lab.errors import MpregError, WorkflowError
@@ -13,7 +14,9 @@ T = TypeVar("T")
 MAX_STEPS = 100_000
 """The maximum number of steps of a workflow, and of a fan-out."""
 MAX_MAPPED = 5_000_000
-"""The maximum number of calls that `map` takes from ranges and iterators."""
+"""The maximum number of calls that `map` takes from iterables without a length."""
+MAX_COUNTED = 1_000_000_000
+"""The same for those with a length. The list of more results would not fit into memory."""
 
 
 def limited(items: Iterable[T], what: str, error: type[MpregError] = WorkflowError) -> tuple[T, ...]:
@@ -23,30 +26,53 @@ def limited(items: Iterable[T], what: str, error: type[MpregError] = WorkflowErr
         what: What the items are, such as "steps in a workflow".
         error: Raised if a range or an iterator has more than MAX_STEPS items.
     """
-    if type(items) in (tuple, list) or _is_in_memory(items):
+    if type(items) in (tuple, list):
         return tuple(items)
-    found = tuple(islice(items, MAX_STEPS + 1))
-    if len(found) > MAX_STEPS:
-        raise error(f"there are more than {MAX_STEPS:,} {what}. Check that the iterable ends, or split it")
+    most = MAX_STEPS
+    if not isinstance(items, range):
+        most = max(most, length_of(items) or 0)
+    found = tuple(islice(items, most + 1))
+    if len(found) > most:
+        raise error(f"there are more than {most:,} {what}. Check that the iterable ends, or split it")
     return found
 
 
-def mapped_arguments(iterables: Sequence[Iterable[Any]]) -> list[Any]:
-    """Return the arguments of all calls of `map` in one list. Raises WorkflowError beyond MAX_MAPPED calls."""
-    found = iterables[0] if len(iterables) == 1 else chain.from_iterable(zip(*iterables, strict=False))
-    if not iterables or any(map(_is_in_memory, iterables)):
-        return list(iter(found))
-    if not all(isinstance(items, range) and items[MAX_MAPPED:] for items in iterables):
-        most = MAX_MAPPED * len(iterables)
-        values = list(islice(found, most + 1))
-        if len(values) <= most:
-            return values
-        values.clear()  # The traceback keeps this frame.
-    raise WorkflowError(
-        f"map() would make more than {MAX_MAPPED:,} calls. It reads all items before the first call, so the iterables "
+def most_mapped(iterables: Sequence[Iterable[Any]]) -> int:
+    """Return how many calls `map` takes from these iterables. A further item shows that they may be endless.
+
+    Raises:
+        WorkflowError: If their lengths say that there are too many.
+    """
+    count = length_of_shortest(iterables)
+    if count is None or count > MAX_COUNTED:
+        if all(length_of(items) is not None for items in iterables) and iterables:
+            raise too_many_calls(MAX_COUNTED)
+        return MAX_MAPPED
+    # The length can be an estimate, such as the `total` of tqdm.
+    return max(count, MAX_MAPPED)
+
+
+def too_many_calls(most: int) -> WorkflowError:
+    """Return the error for a `map` that would read more items than this."""
+    return WorkflowError(
+        f"map() would make more than {most:,} calls. It reads all items before the first call, so the iterables "
         "must end. To read them as the results are used, pass buffersize=100"
     )
 
 
-def _is_in_memory(items: object) -> bool:
-    return isinstance(items, Sized) and not isinstance(items, range)
+def length_of(items: object) -> int | None:
+    """Return the length of an iterable. None if it has none: tqdm and data loaders have `__len__` in any case."""
+    if not isinstance(items, Sized):
+        return None
+    try:
+        return len(items)
+    except (TypeError, NotImplementedError):
+        return None
+    except OverflowError:
+        return sys.maxsize
+
+
+def length_of_shortest(iterables: Iterable[object]) -> int | None:
+    """Return the least length of the iterables that have one. None: none has."""
+    lengths = [length for length in map(length_of, iterables) if length is not None]
+    return min(lengths, default=None)

@@ -67,11 +67,11 @@ def test_too_many_lines_are_refused_before_they_are_parsed(monkeypatch):
 
 
 def test_map_refuses_endless_iterables_but_takes_lists_of_any_length(cluster, monkeypatch):
-    with pytest.raises(WorkflowError, match="more than 5,000,000 calls"):
-        cluster.map(abs, range(limits.MAX_MAPPED + 1))
+    with pytest.raises(WorkflowError, match="more than 1,000,000,000 calls"):
+        cluster.map(abs, range(10**30))
     monkeypatch.setattr(limits, "MAX_MAPPED", 3)
     with pytest.raises(WorkflowError, match="more than 3 calls"):
-        cluster.map(pow, endless(1), range(4))
+        cluster.map(pow, endless(1), iter(range(4)))
 
     assert list(cluster.map(pow, range(3), endless(2))) == [0, 1, 4]
     assert list(cluster.map(pow, [1, 2, 3, 4], endless(2))) == [1, 4, 9, 16]

@@ -1,0 +1,91 @@
+"""Any iterable is an input of `map`, and each call gets its item as it was when the iterable yielded it."""
+
+import itertools
+
+import pytest
+from tqdm import tqdm
+
+from mpreg_lab import LocalCluster, Step, Workflow, WorkflowError
+from mpreg_lab.client import mapping
+from mpreg_lab.workflow import limits
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(2) as cluster:
+        yield cluster
+
+
+def reused(count):
+    buffer = [0]
+    for number in range(count):
+        buffer[0] = number
+        yield buffer
+
+
+class Loader:
+    def __iter__(self):
+        return reused(40)
+
+
+class LoaderWithLength(Loader):
+    def __len__(self):
+        return 40
+
+
+class StreamingLoader(Loader):
+    def __len__(self):
+        raise TypeError("this data set has no length")
+
+
+class ListOfWindows(list):
+    def __iter__(self):
+        return reused(40)
+
+
+class Indexed:
+    def __init__(self):
+        self.buffer = [0]
+
+    def __len__(self):
+        return 40
+
+    def __getitem__(self, position):
+        self.buffer[0] = range(40)[position]
+        return self.buffer
+
+
+INPUTS = {
+    "tqdm": lambda: tqdm(reused(40), disable=True),
+    "tqdm with a total that is too low": lambda: tqdm(reused(40), total=7, disable=True),
+    "tqdm around a loader": lambda: tqdm(LoaderWithLength(), disable=True),
+    **{kind.__name__: kind for kind in (Loader, LoaderWithLength, StreamingLoader, ListOfWindows, Indexed)},
+}
+
+
+@pytest.mark.parametrize("sizes", [{}, {"chunksize": 7}, {"buffersize": 3}], ids=str)
+def test_an_iterable_may_reuse_its_buffer_and_need_not_have_a_length(cluster, sizes):
+    tolerant = cluster.options(on_error=None, max_failures=0.5)
+    for name, make in INPUTS.items():
+        assert list(cluster.map(sum, make(), **sizes)) == list(range(40)), name
+        assert list(tolerant.map(sum, make(), range(50), **sizes)) == list(range(0, 80, 2)), name
+
+
+def test_an_endless_iterable_is_refused_whatever_length_it_claims(cluster, monkeypatch):
+    monkeypatch.setattr(limits, "MAX_MAPPED", 30)
+    monkeypatch.setattr(limits, "MAX_STEPS", 30)
+
+    for total in (None, 5):
+        with pytest.raises(WorkflowError, match="more than 30 calls"):
+            cluster.map(abs, tqdm(itertools.count(), total=total, disable=True))
+        with pytest.raises(WorkflowError, match="more than 30 steps"):
+            Workflow(tqdm((Step(f"s{i}", "echo") for i in itertools.count()), total=total, disable=True))
+    assert list(cluster.map(abs, iter(range(30)))) == list(range(30))
+    assert list(cluster.map(abs, range(31))) == list(range(31))
+
+
+@pytest.mark.parametrize("count", [2000, 2001, 2100])
+def test_a_huge_map_with_chunksize_has_one_result_for_each_item(cluster, monkeypatch, count):
+    monkeypatch.setattr(mapping, "_MOST_ROWS", 2000)
+
+    assert list(cluster.map(abs, range(count), chunksize=2)) == list(range(count))
