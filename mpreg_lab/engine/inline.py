@@ -19,7 +19,7 @@ from mpreg_lab import runtime
 from mpreg_lab.errors import UnknownFunctionError
 from mpreg_lab.step_context import enter_step, leave_step
 from mpreg_lab.types import NodeName, RunId, StepName
-from mpreg_lab.workflow.fallbacks import ShortenedLists, fallbacks_for, with_fallbacks
+from mpreg_lab.workflow.fallbacks import ShortenedLists, fallbacks_for, kinds_outside_function, with_fallbacks
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION, did_you_mean, validate
 from mpreg_lab.workflow.record import RunRecord
@@ -38,7 +38,7 @@ from mpreg_lab.workflow.scheduler import (
 )
 
 from .driver import Driver
-from .invoke import Arguments, arguments_of, invoke_async
+from .invoke import Arguments, arguments_of, invoke_async, is_of_function
 
 HERE = NodeName("here")
 """The name of the only node."""
@@ -156,7 +156,7 @@ class InlineRun:
                 ended_s,
                 error,
                 failure_of(error),
-                kinds=kinds_of(type(error)),
+                kinds=kinds_of(type(error)) if is_of_function(error) else kinds_outside_function(error),
                 retry_after_s=asked_delay_s(error, runtime.time()),
             )
             if text := notice_of_delay(step, piece.attempt, event.failure.type_name, event.kinds, event.retry_after_s):

@@ -11,7 +11,7 @@ import reprlib
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Collection
-from contextvars import Context
+from contextvars import Context, ContextVar
 from typing import Any, NoReturn
 
 from mpreg_lab.errors import RemoteError
@@ -36,6 +36,8 @@ Observe = Callable[[Any], Callable[[], object] | None]
 Capture = Callable[[Any, bool], object]
 """Receives a mutable result, and whether something else refers to it. What it returns takes the place of the result,
 which is copied only if that is None."""
+_raised_by_function: ContextVar[int | None] = ContextVar("mpreg_raised_by_function", default=None)
+"""The address of the exception. The object itself would keep the variables of its frames alive."""
 
 
 def arguments_of(args: tuple[Any, ...], kwargs: Any, result_of: Callable[[StepName], Any] | None) -> Arguments:
@@ -88,6 +90,9 @@ def invoke(  # each step pays for keywords
             value = variables.run(function, *args, **kwargs)
         else:
             value = interruptible(interrupt_key, variables.run, function, *args, **kwargs)
+    except BaseException as error:
+        _raised_by_function.set(id(error))
+        raise
     finally:
         if seeding is not None:
             end_seeding(seeding)
@@ -132,6 +137,9 @@ async def invoke_async(
             if variables is not None:
                 value = awaited_in(variables, value)
             value = await (value if wait is None else wait(value))
+    except BaseException as error:
+        _raised_by_function.set(id(error))
+        raise
     finally:
         if seeding is not None:
             end_seeding(seeding)
@@ -143,6 +151,13 @@ async def invoke_async(
         return value
     is_held = has_other_holders(value)
     return (capture and capture(value, is_held)) or copied_result(value)
+
+
+def is_of_function(error: BaseException) -> bool:
+    """Return whether the function of the latest call has raised an exception. Ask once, in the same thread or task."""
+    address = _raised_by_function.get()
+    _raised_by_function.set(None)
+    return address == id(error)
 
 
 _INTERNAL_FILES = (

@@ -14,7 +14,7 @@ from itertools import count
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
-from .libraries import module_of
+from .libraries import is_importable, is_of_library, module_of
 
 _T = TypeVar("_T")
 _ADAPTED = frozenset(("matplotlib", "numpy", "pandas", "pint", "polars", "pyarrow", "torch"))
@@ -73,10 +73,18 @@ def rules_of(kind: type) -> Rules:
 def _find_rules(kind: type) -> Rules:
     if (registration := registration_of(kind)) is not None:
         return Rules(registration.reduce and registration.reduced, contents=registration.contents, is_container=True)
-    for package in dict.fromkeys(package_of(base) for base in kind.__mro__):
-        if package in _ADAPTED and (found := adapter(package).rules_for(kind)) is not None:
+    for package in dict.fromkeys(package_of(base) for base in kind.__mro__ if _is_adapted(base)):
+        if (found := adapter(package).rules_for(kind)) is not None:
             return found  # type: ignore[no-any-return]
     return _NO_RULES
+
+
+def _is_adapted(kind: type) -> bool:
+    """Whether a library with an adapter defines a class. That library has then been imported.
+
+    The class of the rows of `itertuples()` names pandas as its module, but it travels as code, and needs no rules.
+    """
+    return package_of(kind) in _ADAPTED and (is_of_library(kind) or is_importable(kind))
 
 
 @functools.cache

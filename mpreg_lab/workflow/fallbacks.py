@@ -13,12 +13,14 @@ from itertools import count, islice
 from types import FunctionType
 from typing import Any
 
+from mpreg_lab.errors import NodeLostError, NotCachedError, ReferenceValueError, RemoteError
 from mpreg_lab.types import StepName
 
 from .containers import find, is_container
 from .model import Ref, Step, substitute
 from .plan import is_expression
 from .record import LEFT_OUT, Fallback, StepTable
+from .retries import kinds_of
 from .step_options import RAISE, SKIP
 
 _GAP: Any = object()
@@ -31,6 +33,19 @@ Shortened = tuple[tuple[int, int], ...]
 
 class LeftOutError(Exception):
     """A step is not called, because one of its arguments is a result that was left out. The message names that step."""
+
+
+OUR_FAULT = "<fault of mpreg_lab>"
+"""Among the kinds of an exception if plain Python would not have raised it. A fallback would be a wrong result."""
+_NOT_OUR_FAULTS = (LeftOutError, ReferenceValueError, NotCachedError, NodeLostError, ConnectionError, RemoteError)
+
+
+def kinds_outside_function(error: BaseException) -> tuple[str, ...]:
+    """Return the kinds of an exception from before or after the function of a step, such as one of unpickling."""
+    kinds = kinds_of(type(error))
+    if isinstance(error, _NOT_OUR_FAULTS):
+        return kinds
+    return (*kinds, OUR_FAULT)
 
 
 class Batches:

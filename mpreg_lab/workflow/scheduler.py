@@ -33,7 +33,7 @@ from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
 
 from .batch_sizes import can_be_batched
 from .columns import RepeatedStep, compact, fill, read, write
-from .fallbacks import Batches, LeftOutError
+from .fallbacks import OUR_FAULT, Batches, LeftOutError
 from .model import Step
 from .plan import EARLIER_RESULT, Earlier, Plan, Reuse, reusable
 from .ready import KEY_MASK, Queue, ReadySteps
@@ -740,7 +740,10 @@ class RunScheduler:
             table.printed[key] = event.printed
         if event.usage is not None:
             table.usage[key] = event.usage
-        self._fail(key, event.error, event.failure, event.now_s)
+        if OUR_FAULT in event.kinds:
+            self._fail_with(None, key, event.error, event.failure, event.now_s)
+        else:
+            self._fail(key, event.error, event.failure, event.now_s)
 
     def _lost(self, event: Lost) -> None:
         self.results.lost |= event.results

@@ -186,6 +186,7 @@ def _make_quick_calls(
             if journal is not None:
                 journal.begin(next(journal.places), tag, key, 1, began_s)
             printed.place = node_values, key, submitted
+            is_ours = True
             try:
                 if context is None or (contexts is not None and contexts.get(key, context) is not context):
                     caller.leave(job, entered)
@@ -200,10 +201,12 @@ def _make_quick_calls(
                 else:
                     args, kwargs = arguments_in(item, *first)
                 try:
+                    is_ours = False
                     if thread is None:
                         value = variables.run(function, *args, **kwargs)
                     else:
                         value = interruptible_on(thread, (run, key, 1), variables.run, (function, *args), kwargs)
+                    is_ours = True
                 finally:
                     if has_objects:
                         check_arguments(first[0] if first else function, run, steps[at])
@@ -223,7 +226,7 @@ def _make_quick_calls(
                     if caller.memory.is_tight:
                         return next(todo, None)
             except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
-                put(job, caller.raised(job, calls[at], error, began_s, printed, None, __file__))
+                put(job, caller.raised(job, calls[at], error, began_s, printed, None, __file__, is_ours=is_ours))
             if state is not None and state.has_changes:
                 caller.leave(job, calls[at])
                 return next(todo, None)

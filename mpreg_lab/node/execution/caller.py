@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.caller_context import context_of
-from mpreg_lab.engine.invoke import Arguments, end_child, invoke, invoke_async, reportable
+from mpreg_lab.engine.invoke import Arguments, end_child, invoke, invoke_async, is_of_function, reportable
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture_with
 from mpreg_lab.errors import NodeLostError, NotCachedError, UnknownFunctionError, UnserialisableResultError
@@ -32,7 +32,7 @@ from mpreg_lab.types import NodeName, RunId, StepName
 from mpreg_lab.values.payload import CannotTravelError, Handed, Payload, check_serialisable
 from mpreg_lab.values.sizes import SCALARS
 from mpreg_lab.workflow.chunks import WithCaught
-from mpreg_lab.workflow.fallbacks import aligns, check_lengths, with_fallbacks
+from mpreg_lab.workflow.fallbacks import aligns, check_lengths, kinds_outside_function, with_fallbacks
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 from mpreg_lab.workflow.retries import asked_delay_s, kinds_of
@@ -143,7 +143,7 @@ class Caller:
             )
             return self.returned(job, call, value, began_s, printed, cached)
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
-            return self.raised(job, call, error, began_s, printed, cached)
+            return self.raised(job, call, error, began_s, printed, cached, is_ours=not is_of_function(error))
         finally:
             if cached is not None:
                 cached.end()
@@ -182,7 +182,7 @@ class Caller:
                 raise
             return self.raised(job, call, error, began_s, printed, cached)  # the function cancelled itself
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the loop
-            return self.raised(job, call, error, began_s, printed, cached)
+            return self.raised(job, call, error, began_s, printed, cached, is_ours=not is_of_function(error))
         finally:
             if cached is not None:
                 cached.end()
@@ -336,8 +336,13 @@ class Caller:
         printed: Printed,
         cached: CachedCall | None,
         *files: str,
+        is_ours: bool = False,
     ) -> CallFailed:
-        """Return the outcome of a call that has raised. Its traceback leaves out the first frames in these files."""
+        """Return the outcome of a call that has raised. Its traceback leaves out the first frames in these files.
+
+        Args:
+            is_ours: Whether the exception was raised before or after the function. `on_error` must not hide it.
+        """
         if os.getpid() != self._process:
             end_child(error)
         ran_s = runtime.monotonic() - began_s
@@ -354,7 +359,7 @@ class Caller:
             printed.take(),
             None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s),
             None if cached is None else cached.lookup(),
-            kinds_of(type(error)),
+            kinds_outside_function(error) if is_ours else kinds_of(type(error)),
             asked_delay_s(error, runtime.time()),
         )
 

@@ -43,6 +43,7 @@ from mpreg_lab.system.machine import return_freed_memory
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName, RunId, StepName
 from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.fallbacks import kinds_outside_function
 
 from . import executor
 from .batches import calls_of, unbatched
@@ -398,7 +399,8 @@ def _ignore(_: list[Outcome]) -> None:
 
 
 def _failed(call: Call | Outcome, error: MpregError) -> CallFailed:
-    return CallFailed(call.key, call.attempt, 0.0, None, 0.0, Payload(error), failure(error))
+    kinds = kinds_outside_function(error)
+    return CallFailed(call.key, call.attempt, 0.0, None, 0.0, Payload(error), failure(error), kinds=kinds)
 
 
 def _report_to(peer: Peer, done: CallsDone) -> None:
