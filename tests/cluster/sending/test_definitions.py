@@ -39,6 +39,13 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Any]:
         yield cluster
 
 
+@pytest.fixture(scope="module")
+def processes() -> Iterator[LocalCluster]:
+    """One node in a process, for tests that neither edit modules nor restart it."""
+    with LocalCluster(1, processes=True) as cluster:
+        yield cluster
+
+
 class Notebook:
     """Runs cells in a separate namespace, as a notebook runs them in `__main__`."""
 
@@ -166,7 +173,7 @@ def test_changed_flags_are_sent_also_if_other_flags_have_the_same_value(cluster:
     assert [*seen, cluster.call("flags")] == [(True, False, False), (True, True, False)]
 
 
-def test_waiting_calls_use_the_variables_as_they_were_when_submitted():
+def test_waiting_calls_use_the_variables_as_they_were_when_submitted(processes: LocalCluster):
     notebook = Notebook(
         sleep=time.sleep,
         settings={"size": 0, "options": SimpleNamespace(), "make": lambda: 1},
@@ -174,47 +181,45 @@ def test_waiting_calls_use_the_variables_as_they_were_when_submitted():
         model=LinearRegression(),
         size=0,
     )
-    with LocalCluster(1, processes=True) as notebook.names["cluster"]:
-        notebook.run(
-            "class Base: size = 0\n"
-            "class Config(Base): sizes = [0]\n"
-            "def work():\n"
-            "    sleep(0.05)\n"
-            "    return settings['size'], options.size, model.copy_X, size, Config.size, Config.sizes[0]\n"
-            "cluster.submit(work).result()\n"
-            "calls = []\n"
-            "for size in range(3):\n"
-            "    settings['size'] = options.size = model.copy_X = Base.size = Config.sizes[0] = size\n"
-            "    calls.append(cluster.submit(work))\n"
-            "results = [call.result() for call in calls]"
-        )
+    notebook.names["cluster"] = processes
+    notebook.run(
+        "class Base: size = 0\n"
+        "class Config(Base): sizes = [0]\n"
+        "def work():\n"
+        "    sleep(0.05)\n"
+        "    return settings['size'], options.size, model.copy_X, size, Config.size, Config.sizes[0]\n"
+        "cluster.submit(work).result()\n"
+        "calls = []\n"
+        "for size in range(3):\n"
+        "    settings['size'] = options.size = model.copy_X = Base.size = Config.sizes[0] = size\n"
+        "    calls.append(cluster.submit(work))\n"
+        "results = [call.result() for call in calls]"
+    )
 
     assert notebook.names["results"] == [(size,) * 6 for size in range(3)]
 
 
-def test_a_random_generator_of_the_program_that_all_nodes_would_copy_is_a_warning():
+def test_a_random_generator_of_the_program_that_all_nodes_would_copy_is_a_warning(processes: LocalCluster):
     notebook = Notebook(rng=np.random.default_rng(0))
     notebook.run("def helper(): return rng.normal()\ndef simulate(): return helper()")
-    with LocalCluster(1, processes=True) as cluster:
-        with pytest.warns(UserWarning, match=r"helper\(\) uses the random generator 'rng'"):
-            cluster.submit(notebook.names["simulate"]).result()
-        with pytest.warns(UserWarning, match=r"helper\(\) uses the random generator 'rng'"):
-            cluster.register(notebook.names["simulate"])
+    with pytest.warns(UserWarning, match=r"helper\(\) uses the random generator 'rng'"):
+        processes.submit(notebook.names["simulate"]).result()
+    with pytest.warns(UserWarning, match=r"helper\(\) uses the random generator 'rng'"):
+        processes.register(notebook.names["simulate"])
 
 
-def test_functions_have_their_own_copies_of_settings_that_others_change():
+def test_functions_have_their_own_copies_of_settings_that_others_change(processes: LocalCluster):
     notebook = Notebook()
     notebook.run(
         "class Config: alpha = 1\ndef trial(): Config.alpha = 5; return score()\ndef score(): return Config.alpha"
     )
-    with LocalCluster(1, processes=True) as cluster:
-        for name in ("score", "trial"):
-            cluster.register(notebook.names[name])
+    for name in ("score", "trial"):
+        processes.register(notebook.names[name])
 
-        assert [cluster.call(name) for name in ("score", "trial", "score")] == [1, 5, 1]
+    assert [processes.call(name) for name in ("score", "trial", "score")] == [1, 5, 1]
 
 
-def test_classes_without_methods_stay_the_same_class_on_nodes():
+def test_classes_without_methods_stay_the_same_class_on_nodes(processes: LocalCluster):
     notebook = Notebook()
     notebook.run(
         "class Point: x = 1\nclass Missing: text = '?'\n"
@@ -224,16 +229,15 @@ def test_classes_without_methods_stay_the_same_class_on_nodes():
         "def build(kind): kind().lr = Adam.lr; return kind()"
     )
     make, check, point, missing = (notebook.names[name] for name in ("make", "check", "Point", "Missing"))
-    with LocalCluster(1, processes=True) as cluster:
-        made = cluster.submit(make)
-        assert isinstance(made.result(), point)
-        assert cluster.submit(check, made, missing).result() == (True, True, True)
-        adam = notebook.names["Adam"]
-        assert type(cluster.submit(partial(notebook.names["build"], adam)).result()) is adam
-        for function in (make, check):
-            cluster.register(function)
-        assert isinstance(cluster.call("make"), point)
-        assert cluster.call("check", point(), missing) == (True, True, True)
+    made = processes.submit(make)
+    assert isinstance(made.result(), point)
+    assert processes.submit(check, made, missing).result() == (True, True, True)
+    adam = notebook.names["Adam"]
+    assert type(processes.submit(partial(notebook.names["build"], adam)).result()) is adam
+    for function in (make, check):
+        processes.register(function)
+    assert isinstance(processes.call("make"), point)
+    assert processes.call("check", point(), missing) == (True, True, True)
 
 
 @pytest.mark.parametrize("way", ["memory", "processes"])
@@ -252,7 +256,7 @@ def test_functions_of_random_return_other_numbers_on_each_call(way: str):
         assert len({roll.result() for roll in dice}) == 4
 
 
-def test_local_variables_and_attributes_with_the_name_of_a_global_one_cause_no_warning():
+def test_local_variables_and_attributes_with_the_name_of_a_global_one_cause_no_warning(processes: LocalCluster):
     notebook = Notebook(rng=np.random.default_rng(0), total=0, items=[])
     notebook.run(
         "def work(sim):\n"
@@ -260,19 +264,18 @@ def test_local_variables_and_attributes_with_the_name_of_a_global_one_cause_no_w
         "    def add():\n        nonlocal total\n        total += 1\n        items.append(total)\n"
         "    add()\n    sim.rng = 1\n    return total + sim.rng"
     )
-    with LocalCluster(1, processes=True) as cluster:  # Warnings are errors in tests.
-        assert cluster.submit(notebook.names["work"], SimpleNamespace()).result() == 2
+    # Warnings are errors in tests.
+    assert processes.submit(notebook.names["work"], SimpleNamespace()).result() == 2
 
 
-def test_a_function_that_changes_a_global_variable_is_a_warning():
+def test_a_function_that_changes_a_global_variable_is_a_warning(processes: LocalCluster):
     notebook = Notebook(seen=[], net=pd.Series([1]), total=0)
     notebook.run("def quiet(): net.add(1)\ndef add(): seen.append(1)\ndef count():\n    global total\n    total += 1")
-    with LocalCluster(1, processes=True) as cluster:
-        with pytest.warns(UserWarning, match=r"count\(\) changes the global variable 'total'"):
-            cluster.register(notebook.names["count"])
-        for name in ("quiet", "add"):
-            cluster.register(notebook.names[name])
-        steps = cluster.run(Workflow([Step("quiet", "quiet"), Step("add", "add")])).record.steps
+    with pytest.warns(UserWarning, match=r"count\(\) changes the global variable 'total'"):
+        processes.register(notebook.names["count"])
+    for name in ("quiet", "add"):
+        processes.register(notebook.names[name])
+    steps = processes.run(Workflow([Step("quiet", "quiet"), Step("add", "add")])).record.steps
 
     assert steps["quiet"].printed == ""
     assert "'seen' has changed while add() ran" in steps["add"].printed
@@ -365,18 +368,18 @@ def test_a_call_that_waits_for_another_uses_the_function_that_was_submitted(way:
     assert notebook.names["last"].run.workflow.steps[0].function == "same"
 
 
-def test_other_processes_use_the_variables_that_a_function_had_when_it_was_submitted():
+def test_other_processes_use_the_variables_that_a_function_had_when_it_was_submitted(processes: LocalCluster):
     notebook = Notebook()
-    with LocalCluster(1, processes=True) as notebook.names["cluster"]:
-        notebook.run(
-            "from functools import partial\n"
-            "def scale(x): return factor * x\n"
-            "def sweep(): return [cluster.submit(lambda x: inner * x, 10) for inner in range(5)]\n"
-            "def partials(): return [cluster.submit(partial(lambda x: inner * x, x=10)) for inner in range(5)]\n"
-            "calls = sweep() + partials()\n"
-            "for factor in range(5): calls.append(cluster.submit(lambda x: scale(x), 10))\n"
-            "results = [call.result() for call in calls]"
-        )
+    notebook.names["cluster"] = processes
+    notebook.run(
+        "from functools import partial\n"
+        "def scale(x): return factor * x\n"
+        "def sweep(): return [cluster.submit(lambda x: inner * x, 10) for inner in range(5)]\n"
+        "def partials(): return [cluster.submit(partial(lambda x: inner * x, x=10)) for inner in range(5)]\n"
+        "calls = sweep() + partials()\n"
+        "for factor in range(5): calls.append(cluster.submit(lambda x: scale(x), 10))\n"
+        "results = [call.result() for call in calls]"
+    )
 
     assert notebook.names["results"] == [0, 10, 20, 30, 40] * 3
 
