@@ -1,6 +1,6 @@
 # Each target sets itself up: the first one that needs the virtual environment makes it.
-#   make check       format, lint, types, JavaScript, notebooks and the fast tests: for every commit
-#   make check-all   also the tests marked "slow", all supported kernels, and Binder
+#   make check       format, lint, types, JavaScript and the fast tests, each in one way: for every commit
+#   make check-all   also the other ways, the tests marked "slow", notebooks, all supported kernels, and Binder
 #   make fmt         fixes what a tool can fix         make demo    an example workflow, in this terminal
 #   make lock        takes up new library versions     make lab     the tutorials in JupyterLab
 #   make lite        the tutorials as a website, in which clusters run in the browser
@@ -28,7 +28,7 @@ LOCK := $(RUN) uv pip compile --quiet --universal --python-version 3.11 --all-ex
 unexport PYTHONDONTWRITEBYTECODE
 
 .DELETE_ON_ERROR:
-.PHONY: check check-all check-slow check-long format lint types javascript notebooks test coverage hunt oracle conformance kernels binder newest lock fmt execute images \
+.PHONY: check check-all check-slow check-long format lint types javascript notebooks test other-ways coverage hunt oracle conformance kernels binder newest lock fmt execute images \
 	windows docs lite bench demo lab package clean
 
 # The tests come last, so that the last line of a good run is theirs.
@@ -47,7 +47,7 @@ LONG_TESTS := $(addprefix tests/,test_environments.py::test_clusters_work_with_e
 	browser/test_site.py browser/test_marimo.py docs/test_exercises.py docs/test_comparison.py conformance examples \
 	cluster/test_load.py cluster/test_torch_and_pint.py benchmarks)
 
-check-slow: $(READY) $(NODE_READY) notebooks
+check-slow: $(READY) $(NODE_READY) notebooks other-ways
 	$(SLOW) $(addprefix --deselect=,$(LONG_TESTS)) tests/test_environments.py tests
 
 check-long: $(READY) $(NODE_READY) $(LARGE_LIBRARIES)/installed
@@ -79,7 +79,11 @@ notebooks: $(READY)
 	PYTEST_ADDOPTS="$$PYTEST_ADDOPTS -p no:nbval" $(PYTEST) -p nbval.plugin -p tests.kernel_ports --nbval --nbval-sanitize-with notebooks/nbval_sanitize.cfg -q notebooks
 
 test: $(READY) $(NODE_READY)
-	$(ORDERED) -m "not slow"
+	$(ORDERED) -m "not slow and not other_way"
+
+# The fast tests on websockets, on Dask and on processes of their own: see tests/other_ways.py.
+other-ways: $(READY) $(NODE_READY)
+	$(ORDERED) -m other_way
 
 # `make coverage TESTS=tests/view` selects tests. Measuring makes them slower, so the report is written even if some fail.
 coverage: $(READY) $(NODE_READY)

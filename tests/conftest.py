@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
+from pathlib import Path
 
 import pytest
+from filelock import FileLock
 from hypothesis import HealthCheck, settings
 
 import tests.kernel_ports  # noqa: F401  # sets the ports of the kernels that tests start
+from tests.other_ways import mark_other_ways
 from tests.platforms import is_excluded
 
 # The number of random inputs that a test tries: in `make check` and in `make check-all`. An input has no time limit,
@@ -31,16 +35,41 @@ def pytest_configure(config: pytest.Config) -> None:
     # Pytest rewrites the assertions of all modules of a distribution that has a plugin. On Python 3.11 that fails where
     # two threads import modules: "SystemError: AST constructor recursion depth mismatch".
     config.pluginmanager.rewrite_hook._must_rewrite.discard("mpreg_lab")  # type: ignore[attr-defined]
+    config.addinivalue_line("markers", "other_way: runs in `make check-slow`, see tests/other_ways.py")
     # A shell ignores SIGINT in processes that it starts in the background, and Python inherits that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Hide the modules and tests from the garbage collector. They stay anyway, and each visit takes half a second."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Let one worker at a time import a test module. Otherwise, each compiles it, and the libraries that it imports."""
+    if not (isinstance(collector, pytest.Module) and hasattr(collector.config, "workerinput")):
+        return (yield)
+    folder_of_all_workers = Path(collector.config.option.basetemp).parent
+    with FileLock(folder_of_all_workers / f"{collector.path.name}.lock"):
+        return (yield)
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out the tests that cannot run on this operating system."""
+    """Leave out the tests that cannot run on this operating system, and mark those that `make check` leaves out."""
     if excluded := [item for item in items if is_excluded(item.nodeid)]:
         items[:] = [item for item in items if not is_excluded(item.nodeid)]
         config.hook.pytest_deselected(items=excluded)
+    mark_other_ways(items)
 
 
 if sys.platform == "win32":
@@ -50,6 +79,14 @@ if sys.platform == "win32":
         from mpreg_lab.system import loops
 
         return {"node": loops.new_loop}
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _hide_survivors() -> Iterator[None]:
+    """Collect the garbage of a module, and spare later collections what is left: mostly libraries and reports."""
+    yield
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True)
