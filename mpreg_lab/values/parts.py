@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from .bytecode import Path, mentions
 from .fingerprint import Fingerprint, combined, fingerprint
 from .libraries import is_importable, is_library, module_of, module_with, would_be_library
+from .stand_in import StandIn
 from .texts import names_in, texts_in
 
 CODE, DEFAULTS = "<code>", "<defaults>"
@@ -352,8 +353,13 @@ def named_in(texts: Iterable[str], known: dict[str, Any]) -> list[str]:
 
 
 def _existing(names: Iterable[str], known: dict[str, Any]) -> list[str]:
-    # A column can be called "cluster" or "run".
-    return [name for name in names if name in known and not module_of(type(known[name])).startswith("mpreg_lab.")]
+    return [name for name in names if name in known and not _is_of_cluster(type(known[name]))]
+
+
+def _is_of_cluster(kind: type) -> bool:
+    """Whether a variable of this type is not meant by a word in a text. A column can be called "cluster" or "run"."""
+    # A stand-in takes the place of a large value of the user.
+    return module_of(kind).startswith("mpreg_lab.") and not issubclass(kind, StandIn)
 
 
 def variables_of(function: FunctionType) -> Iterator[tuple[str, Any]]:

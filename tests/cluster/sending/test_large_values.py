@@ -127,3 +127,26 @@ def test_a_failed_call_is_debugged_with_the_function_itself(cluster: LocalCluste
 def test_values_of_another_python_are_refused():
     with pytest.raises(ValueError, match=r"code of Python 2\.7"):
         lent_values.take(b"token", "2.7", pickle.dumps([1]))
+
+
+IN_TEXTS = """
+import pandas as pd
+from mpreg_lab import per_node
+orders = pd.DataFrame({"customer": [1, 2, -3]})
+@per_node
+def two(): return 2
+def by_query(_): return len(orders.query("customer in @ids"))
+def by_eval(_): return eval("int(ids[2])")
+def by_globals(_): return int(globals().get("ids", [0, 0, 0])[2])
+def by_per_node(_): return eval("two()")
+def behind_lambda(helper): return lambda item: helper(item)
+"""
+
+
+@pytest.mark.parametrize("ids", ["np.arange(10)", "np.arange(100_000)", "list(range(100_000))"])
+def test_a_variable_that_only_a_text_names_arrives_at_any_size(cluster: LocalCluster, notebook: Notebook, ids: str):
+    notebook.run(f"{IN_TEXTS}ids = {ids}")
+    for name in ("by_query", "by_eval", "by_globals", "by_per_node"):
+        helper = notebook.names[name]
+        for function in (notebook.names["behind_lambda"](helper), partial(helper)):
+            assert [cluster.submit(function, 0).result(), *cluster.map(function, range(2))] == [2, 2, 2], name
