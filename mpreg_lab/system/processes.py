@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import functools
 import os
+import platform
 import signal
 import sys
+import zlib
 from contextlib import suppress
 from pathlib import Path
 from typing import Literal, NamedTuple
@@ -75,8 +77,20 @@ def _from_psutil(pid: int) -> Activity | None:
     return Activity(state, round(started_s * 1000), round((used.user + used.system) * 1000))
 
 
+def id_space() -> str:
+    """Return a word that is equal for programs that see the same process ids. A container has ids of its own."""
+    namespace = 0
+    if sys.platform == "linux":
+        try:
+            namespace = Path("/proc/self/ns/pid").stat().st_ino
+        except OSError:  # No other program is known to have the same ids.
+            return os.urandom(8).hex()
+    # Machines can share a folder, and all of them have the same number for their first namespace.
+    return f"{zlib.crc32(os.fsencode(platform.node())):08x}{namespace:x}"
+
+
 def may_exist(pid: int) -> bool:
-    """Return False if there is certainly no process with this id."""
+    """Return False if there is certainly no process with this id in the `id_space` of this one."""
     if sys.platform == "win32":  # `os.kill(pid, 0)` would send Ctrl-C.
         return (library := psutil()) is None or bool(library.pid_exists(pid))
     try:

@@ -23,7 +23,7 @@ from mpreg_lab import runtime
 from mpreg_lab.errors import ClusterSpecError, ConnectError
 from mpreg_lab.system import files
 from mpreg_lab.system.permissions import create_file, runtime_folder
-from mpreg_lab.system.processes import may_exist
+from mpreg_lab.system.processes import id_space, may_exist
 from mpreg_lab.types import ClusterId, Secret
 
 from .base import OPEN_TIMEOUT_S
@@ -273,7 +273,7 @@ class TokenFile:
     def __init__(self, cluster_id: ClusterId, token: Secret) -> None:
         self._token = token
         self._pid = os.getpid()
-        self._name = f"{quote(cluster_id, safe='')[:150]}.{self._pid}.json"
+        self._name = f"{quote(cluster_id, safe='')[:150]}.{self._pid}-{id_space()}.json"
         self._path: Path | None = None
 
     def write(self, urls: Iterable[str]) -> None:
@@ -324,10 +324,12 @@ def token_for(url: str) -> Secret | None:
 
 
 def _remove_orphans(folder: Path) -> None:
-    """Remove the files of killed processes."""
+    """Remove the files of killed processes. Those of other containers stay, because their ids mean nothing here."""
+    own_space = id_space()
     for path in folder.glob("*.json"):
-        pid = path.name.split(".")[-2]
-        if pid.isdecimal() and not may_exist(int(pid)):
+        pid, _, space = path.name.split(".")[-2].partition("-")
+        is_visible = space in (own_space, "")  # Up to version 0.3, names have only the id.
+        if is_visible and pid.isdecimal() and not may_exist(int(pid)):
             files.remove(path)
 
 

@@ -22,6 +22,7 @@ from mpreg_lab.errors import ClusterSpecError, ConnectError
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import Fetched, Hello, Member, Message, Refused, Register, Submit, Unregister
 from mpreg_lab.protocol.version import HANDSHAKE
+from mpreg_lab.system.processes import id_space
 from mpreg_lab.transport.auth import runtime_folder, token_for
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, RunId, Secret
@@ -250,8 +251,20 @@ def test_token_files_of_killed_processes_are_removed(folder):
     gone.wait()
     orphan = folder / f"old.{gone.pid}.json"
     orphan.write_text("{}")
+    own = folder / f"old.{gone.pid}-{id_space()}.json"
+    own.write_text("{}")
     with LocalCluster(1):
         assert not orphan.exists()
+        assert not own.exists()
+
+
+def test_a_program_that_sees_other_process_ids_does_not_remove_a_token(folder, monkeypatch):
+    with LocalCluster(1) as cluster:
+        monkeypatch.setattr("mpreg_lab.transport.auth.id_space", lambda: "container")
+        monkeypatch.setattr("mpreg_lab.transport.auth.may_exist", lambda _: False)
+        LocalCluster(1).stop()
+
+        assert token_for(cluster.url) == cluster.token
 
 
 @pytest.mark.parametrize("mode", [0o755, 0o770])
