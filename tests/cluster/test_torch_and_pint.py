@@ -5,12 +5,15 @@ from __future__ import annotations
 import warnings
 from collections.abc import Iterator
 
+import numpy as np
 import pytest
 
 from mpreg_lab import LocalCluster
+from mpreg_lab.values.class_rules import adapter
 from mpreg_lab.values.differences import CopyWarning
 from mpreg_lab.values.fingerprint import fingerprint
 from mpreg_lab.values.payload import Payload
+from mpreg_lab.values.sizes import estimated_bytes
 
 pytestmark = pytest.mark.slow
 
@@ -60,6 +63,40 @@ def test_tensors_arrive_as_they_are(torch, cluster):
     assert returned["transposed"].stride() == given["transposed"].stride()
     assert len({fingerprint(tensor).digest for tensor in given.values()}) == len(given)
     assert (given["bool"].resize_(100).numel(), returned["bool"].resize_(100).numel()) == (100, 100)
+
+
+def test_tensors_travel_with_older_versions_of_numpy_and_pytorch(torch, monkeypatch):
+    from_dlpack = np.from_dlpack
+
+    def read_only(tensor):  # as before NumPy 2.2.5
+        array = from_dlpack(tensor)
+        array.flags.writeable = False
+        return array
+
+    def missing(_):  # as before PyTorch 2.1
+        raise AttributeError("nbytes")
+
+    monkeypatch.setattr(np, "from_dlpack", read_only)
+    monkeypatch.setattr(torch.Tensor, "nbytes", property(missing))
+
+    for name, tensor in tensors(torch).items():
+        made = Payload.packed(*Payload(tensor).pack()).value()
+        assert torch.equal(made.to_dense(), tensor.to_dense()), name
+    assert estimated_bytes(torch.ones(1000)) == 4000
+
+
+@pytest.mark.filterwarnings("ignore:.*autocast.*:DeprecationWarning")
+def test_a_step_has_the_autocast_of_its_caller_before_pytorch_2_4(torch, monkeypatch):
+    autocasts = adapter("torch")._autocasts
+    with torch.autocast("cpu", torch.bfloat16), LocalCluster(1) as cluster:
+        monkeypatch.delattr(torch.amp, "is_autocast_available")
+        autocasts.cache_clear()
+        try:
+            dtype = cluster.submit(lambda: (torch.ones(1, 1) @ torch.ones(1, 1)).dtype).result()
+        finally:
+            autocasts.cache_clear()
+
+    assert dtype == torch.bfloat16
 
 
 def test_a_view_travels_without_the_rest_of_its_storage(torch, cluster):

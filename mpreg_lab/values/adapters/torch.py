@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sys
 import warnings
-from collections.abc import Mapping
-from functools import cache
-from typing import Any
+from collections.abc import Callable, Mapping
+from functools import cache, partial
+from typing import Any, NamedTuple
 
 from mpreg_lab.values.class_rules import Rules
 from mpreg_lab.values.copying import Memo, copy_item, copy_object, share
@@ -27,7 +27,7 @@ def rules_for(kind: type) -> Rules | None:
         reduce=_reduce,
         copy=_copy,
         contents=_contents,
-        size=lambda tensor, _: tensor.nbytes if tensor.layout is torch.strided else None,
+        size=lambda tensor, _: _size_bytes(tensor) if tensor.layout is torch.strided else None,
         is_flat=_is_bare,
         has_no_code=_is_bare,
         is_container=True,
@@ -55,6 +55,10 @@ def _is_dense(tensor: Any) -> bool:
     return tensor.layout is sys.modules["torch"].strided and not (tensor.is_quantized or tensor.is_nested)
 
 
+def _size_bytes(tensor: Any) -> int:
+    return int(tensor.numel() * tensor.element_size())  # `nbytes` exists since PyTorch 2.1.
+
+
 def _is_bare(tensor: Any) -> bool:
     return _is_ordinary(tensor) and not vars(tensor)
 
@@ -71,9 +75,25 @@ def _is_cut(tensor: Any) -> bool:
 def _bytes_of(tensor: Any) -> Any:
     """Return the items of a dense tensor as an array of bytes. NumPy lacks some of its dtypes."""
     items = tensor.detach().cpu().resolve_conj().resolve_neg().contiguous()
-    flat = items.as_strided((items.numel(),), (1,)).view(sys.modules["torch"].uint8)
-    # Not `flat.numpy()`, after which the storage of the original could never be resized.
-    return sys.modules["numpy"].from_dlpack(flat) if flat.numel() else sys.modules["numpy"].empty(0, "u1")
+    numpy = sys.modules["numpy"]
+    return numpy.asarray(_Memory(items)) if items.numel() else numpy.empty(0, "u1")
+
+
+class _Memory:
+    """Shows NumPy the bytes of a contiguous tensor, and keeps it alive.
+
+    After `tensor.numpy()`, the storage could never be resized. `from_dlpack` is read-only before NumPy 2.2.5.
+    """
+
+    def __init__(self, tensor: Any) -> None:
+        self._tensor = tensor
+        is_read_only = False
+        self.__array_interface__ = {
+            "version": 3,
+            "typestr": "|u1",
+            "shape": (_size_bytes(tensor),),
+            "data": (tensor.data_ptr(), is_read_only),
+        }
 
 
 # --- sending and copying ------------------------------------------------------------------------------------------
@@ -93,7 +113,7 @@ def _reduce(tensor: Any) -> Any:
 def _reduce_other(tensor: Any, state: tuple[Any, bool]) -> Any:
     """Leave sparse tensors, those on other devices and subclasses to PyTorch, but add the gradient."""
     has_storage = _is_dense(tensor) and type(tensor) is sys.modules["torch"].Tensor and not tensor.is_meta
-    if has_storage and tensor.untyped_storage().nbytes() > tensor.nbytes:
+    if has_storage and tensor.untyped_storage().nbytes() > _size_bytes(tensor):
         view, tensor = tensor, tensor.detach().clone().requires_grad_(tensor.requires_grad)
         vars(tensor).update(vars(view))
     reduced = tensor.__reduce_ex__(5)
@@ -181,8 +201,9 @@ def settings() -> dict[str, Any]:
     found: dict[str, Any] = {} if torch.is_grad_enabled() else {"grad": False}
     if (dtype := torch.get_default_dtype()) is not torch.float32:
         found["dtype"] = str(dtype).removeprefix("torch.")
-    for device in filter(torch.is_autocast_enabled, _autocast_devices(torch)):
-        found[f"autocast {device}"] = str(torch.get_autocast_dtype(device)).removeprefix("torch.")
+    for autocast in _autocasts(torch):
+        if autocast.is_enabled():
+            found[autocast.key] = str(autocast.get_dtype()).removeprefix("torch.")
     return found
 
 
@@ -195,16 +216,43 @@ def use_settings(wanted: Mapping[str, Any], *, owns_process: bool) -> None:
     dtypes = {"float16": torch.float16, "bfloat16": torch.bfloat16, "float64": torch.float64}
     if owns_process and torch.get_default_dtype() is not (dtype := dtypes.get(wanted.get("dtype", ""), torch.float32)):
         torch.set_default_dtype(dtype)
-    for device, (key, default) in _autocast_devices(torch).items():
-        if key in wanted or torch.is_autocast_enabled(device):
-            torch.set_autocast_enabled(device, key in wanted)
-            torch.set_autocast_dtype(device, dtypes.get(wanted.get(key, default), torch.float32))
+    for autocast in _autocasts(torch):
+        if autocast.key in wanted or autocast.is_enabled():
+            autocast.set_enabled(autocast.key in wanted)
+            autocast.set_dtype(dtypes.get(wanted.get(autocast.key, autocast.default), torch.float32))
             torch.clear_autocast_cache()  # It has copies of weights, which may have changed since an earlier step.
 
 
+class _Autocast(NamedTuple):
+    """The functions for `torch.autocast` on one device, with its key in the settings and its default dtype."""
+
+    key: str
+    default: str
+    is_enabled: Callable[[], bool]
+    get_dtype: Callable[[], Any]
+    set_enabled: Callable[[bool], None]
+    set_dtype: Callable[[Any], None]
+
+
 @cache
-def _autocast_devices(torch: Any) -> dict[str, tuple[str, str]]:
-    """Return the devices with `torch.autocast`, each with its key in the settings and its default dtype."""
-    is_available = getattr(torch.amp, "is_autocast_available", lambda _: False)  # It exists since PyTorch 2.4.
+def _autocasts(torch: Any) -> list[_Autocast]:
+    """Return the devices with `torch.autocast`."""
+    if not hasattr(torch.amp, "is_autocast_available"):  # Before PyTorch 2.4, each device has functions of its own.
+        cpu = torch.is_autocast_cpu_enabled, torch.get_autocast_cpu_dtype
+        gpu = torch.is_autocast_enabled, torch.get_autocast_gpu_dtype
+        return [
+            _Autocast("autocast cpu", "bfloat16", *cpu, torch.set_autocast_cpu_enabled, torch.set_autocast_cpu_dtype),
+            _Autocast("autocast cuda", "float16", *gpu, torch.set_autocast_enabled, torch.set_autocast_gpu_dtype),
+        ]
     defaults = {"cpu": "bfloat16", "cuda": "float16", "mps": "float16", "xpu": "float16"}
-    return {device: (f"autocast {device}", dtype) for device, dtype in defaults.items() if is_available(device)}
+    functions = (
+        torch.is_autocast_enabled,
+        torch.get_autocast_dtype,
+        torch.set_autocast_enabled,
+        torch.set_autocast_dtype,
+    )
+    return [
+        _Autocast(f"autocast {device}", default, *[partial(function, device) for function in functions])
+        for device, default in defaults.items()
+        if torch.amp.is_autocast_available(device)
+    ]
