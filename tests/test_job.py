@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from mpreg_lab import LocalCluster, Run
-from mpreg_lab.cli import UsageError, main
-from mpreg_lab.cli.settings import value_of
+from mpreg_lab.cli import main
+from mpreg_lab.engine.assignments import AssignmentError, value_of
 
 STEPS = """
 import math, os, random, time
@@ -167,7 +167,7 @@ def test_a_setting_gets_the_type_of_the_value_that_it_replaces():
     ]:
         assert repr(value_of("X", text, default)) == repr(value)
     for text, default in [("false", True), ("1", True), ("ten", 1), ("31.1.", date(2000, 1, 1)), ("1", print)]:
-        with pytest.raises(UsageError, match=f"--set X: .*{type(default).__name__}"):
+        with pytest.raises(AssignmentError, match=f"--set X: .*{type(default).__name__}"):
             value_of("X", text, default)
 
 

@@ -9,17 +9,16 @@ import os
 import sys
 import traceback
 from collections.abc import Callable, Iterable, Mapping
-from importlib.abc import InspectLoader
-from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.machinery import SourceFileLoader
 from pathlib import Path
-from types import CodeType, ModuleType
+from types import ModuleType
 from typing import Any, NamedTuple
 from unicodedata import normalize
 
 from mpreg_lab import files
+from mpreg_lab.engine.assignments import AssignmentError, assignments
 from mpreg_lab.examples import Functions
 
-from .settings import Assignments
 from .usage import UsageError
 
 
@@ -37,7 +36,7 @@ def load_offered(name: str, settings: Mapping[str, str] | None = None) -> Offere
     functions. By default, it is the module's FUNCTIONS or, if missing, all public functions that the module defines.
 
     Args:
-        settings: The texts of `--set`, by the names of the variables.
+        settings: The texts of `--set`, by the names of the variables. They hold until `assignments` is emptied.
 
     Raises:
         UsageError: If the module cannot be imported, or has no such functions.
@@ -63,6 +62,8 @@ def load_offered(name: str, settings: Mapping[str, str] | None = None) -> Offere
 def _load(name: str, settings: Mapping[str, str]) -> ModuleType:
     try:
         return _run_file(files.user_path(name), settings) if name.lower().endswith(".py") else _import(name, settings)
+    except AssignmentError as exc:
+        raise UsageError(str(exc)) from exc
     except (ImportError, OSError, SyntaxError, ValueError) as exc:
         lines = [frame for frame in traceback.extract_tb(exc.__traceback__) if frame.name == "<module>"]
         where = f" ({Path(lines[0].filename).name}, line {lines[0].lineno})" if lines else ""
@@ -72,16 +73,11 @@ def _load(name: str, settings: Mapping[str, str]) -> ModuleType:
 def _import(name: str, settings: Mapping[str, str]) -> ModuleType:
     if "" not in sys.path and str(Path.cwd()) not in sys.path:
         sys.path.insert(0, "")  # Installed commands do not import from the current directory by default.
-    spec = importlib.util.find_spec(name) if settings else None
-    if spec is None:
-        return importlib.import_module(name)
-    if not isinstance(spec.loader, InspectLoader) or (code := spec.loader.get_code(name)) is None:
-        raise UsageError(f"--set needs a module that is written in Python, and {name!r} is not")
-    module = _execute(spec, code, settings)
-    if "." in name:
-        package, _, attribute = name.rpartition(".")
-        setattr(sys.modules[package], attribute, module)
-    return module
+    if settings:
+        assignments.use({name: settings})
+        assignments.prepare(name)
+        sys.modules.pop(name, None)
+    return importlib.import_module(name)
 
 
 def _run_file(path: Path, settings: Mapping[str, str]) -> ModuleType:
@@ -93,16 +89,11 @@ def _run_file(path: Path, settings: Mapping[str, str]) -> ModuleType:
     linecache.cache[file] = (len(source), None, [f"{line}\n" for line in source.split("\n")], file)
     spec = importlib.util.spec_from_file_location(path.stem, file, loader=SourceFileLoader(path.stem, file))
     assert spec is not None
-    return _execute(spec, compile(source, file, "exec", dont_inherit=True), settings)
-
-
-def _execute(spec: ModuleSpec, code: CodeType, settings: Mapping[str, str]) -> ModuleType:
+    code = compile(source, file, "exec", dont_inherit=True)
+    if settings:
+        assignments.use({spec.name: settings})
     module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
-    variables = vars(module)
-    local = Assignments(variables, settings) if settings else variables
-    exec(code, variables, local)  # noqa: S102  # the user's own file
-    if isinstance(local, Assignments):
-        local.check()
+    assignments.execute(module, code, source)
     return module
 
 

@@ -19,6 +19,7 @@ from mpreg_lab.client.run import Run
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.dask import DaskCluster
 from mpreg_lab.cluster.local import LocalCluster
+from mpreg_lab.engine.assignments import AssignmentError, assignments, value_of
 from mpreg_lab.errors import NotationError
 from mpreg_lab.examples import offer
 from mpreg_lab.protocol.mpreg import plain
@@ -33,7 +34,6 @@ from mpreg_lab.workflow.notation import format_error, parse, parse_workflow
 from mpreg_lab.workflow.plan import did_you_mean
 
 from .functions import Offered, load_offered
-from .settings import value_of
 from .usage import ExitCode, Terminated, UsageError, complain, discard_output, tls_of, token_of
 
 _Target = Client | DaskCluster | LocalCluster
@@ -53,7 +53,10 @@ def run_file(options: argparse.Namespace) -> int:
     """Run the command, and return its exit code."""
     _check_options(options)
     answers: list[object] = []
-    with _output_to_stderr() if options.json else ExitStack():
+    with ExitStack() as cleanup:
+        cleanup.callback(assignments.use, {})
+        if options.json:
+            cleanup.enter_context(_output_to_stderr())
         code = _run(options, answers)
     for answer in answers:
         terminal.write_json(answer)
@@ -165,6 +168,8 @@ def _parsed(text: str, file: str, variables: dict[str, object], settings: Mappin
                 raise UsageError(f"--set {name}: neither the workflow nor its module has such a variable{hint}")
             variables[name] = value_of(name, settings[name])
         return parse_workflow(text, variables).workflow
+    except AssignmentError as error:
+        raise UsageError(str(error)) from error
     except NotationError as error:
         raise UsageError(f"{file}: {format_error(error)}") from error
 

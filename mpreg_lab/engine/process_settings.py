@@ -1,4 +1,4 @@
-"""The settings of the user's process that its node processes follow: logging, warnings, matplotlib and `display`.
+"""The settings of the program that its node processes follow: logging, warnings, matplotlib, `display` and `--set`.
 
 Unlike those of `caller_context`, they belong to a whole process, and are sent only when they change.
 """
@@ -20,6 +20,8 @@ from mpreg_lab.step_context import is_in_step
 from mpreg_lab.values.class_rules import adapter
 from mpreg_lab.values.libraries import imported
 
+from .assignments import assignments
+
 _UNUSED_LEVEL = -7
 
 _last: tuple[object, str] = None, ""
@@ -37,7 +39,7 @@ def read() -> str:
         [(each, each.level, each.formatter) for each in root.handlers],
         len(vars(logging).get("_handlerList", ())),
     )
-    sources = list(warnings.filters), handlers, parameters, hasattr(builtins, "display")
+    sources = list(warnings.filters), handlers, parameters, hasattr(builtins, "display"), assignments.texts
     if not has_same_levels or sources != _last[0]:
         root.isEnabledFor(_UNUSED_LEVEL)
         settings = {
@@ -46,6 +48,7 @@ def read() -> str:
             "warnings": [_read_filter(*each) for each in sources[0]],
             "matplotlib": {} if matplotlib is None else adapter("matplotlib").changed_parameters(parameters),
             "display": sources[3],
+            "assignments": assignments.texts,
         }
         _last = sources, json.dumps(settings)
     return _last[1]
@@ -100,7 +103,7 @@ class Follower:
     """Applies the settings in a node process."""
 
     def __init__(self) -> None:
-        self._settings: dict[str, Any] = {"loggers": {}, "matplotlib": {}}
+        self._settings: dict[str, Any] = {"loggers": {}, "matplotlib": {}, "assignments": {}}
         self._parameters: Iterable[str] = ()
         self._matplotlib: Any = None
         after_import("matplotlib", self._set_parameters)
@@ -109,6 +112,8 @@ class Follower:
         """Apply the parts of a result of `read` that have changed. Others stay as steps have left them."""
         before, self._settings = self._settings, json.loads(text)
         now = self._settings
+        if now["assignments"] != before["assignments"]:
+            assignments.use(now["assignments"])
         logging.disable(now["disabled"])
         for name in before["loggers"].keys() | now["loggers"].keys():
             old = before["loggers"].get(name, [0, True, None])

@@ -17,6 +17,7 @@ from types import FunctionType, MappingProxyType
 from typing import Any
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.assignments import assignments
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.tracking import Inputs
 from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
@@ -149,7 +150,9 @@ class CallKey:
             self._found = {slot: self._as_found(slot, part) for slot, part in self._changeable.items()}
         found_as = {id(self._changeable[slot]): digest for slot, digest in self._found.items()}
         digests = [parts.digest(part, found_as.get(id(part))) for part in parts.found]
-        self._apart = {**apart, **{f"the version of {name}": version_of(name) for name in sorted(parts.libraries)}}
+        # The variables of libraries are no parts, but `--set` can change those of an installed module.
+        versions = {name: version_of(name) + assignments.text_for(name) for name in sorted(parts.libraries)}
+        self._apart = {**apart, **{f"the version of {name}": version for name, version in versions.items()}}
         self._own = [
             (part, found_as.get(id(part), part.fingerprint.digest))
             for part in parts.found
