@@ -38,7 +38,7 @@ check: format lint javascript
 
 check-all: check check-slow check-long
 
-# The tests with the mark "slow", and those with random inputs (hypothesis), with more of them. They compute rather than
+# The tests with the mark "slow", and those with random inputs (hypothesis). They compute rather than
 # wait: browsers and kernels that share a processor only slow each other down. The order keeps the files of tests/browser
 # together, which share a browser.
 SLOW := $(ORDERED) -n 2 --durations=40 -m "slow or hypothesis" --hypothesis-profile=thorough
@@ -78,8 +78,9 @@ notebooks: $(READY)
 	# The tests of tutorial 12 are quicker without the plugin that runs notebooks.
 	PYTEST_ADDOPTS="$$PYTEST_ADDOPTS -p no:nbval" $(PYTEST) -p nbval.plugin -p tests.kernel_ports --nbval --nbval-sanitize-with notebooks/nbval_sanitize.cfg -q notebooks
 
+# check-slow runs all that this leaves out, except LONG_TESTS.
 test: $(READY) $(NODE_READY)
-	$(ORDERED) -m "not slow and not other_way"
+	$(ORDERED) -m "not (slow or other_way or hypothesis)"
 
 # The fast tests on websockets, on Dask and on processes of their own: see tests/other_ways.py.
 other-ways: $(READY) $(NODE_READY)

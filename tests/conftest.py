@@ -17,7 +17,7 @@ import tests.kernel_ports  # noqa: F401  # sets the ports of the kernels that te
 from tests.other_ways import mark_other_ways
 from tests.platforms import is_excluded
 
-# The number of random inputs that a test tries: in `make check` and in `make check-all`. An input has no time limit,
+# The number of random inputs that a test tries: by default, and in `make check-slow`. An input has no time limit,
 # because the machine may be busy with other tests.
 _QUICK = settings(max_examples=30, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("quick", _QUICK)

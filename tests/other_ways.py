@@ -1,7 +1,8 @@
 """Which variants of a test get the mark `other_way`. `make check` leaves them to `make check-slow`.
 
 A claim that is tested on several kinds of cluster runs in `make check` on threads, and on processes that its module
-shares. Websockets, Dask and processes that start for a single test are its other ways.
+shares. Websockets, Dask and processes that start for a single test are its other ways. Of the tests that need Dask,
+only the basic ones run in `make check`.
 """
 
 from __future__ import annotations
@@ -18,13 +19,18 @@ _ABOUT_PROCESSES = tuple(
     for name in ("sending/", "test_copies.py", "test_like_the_notebook.py", "test_tracebacks.py")
 )
 """Here, the variant on processes is the subject, so `make check` runs it even if it starts its own."""
+_BASICS_OF_DASK = "tests/cluster/dask_pool/test_dask.py"
 
 
 def mark_other_ways(items: Iterable[pytest.Item]) -> None:
-    """Mark the variants of each test that run in another way, unless no variant would be left for `make check`."""
+    """Mark the variants of each test that run in another way, unless the test has no others."""
     variants = defaultdict(list)
     for item in items:
-        if hasattr(item, "callspec") and not item.get_closest_marker("slow"):
+        if item.get_closest_marker("slow"):
+            continue
+        if item.get_closest_marker("dask") and not item.nodeid.startswith(_BASICS_OF_DASK):
+            item.add_marker("other_way")
+        elif hasattr(item, "callspec"):
             variants[item.nodeid.partition("[")[0]].append(item)
     for all_of_a_test in variants.values():
         others = [item for item in all_of_a_test if _runs_in_another_way(item)]

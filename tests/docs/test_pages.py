@@ -18,11 +18,8 @@ BLOCKS = [block for page in PAGES for block in blocks(page)]
 PAGES_WITH_CODE = sorted({block.page for block in BLOCKS if block.language == "python" and block.mark is None})
 
 
-@pytest.mark.parametrize(
-    "page",
-    # `make check` runs the page about runs, which uses most of the package.
-    [pytest.param(page, id=page.stem, marks=[pytest.mark.slow] * (page.stem != "runs")) for page in PAGES_WITH_CODE],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("page", PAGES_WITH_CODE, ids=lambda page: page.stem)
 def test_a_reader_can_run_the_page(page: Path, tmp_path: Path):
     command = [sys.executable, "-W", "error", "-m", "tests.docs.pages", str(page.relative_to(ROOT))]
     # Some pages write files, which must not be created in the repository.
