@@ -1,0 +1,54 @@
+"""The cells in which a promise does not hold. A cell that is listed and holds fails its test.
+
+An entry names entrances, forms and clusters, and stands for all their combinations. If it names no form, it stands
+for all forms, and so on: "rows groups dask" means rows and groups, with any form, on Dask.
+"""
+
+EVERYWHERE = ""
+APPLY = "values rows groups"
+
+FAILING = {
+    "a_slow_item_does_not_hold_up_the_next_while_a_node_is_idle": ["values rows joblib"],
+    "an_item_changes_a_copy_of_its_argument": ["values rows joblib", "groups threads"],
+    "a_change_of_a_global_variable_arrives_or_is_named": [
+        "method processes dask",
+        "lambda partial method websockets",
+        "groups websockets",
+    ],
+    "repeated_draws_from_a_global_generator_are_named": [
+        "joblib processes dask websockets",
+        "fan_out dask",
+        "submit websockets",
+    ],
+    "repeated_draws_from_a_generator_inside_an_object_are_named": [
+        "submit joblib processes dask websockets",
+        "fan_out processes dask",
+        "map dask",
+    ],
+    "a_notice_appears_once_in_each_loop_and_not_at_a_line_of_the_package": [EVERYWHERE],
+    "the_context_that_an_item_changes_reaches_neither_others_nor_the_caller": ["values rows joblib"],
+    "an_option_of_pandas_that_an_item_sets_reaches_no_other": [
+        "values rows joblib fan_out",
+        "parallel_map map function lambda",
+    ],
+    "the_environment_that_an_item_changes_reaches_no_other": ["values rows joblib"],
+    "figures_arrive_or_a_message_says_where_they_went": [EVERYWHERE],
+    "progress_counts_items": ["values rows"],
+    "an_error_shows_the_item": ["parallel_map map submit joblib", APPLY],
+    "a_traceback_has_no_frames_of_the_package_or_of_pandas": ["rows"],
+    "the_debugger_has_the_item_or_the_error_says_how_to_get_it": ["processes dask websockets", "joblib"],
+    "a_wrong_option_is_named_without_frames_of_the_package": [EVERYWHERE],
+    "only_the_failed_item_is_retried": [APPLY],
+    "retries_end_at_their_number_and_leave_out_other_exceptions": [APPLY],
+    "on_error_replaces_the_result_of_the_failed_item": [APPLY],
+    "on_error_skips_the_failed_item": [APPLY],
+    "max_failures_allows_that_many_and_no_more": [APPLY],
+    "a_timeout_that_is_not_reached_changes_nothing": [APPLY],
+    "a_timeout_ends_a_stuck_item": [APPLY],
+    "the_timeout_of_a_stuck_item_costs_no_other": [APPLY],
+    "a_limit_counts_items": [APPLY],
+    "a_rate_counts_items": [APPLY],
+    "items_run_on_the_chosen_node": [APPLY],
+    "the_cache_computes_only_new_items": [APPLY],
+    "a_crash_costs_only_the_running_item": [APPLY],
+}

@@ -1,0 +1,40 @@
+"""What the functions of the promises use on the nodes. It imports no library, because each new node imports it."""
+
+import time
+from collections import Counter
+
+PATIENCE_S = 60
+
+
+def value(item):
+    """Return the item, also if `apply` has passed it as a row or a group of one value."""
+    if hasattr(item, "iloc"):
+        return item.iloc[0]
+    return item
+
+
+def wait_for(condition, patience_s=PATIENCE_S):
+    """Return whether the condition has become true in time."""
+    end_s = time.monotonic() + patience_s
+    while not condition():
+        if time.monotonic() > end_s:
+            return False
+        time.sleep(0.01)
+    return True
+
+
+class Starts:
+    """Counts the calls for each item, in a file that all processes share."""
+
+    def __init__(self, path):
+        self._path = path
+        path.touch()
+
+    def add(self, item):
+        """Count a call, and return the value of its item."""
+        with self._path.open("a") as file:
+            file.write(f"{value(item)}\n")
+        return value(item)
+
+    def counts(self):
+        return Counter(map(int, self._path.read_text().split()))

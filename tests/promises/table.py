@@ -1,0 +1,155 @@
+"""The cells of the table, and the decorator that runs a promise in each of them."""
+
+import inspect
+import itertools
+import textwrap
+import warnings
+from types import FunctionType
+from typing import NamedTuple
+
+import pytest
+
+from tests.promises.entrances import ENTRANCES
+from tests.promises.failing import FAILING
+from tests.promises.on_nodes import PATIENCE_S, Starts
+
+FORMS = {
+    "function": "def form(function): return function",
+    "lambda": "def form(function): return lambda item: function(item)",
+    "partial": "import functools\ndef form(function): return functools.partial(function)",
+    "method": """
+        class Job_CELL:
+            def __init__(self, function): self.function = function
+            def process(self, item): return self.function(item)
+        def form(function): return Job_CELL(function).process
+    """,
+}
+"""Code for `Loop.define`, because nodes treat the code of a notebook differently from that of a module."""
+CLUSTERS = ("processes", "threads", "dask", "websockets")
+COLUMNS = (ENTRANCES, FORMS, CLUSTERS)
+PROMISES = {}
+"""The cells of each promise, by its name."""
+_numbers = itertools.count()
+
+
+class Cell(NamedTuple):
+    entrance: str
+    form: str
+    cluster: str
+
+
+def cells(without, clusters):
+    """Yield a cell for each entrance and form, and whether it repeats a pair of an entrance and a cluster.
+
+    The clusters take turns, and each entrance begins with another form. So each pair occurs.
+    """
+    for row, entrance in enumerate(ENTRANCES):
+        if entrance in without:
+            continue
+        for column, form in enumerate(FORMS):
+            turn = (row + column) % len(FORMS)
+            yield Cell(entrance, form, clusters[turn % len(clusters)]), turn >= len(clusters)
+
+
+def covers(where, cell):
+    """Return whether an entry of `FAILING` stands for a cell. A column that it does not mention is not restricted."""
+    words = set(where.split())
+    return all(name in words or words.isdisjoint(column) for name, column in zip(cell, COLUMNS, strict=True))
+
+
+class Loop:
+    """Runs loops in the way of one cell.
+
+    Attributes:
+        number: Differs from cell to cell. Nodes remember names and results, and cells must not depend on each other.
+        notebook: The global variables of the functions.
+        starts: For functions that count their calls.
+        patience_s: How long to wait for what a broken promise never brings about.
+    """
+
+    def __init__(self, cell, cluster, folder, capture, *, is_listed):
+        self.cell = cell
+        self._cluster = cluster
+        self.folder = folder
+        self.number = next(_numbers)
+        self.notebook = {"__name__": "__main__"}
+        self.starts = Starts(folder / "starts")
+        self.patience_s = 0.3 if is_listed else PATIENCE_S
+        self.warnings = []
+        self._capture = capture
+        self._form = self.define(FORMS[cell.form], "form")
+
+    def __call__(self, function, items, **options):
+        """Return what stands for `[function(item) for item in items]`."""
+        function = self._form(self._in_notebook(function))
+        return ENTRANCES[self.cell.entrance](self._cluster, function, list(items), options)
+
+    def define(self, source, name="work"):
+        """Run the code as a cell of the notebook, and return one of its functions. `CELL` stands for `number`."""
+        source = textwrap.dedent(source).replace("CELL", str(self.number))
+        exec(compile(source, f"<cell {self.number}>", "exec"), self.notebook)
+        return self.notebook[name]
+
+    def shown(self):
+        """Return the output and the warnings since the last call."""
+        text = "".join(self._capture.readouterr())
+        for each in self.warnings:
+            text += warnings.formatwarning(each.message, each.category, each.filename, each.lineno, "")
+        self.warnings.clear()
+        return text
+
+    def _in_notebook(self, function):
+        """Return the function as if a notebook had defined it. Nodes would otherwise import the module of the tests."""
+        for name, found in inspect.getclosurevars(function).globals.items():
+            self.notebook.setdefault(name, found)
+        code = function.__code__.replace(co_qualname=function.__name__)
+        return FunctionType(code, self.notebook, closure=function.__closure__)
+
+
+def promise(*, without=(), clusters=CLUSTERS, slow=False):
+    """Turn a function of a `Loop` into a test for each cell.
+
+    Args:
+        without: The entrances for which the manual does not make this promise. Not those that break it.
+        clusters: The kinds of cluster for which the manual makes it.
+        slow: Whether each cell waits for seconds or restarts a node. Otherwise, one cell for each entrance
+            on threads and one on processes are fast.
+    """
+
+    def decorate(check):
+        name = check.__name__.removeprefix("test_")
+        repeats = dict(cells(without, clusters))
+        PROMISES[name] = list(repeats)
+        parameters = [_parameter(cell, slow or is_repeat) for cell, is_repeat in repeats.items()]
+
+        @pytest.mark.parametrize("cell", parameters)
+        def test(cell, cluster_of_kind, tmp_path, capsys):
+            is_listed = any(covers(where, cell) for where in FAILING.get(name, ()))
+            loop = Loop(cell, cluster_of_kind(cell.cluster), tmp_path, capsys, is_listed=is_listed)
+            with warnings.catch_warnings(record=True) as loop.warnings:
+                warnings.simplefilter("always")
+                if is_listed:
+                    _expect_failure(check, loop)
+                else:
+                    check(loop)
+
+        return test
+
+    return decorate
+
+
+def _parameter(cell, is_slow):
+    marks = []
+    if cell.cluster == "dask":
+        marks.append(pytest.mark.dask)
+    if cell.cluster in ("websockets", "dask") or is_slow:
+        marks.append(pytest.mark.slow)
+    return pytest.param(cell, marks=marks, id="-".join(cell))
+
+
+def _expect_failure(check, loop):
+    try:
+        check(loop)
+    except (Exception, pytest.fail.Exception):  # noqa: BLE001  # A broken promise can raise anything.
+        return
+    pytest.fail(f"the promise holds for {' '.join(loop.cell)}: take this cell out of tests/promises/failing.py")
