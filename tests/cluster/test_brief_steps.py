@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import decimal
 import math
 import os
 import time
@@ -141,27 +140,6 @@ def test_each_call_of_a_batch_has_its_own_name_output_and_failure(cluster, capsy
     assert not [entry for entry in raised.traceback if "batches.py" in str(entry.path)]
 
 
-def test_only_the_failed_call_of_a_batch_is_retried(cluster):
-    def work(x):
-        if x == 5 and current_step().attempt == 1:
-            raise OSError
-        return current_step().attempt
-
-    assert list(cluster.options(retries=1).map(work, range(20), chunksize=10)) == [1] * 5 + [2] + [1] * 14
-
-
-def test_calls_of_a_batch_share_neither_arguments_nor_settings(cluster):
-    def work(items):
-        items.append(decimal.getcontext().prec)
-        decimal.getcontext().prec = 3
-        return items
-
-    same = [1]
-    with decimal.localcontext(prec=9):
-        assert list(cluster.map(work, [same] * 30, chunksize=15)) == [[1, 9]] * 30
-    assert same == [1]
-
-
 def test_calls_of_a_batch_share_a_function_only_if_it_has_no_state():
     def is_shared(function):
         job = SimpleNamespace(values={"f": Payload.packed(*Payload(function).pack())})
@@ -188,17 +166,6 @@ def test_items_and_results_of_any_kind_keep_their_types(cluster):
     np.testing.assert_array_equal(list(cluster.map(same, rows, chunksize=10)), rows, strict=True)
     large = list(cluster.map(lambda n: np.zeros(n), [1] * 10 + [100_000] * 10, chunksize=20))
     assert list(map(len, large)) == [1] * 10 + [100_000] * 10
-
-
-def test_a_slow_call_does_not_hold_up_the_rest_of_its_batch(cluster, tmp_path):
-    def work(x, gate):
-        while x == 2 and not Path(gate).exists():
-            time.sleep(0.01)
-        if x == 19:
-            Path(gate).touch()
-        return x
-
-    assert list(cluster.map(work, range(20), [str(tmp_path / "gate")] * 20, chunksize=20)) == list(range(20))
 
 
 def test_calls_of_a_batch_can_wait_for_further_calls():

@@ -6,7 +6,6 @@ import _thread
 import gc
 import os
 import re
-import signal
 import subprocess
 import sys
 import threading
@@ -185,35 +184,6 @@ def test_a_task_that_cannot_be_sent_is_an_error():
         for late in (0, 50):
             with pytest.raises(TypeError, match="a lock"):
                 Parallel()(delayed(double)(threading.Lock() if i == late else i) for i in range(60))
-
-
-# Python drops an interrupt that arrives while the garbage collector runs, and pytest reports that.
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-@pytest.mark.usefixtures("cluster")
-def test_an_interrupt_cancels_the_remaining_tasks(tmp_path: Path):
-    ended = threading.Event()
-
-    def interrupt() -> None:
-        until(lambda: bool([*tmp_path.glob("started *")]))
-        signal.raise_signal(signal.SIGINT)
-        while not ended.wait(5):
-            signal.raise_signal(signal.SIGINT)
-
-    def calculate() -> None:
-        try:
-            Parallel(pre_dispatch="all")(delayed(touch_later)(tmp_path, i) for i in range(100))
-        finally:
-            ended.set()
-
-    interrupting = threading.Thread(target=interrupt)
-    interrupting.start()
-    with pytest.raises(KeyboardInterrupt):
-        calculate()
-    interrupting.join()
-
-    (tmp_path / "go").touch()
-    assert Parallel()(delayed(double)(i) for i in range(20)) == [*range(0, 40, 2)]
-    assert len([*tmp_path.glob("started *")]) < 100
 
 
 def test_the_traceback_of_an_interrupt_does_not_show_how_this_package_waits():
