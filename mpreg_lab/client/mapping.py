@@ -408,7 +408,7 @@ class Mapping:
         """Return what is yielded for a step without a result, or raise its exception."""
         table, step = run.table, run.queue.steps[key]
         if key in table.printed:
-            terminal.write(terminal.without_repeats(warn_again(table.printed[key]), self._notes))
+            terminal.write(terminal.without_repeats(warn_again(table.printed[key], self._notes), self._notes))
         error, fallback = run.error_of(key), table.fallback.get(key)
         if error is None:
             error = CancelledError(f"step {table.names[key]!r} was cancelled, or a call whose result it needs")
@@ -456,7 +456,7 @@ class Mapping:
         table = run.table
         name = table.names[key]
         if key in table.printed:
-            terminal.write(terminal.without_repeats(warn_again(table.printed[key]), self._notes))
+            terminal.write(terminal.without_repeats(warn_again(table.printed[key], self._notes), self._notes))
         value = run.value_of(name)
         if isinstance(run, MapRun):
             run.briefs.pop(key, None)

@@ -485,7 +485,7 @@ class Run(SavedRun):
         """Print the output of all steps."""
         notes: set[str] = set()
         for _, printed in sorted(self.record.table.printed.items()):
-            terminal.write(terminal.without_repeats(warn_again(printed), notes))
+            terminal.write(terminal.without_repeats(warn_again(printed, notes), notes))
 
     def ref(self, name: str) -> Any:
         """Return a reference to a result, for use as an argument in other workflows on the same cluster.

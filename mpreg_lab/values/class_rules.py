@@ -41,6 +41,7 @@ class Rules:
         loses_attributes: Whether `__reduce_ex__` omits attributes that `reduce` keeps.
         is_reliable: Whether an object can be unpickled if it can be pickled.
         modifications: Returns a small value that changes when an object is modified, without reading its data.
+        generator_state: Returns the state of a random generator as plain data. None: the class is not one.
     """
 
     reduce: Callable[[Any], Any] | None = None
@@ -54,6 +55,7 @@ class Rules:
     loses_attributes: bool = False
     is_reliable: bool = False
     modifications: Callable[[Any], object] | None = None
+    generator_state: Callable[[Any], object] | None = None
 
 
 _NO_RULES = Rules()

@@ -7,12 +7,16 @@ import pickle
 import re
 import warnings
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from contextvars import ContextVar
+from functools import partial
 from types import CodeType, FunctionType, MethodType
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
+from mpreg_lab.deprecation import warn_caller
+
+from .class_rules import rules_of
 from .copying import IMMUTABLE, StepMemo, are_immutable
 from .reducers import CopyWarning, attributes_of, restored_generators
 
@@ -42,7 +46,7 @@ def received(make: Callable[..., _Arguments], *given: Any) -> _Arguments:
         and (state := _marker_state(value)) is not None
     ]
     if generators or markers:
-        _watched.set(_Watched([(generator, _state(generator)) for generator in generators], markers))
+        _watched.set(_Watched([(generator, generator_state(generator)) for generator in generators], markers))
     return args, kwargs
 
 
@@ -72,12 +76,8 @@ def check_arguments(function: Callable[..., Any], run: str, step: str) -> None:
         return
     _watched.set(None)
     for generator, before in watched.generators:
-        is_repeated = _state(generator) != before and _first(run, before, step) != step
-        if is_repeated and _is_first(run, "random"):
-            _warn(
-                "several steps have drawn the same random numbers, because each has a copy of a random generator in "
-                "its arguments or in the object that it calls. Give each step its own: rng.spawn(n), or a seed"
-            )
+        if generator_state(generator) != before and _first(run, before, step) != step:
+            warn_of_repeats(function, run)
     function = function.__func__ if type(function) is MethodType else function
     if watched.markers and type(function) is FunctionType:
         for name in _compared_names(function.__code__):
@@ -89,12 +89,72 @@ def check_arguments(function: Callable[..., Any], run: str, step: str) -> None:
                 )
 
 
-def warn_again(printed: str) -> str:
-    """Issue the warnings in the output of a step in this process, where its filters apply. Return the rest."""
+def generators_in_arguments() -> list[Any]:
+    """Return the random generators that were copied for the current step alone."""
+    watched = _watched.get()
+    return [] if watched is None else [generator for generator, _ in watched.generators]
+
+
+def warn_of_repeats(function: Any, run: str) -> None:
+    """Warn that steps have drawn from their own copies of one generator, once for each function in a run."""
+    if _is_first(run, ("random", identity_of(function))):
+        _warn(
+            f"several steps of {_name_of(function)}() have drawn the same random numbers, because each has a copy of a "
+            "random generator in its arguments or in the object that it calls. Give each step its own: rng.spawn(n), "
+            "or a seed"
+        )
+
+
+def warn_of_draws(function: Any, run: str, variable: str) -> None:
+    """Like `warn_of_repeats`, for a generator that the steps of a node share."""
+    if _is_first(run, ("random", identity_of(function))):
+        _warn(
+            f"{_name_of(function)}() draws from a random generator in {variable!r}. Each node has a copy of it, so "
+            "steps can draw the same random numbers. Create or seed the generator in the function, with a seed that "
+            "is an argument"
+        )
+
+
+def has_warned_of_draws(function: Any, run: str) -> bool:
+    """Whether this process has issued one of these two warnings."""
+    return (run, hash(("random", identity_of(function)))) in _seen
+
+
+def unwrapped(function: Any) -> Any:
+    """Return the function in a method or a partial function, or the class of an object that can be called."""
+    while type(function) in (partial, MethodType):
+        function = function.func if type(function) is partial else function.__func__
+    return function if type(function) is FunctionType or isinstance(function, type) else type(function)
+
+
+def identity_of(function: Any) -> Hashable:
+    """Return a value that is equal for the copies of a function that calls bring with them."""
+    function = unwrapped(function)
+    if type(function) is not FunctionType:
+        return id(function)
+    code = function.__code__
+    return code.co_filename, code.co_firstlineno, code.co_code, code.co_names, code.co_freevars
+
+
+def _name_of(function: Any) -> str:
+    return str(unwrapped(function).__qualname__)
+
+
+def warn_again(printed: str, notes: set[str] | None = None) -> str:
+    """Issue the warnings in the output of a step at the user's line, where filters apply. Return the rest.
+
+    Args:
+        notes: What other steps of the run have printed. Warnings are added, and not repeated. None: Python leaves out
+            those that the same line has caused before.
+    """
     if CopyWarning.__name__ not in printed:
         return printed
     for text in _PRINTED.findall(printed):
-        warnings.warn(text, CopyWarning, stacklevel=1)
+        if notes is None:
+            warn_caller(text, CopyWarning, repeats=False)
+        elif text not in notes:
+            notes.add(text)
+            warn_caller(text, CopyWarning)
     return _PRINTED.sub("", printed)
 
 
@@ -139,8 +199,13 @@ def _is_new(value: Any) -> bool:
     return is_new
 
 
-def _state(generator: Any) -> bytes:
-    return pickle.dumps(generator.__reduce__()[2])
+def generator_state(generator: Any) -> bytes:
+    """Return bytes that change when a random generator draws."""
+    read = rules_of(type(generator)).generator_state
+    try:
+        return pickle.dumps(generator.__reduce__()[2] if read is None else read(generator))
+    except Exception:  # noqa: BLE001 - runs code of a subclass, which may have no state that can be copied
+        return b""
 
 
 def _marker_state(value: Any) -> Any:

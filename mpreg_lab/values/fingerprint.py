@@ -36,7 +36,14 @@ from typing import Any, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
 from .hashing import digest_of, new_hash
 from .lazy_attributes import without_derived
 from .libraries import is_library, is_of_library, module_of
-from .reducers import exception_parts, library_generators, loses_attributes, lost_attributes, registered_reducer
+from .reducers import (
+    exception_parts,
+    is_generator_class,
+    library_generators,
+    loses_attributes,
+    lost_attributes,
+    registered_reducer,
+)
 from .snapshots import CONSTANTS as CONSTANTS
 from .snapshots import CONTAINERS, LEAVES, Snapshots, addresses_of
 from .stand_in import StandIn
@@ -116,6 +123,14 @@ def only_references(value: Any) -> Fingerprint:
     if type(value) in (FunctionType, ModuleType):
         return fingerprint(value)
     return Fingerprint(b"") if type(value) in CONSTANTS else _Reader(reads_data=False).read(value)
+
+
+def with_generators(value: Any) -> tuple[Fingerprint, list[Any]]:
+    """Like `only_references`, and also return the random generators in a value, except the global ones of libraries."""
+    if type(value) in CONSTANTS or type(value) in (FunctionType, ModuleType):
+        return only_references(value), []
+    finder = _GeneratorFinder()
+    return finder.read(value), finder.generators
 
 
 def modifiable_in(value: Any) -> dict[int, object]:
@@ -365,6 +380,27 @@ class _Reader:
                 chunk = numpy.ascontiguousarray(array[start : start + step] if array.ndim else array)
                 found.update(chunk.reshape(-1).view("u1"))
         return combined(described, found.digest())
+
+
+class _GeneratorFinder(_Reader):
+    """Collects random generators, and reads no data."""
+
+    def __init__(self) -> None:
+        super().__init__(reads_data=False)
+        self.generators: list[Any] = []
+        self._is_generator: Callable[[type], bool] = functools.cache(is_generator_class)
+
+    def _of_group(self, items: list[Any]) -> bytes:
+        if self._is_generator(type(items[0])):
+            return _joined(*map(self._of, items))
+        return super()._of_group(items)
+
+    def _of_object(self, value: Any, kind: type) -> bytes:
+        if not self._is_generator(kind):
+            return super()._of_object(value, kind)
+        if not any(value is each for each in library_generators().values()):
+            self.generators.append(value)
+        return b""
 
 
 _unique = count(1)

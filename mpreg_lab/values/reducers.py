@@ -112,8 +112,7 @@ def _find_reducer(kind: type) -> Reducer | None:
         return _reduce_sentinel
     if kind is MethodType:
         return _reduce_method
-    names = {(base.__module__, base.__name__): base for base in kind.__mro__}
-    if not _GENERATORS.isdisjoint(names):
+    if is_generator_class(kind):
         return partial(_reduce_with_dropped, _reduce_generator) if may_drop_attributes(kind) else _reduce_generator
     if (of_library := rules_of(kind).reduce) is not None:
         return of_library
@@ -205,6 +204,18 @@ restored_generators: ContextVar[list[Any] | None] = ContextVar("mpreg_generators
 """A list that collects the random generators that are copied or unpickled."""
 
 
+arrivals = 0
+"""How many other generators this process has restored, such as those of registered functions."""
+
+
+def is_generator_class(kind: type) -> bool:
+    """Whether objects of a class are random generators with a state, so that their copies draw equal numbers."""
+    if rules_of(kind).generator_state is not None:
+        return True
+    names = {(base.__module__, base.__name__) for base in kind.__mro__}
+    return not _GENERATORS.isdisjoint(names) and ("random", "SystemRandom") not in names
+
+
 def _reduce_generator(generator: Any) -> Any:
     for place, known in library_generators().items():
         if known is generator:
@@ -215,9 +226,12 @@ def _reduce_generator(generator: Any) -> Any:
 
 def set_generator_state(generator: Any, state: Any) -> None:
     """Restore the state of a random generator."""
+    global arrivals  # one number for the process
     generator.__setstate__(state)
     if (restored := restored_generators.get()) is not None:
         restored.append(generator)
+    else:
+        arrivals += 1
 
 
 def _reduce_member(member: Enum) -> Any:

@@ -95,6 +95,80 @@ def test_steps_that_draw_the_same_random_numbers_cause_a_warning(cluster, make):
     assert not warned
 
 
+GENERATORS = """
+import functools, random, types
+import numpy as np
+from tests.cluster import test_copies
+
+model = types.SimpleNamespace(parts={"noise": np.random.default_rng(1)}, rate=2)
+sources = [random.Random(seed) for seed in range(40)]
+class Dice:
+    source = np.random.RandomState(1)
+    def roll(self): return self.source.random()
+class Names:
+    def __init__(self): self.source = random.Random(1)
+    def seed_instance(self, seed): self.source.seed(seed)
+names = Names()
+
+def in_object(_): return model.parts["noise"].random()
+def in_list(_): return sources[33].random()
+def in_class(_): return Dice().roll()
+def in_default(_, source=random.Random(1)): return source.random()
+def in_module(_): return test_copies.MARKET.day(0)
+def one_item(item): return model.parts["noise"].random() if item == 377 else 0
+def with_closure(source): return lambda _: source.random()
+def without_draw(item): return model.rate * item
+def seeded(item):
+    names.seed_instance(item)
+    return names.source.random()
+"""
+MARKET = Market(random.Random(1))
+
+
+def warnings_of(work):
+    """Return the warnings about random numbers that Python shows with its default filter."""
+    with warnings.catch_warnings(record=True, action="default") as warned:
+        work()
+    return [str(each.message) for each in warned if "random" in str(each.message)]
+
+
+def test_each_loop_that_draws_from_a_generator_inside_a_variable_gets_one_warning(processes):
+    names = run_cell(GENERATORS)
+    variables = {"in_object": "model", "in_list": "sources", "in_class": "source", "in_default": "defaults"}
+    for name, variable in (variables | {"in_module": "MARKET", "one_item": "model"}).items():
+        texts = warnings_of(lambda name=name: [list(processes.map(names[name], range(400))) for _ in range(2)])
+
+        assert [name in text and variable in text for text in texts] == [True, True], name
+
+
+def test_each_loop_that_draws_from_a_global_generator_gets_one_warning(processes):
+    names = run_cell("import random\ncoin = random.Random(1)\ndef toss(_): return coin.random()")
+
+    texts = warnings_of(lambda: [list(processes.map(names["toss"], range(50))) for _ in range(3)])
+
+    assert ["'coin'" in text for text in texts] == [True] * 3
+
+
+def test_a_loop_with_one_item_for_each_node_gets_the_warning():
+    function = run_cell(GENERATORS)["with_closure"](random.Random(1))
+    with LocalCluster(2, processes=True, slots=1) as cluster:
+        texts = warnings_of(lambda: [list(cluster.map(function, range(2))) for _ in range(2)])
+
+    assert len(texts) == 2
+
+
+def test_generators_whose_draws_do_not_repeat_cause_no_warning(processes):
+    names = run_cell(GENERATORS)
+
+    def work():
+        assert list(processes.map(names["without_draw"], range(50))) == list(range(0, 100, 2))
+        assert list(processes.map(names["seeded"], range(50))) == [random.Random(i).random() for i in range(50)]
+        calls = [processes.submit(names["with_closure"](random.Random(seed)), 0) for seed in range(5)]
+        assert [call.result() for call in calls] == [random.Random(seed).random() for seed in range(5)]
+
+    assert warnings_of(work) == []
+
+
 MARKERS = """
 class Marker: ...
 AUTO, MISSING = Marker(), object()

@@ -176,6 +176,17 @@ def test_autocast_does_not_keep_the_weights_of_an_earlier_step(torch):
         assert [torch.autocast("cpu")(cluster.submit)(doubled).result() for _ in range(3)] == [1, 2, 4]
 
 
+def test_draws_from_copies_of_a_generator_cause_a_warning(torch, cluster):
+    def draw(generator):
+        return torch.rand(1, generator=generator).item()
+
+    generator = torch.Generator().manual_seed(1)
+    with pytest.warns(CopyWarning, match="same random numbers"):
+        drawn = list(cluster.map(draw, [generator] * 3))
+
+    assert drawn == [draw(generator)] * 3
+
+
 def test_a_quantity_keeps_its_registry(cluster):
     units = pytest.importorskip("pint").UnitRegistry()
 

@@ -33,7 +33,7 @@ from .large_values import LargeValues
 from .late_variables import LateLocation, LateVariables
 from .sent_functions import Registration, SentFunctions
 from .shared_state import SharedState, Use, has_shared
-from .variables import FUNCTIONS, namesake, with_current_variables, with_small_variables
+from .variables import FUNCTIONS, namesake, shown_warnings, with_current_variables, with_small_variables
 from .versions import FunctionVersions, functions_of_program, parts_to_compare
 
 _BUILTINS: dict[str, Function] = {builtin.__name__: builtin for builtin in BUILTINS}
@@ -48,6 +48,7 @@ class FunctionRegistry:
     """
 
     def __init__(self, launcher: Launcher, loop: LoopThread, *, by_code: bool) -> None:
+        shown_warnings.clear()
         self.by_code = by_code
         self._launcher = launcher
         self._loop = loop

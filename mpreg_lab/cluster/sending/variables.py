@@ -11,17 +11,19 @@ from contextlib import suppress
 from types import CellType, FunctionType, MemberDescriptorType
 from typing import Any
 
-from mpreg_lab import runtime
 from mpreg_lab.values import copying
 from mpreg_lab.values.bytecode import mentions
 from mpreg_lab.values.fingerprint import only_references
 from mpreg_lab.values.libraries import is_always_code, is_library
 from mpreg_lab.values.parts import Parts, global_names, parts_of
+from mpreg_lab.values.reducers import is_generator_class, library_generators
 
 FUNCTIONS = (FunctionType, functools._lru_cache_wrapper)
 _OF_METHODS = (staticmethod, classmethod, property, functools.cached_property, MemberDescriptorType)
 _LARGE_BYTES = 1_000_000
 _MODULE_NAMES = frozenset(("__name__", "__file__", "__package__", "__path__"))
+shown_warnings: dict[Any, Any] = {}
+"""The warnings about generators since the last cluster has started. Its nodes warn in later runs."""
 
 
 def namesake(function: Any) -> Any:
@@ -176,13 +178,14 @@ def _warn_of_process(function: FunctionType) -> None:
 
 def warn_of_generator(user: str, name: str, value: Any) -> None:
     """Warn if a variable of which each node receives a copy is a random generator."""
-    kind = type(value)
-    if kind is runtime.Random or (
-        kind.__module__.startswith("numpy.random") and kind.__name__ in ("Generator", "RandomState")
-    ):
-        warnings.warn(
+    if is_generator_class(type(value)) and not any(value is each for each in library_generators().values()):
+        warnings.warn_explicit(
             f"{user} uses the random generator {name!r} of the program. Each node has a copy of it, so steps can "
             "receive the same numbers. Create the generator in the function, from a seed that is an argument: "
             "np.random.default_rng(seed)",
-            stacklevel=1,
+            UserWarning,
+            __file__,
+            0,
+            __name__,
+            shown_warnings,
         )

@@ -34,6 +34,7 @@ from mpreg_lab.values.unpickling import load_plain
 from mpreg_lab.workflow.model import Ref
 
 from .caller import Caller
+from .copied_generators import watch_draws
 from .jobs import Job
 from .journal import Journal, tag_of
 
@@ -175,6 +176,7 @@ def _make_quick_calls(
     contexts, node_values = contexts_by_key(run), printed.place[0]
     no_keywords: dict[str, Any] = {}
     following: int | None = position
+    check_draws = None if state is None else watch_draws(first[0] if first else function, run)
     release = use_connections(first[0] if first else function)
     try:
         while (at := following) is not None and at not in others:
@@ -210,6 +212,8 @@ def _make_quick_calls(
                 finally:
                     if has_objects:
                         check_arguments(first[0] if first else function, run, steps[at])
+                if check_draws is not None:
+                    variables.run(check_draws)
                 ran_s = now() - began_s
                 if len(_forks) != forks:
                     end_child(None)

@@ -9,12 +9,15 @@ from functools import partial
 from types import CodeType, FunctionType
 from typing import Any
 
+from mpreg_lab.step_context import current_step
 from mpreg_lab.values.class_rules import rules_of
 from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint, ReadOnce, fingerprint, only_references
 from mpreg_lab.values.libraries import is_library
 from mpreg_lab.values.parts import DEFAULTS, Part, Parts
 from mpreg_lab.values.variables import record
 from mpreg_lab.workflow.wrappers import user_function
+
+from .copied_generators import watch_draws
 
 _CONTAINERS = (list, dict, set, deque, bytearray)
 _TABLES = ("ndarray", "DataFrame", "Series")
@@ -31,6 +34,18 @@ class ChangedVariables:
 
     def before(self, function: Any) -> Callable[[], None] | None:
         """Return a function to call when the call has returned. None: this call is not observed."""
+        check_draws = watch_draws(function, current_step().run)
+        check_variables = self._watch_variables(function)
+        if check_draws is None or check_variables is None:
+            return check_draws or check_variables
+
+        def check_both() -> None:
+            check_draws()
+            check_variables()
+
+        return check_both
+
+    def _watch_variables(self, function: Any) -> Callable[[], None] | None:
         function = user_function(function)
         if type(function) is not FunctionType:
             return None

@@ -37,6 +37,8 @@ def rules_for(kind: type) -> Rules | None:
     """Return the rules for arrays, their subclasses and scalars."""
     numpy, is_own = sys.modules["numpy"], package_of(kind) == "numpy"
     is_flat = _has_no_objects if is_own else Rules().is_flat
+    if any(base.__module__ == "numpy.random._generator" for base in kind.__mro__):
+        return Rules(is_flat=is_flat, is_reliable=is_own, generator_state=lambda each: each.bit_generator.state)
     if not issubclass(kind, numpy.ndarray):
         is_constant = issubclass(kind, numpy.generic) and not issubclass(kind, numpy.void)
         copy, is_container = share if is_constant else None, hasattr(kind, "__len__")

@@ -19,6 +19,8 @@ def rules_for(kind: type) -> Rules | None:
     torch = sys.modules["torch"]
     if kind in (torch.dtype, torch.device, torch.layout):
         return Rules(copy=share, is_reliable=True)
+    if issubclass(kind, torch.Generator):
+        return Rules(generator_state=lambda generator: generator.get_state().tolist())
     if issubclass(kind, torch.nn.Module):
         return Rules(modifications=lambda model: [*map(_modifications, (*model.parameters(), *model.buffers()))])
     if not issubclass(kind, torch.Tensor):

@@ -1,0 +1,142 @@
+"""Warns if a step in a node process draws from the node's copy of a random generator of the program.
+
+Other nodes have equal copies, and draw the same numbers. Generators are found in all that a function can reach, such as
+a model, a default or a module. Only a draw counts: many models keep a generator that `predict` does not use.
+"""
+
+from __future__ import annotations
+
+import re
+import weakref
+from collections.abc import Callable, Hashable
+from contextlib import suppress
+from functools import partial
+from types import FunctionType
+from typing import Any, NamedTuple
+
+from mpreg_lab.step_context import current_step
+from mpreg_lab.types import RunId
+from mpreg_lab.values import reducers
+from mpreg_lab.values.bytecode import mentions
+from mpreg_lab.values.differences import (
+    generator_state,
+    generators_in_arguments,
+    has_warned_of_draws,
+    identity_of,
+    unwrapped,
+    warn_of_draws,
+    warn_of_repeats,
+)
+from mpreg_lab.values.fingerprint import Fingerprint, with_generators
+from mpreg_lab.values.libraries import module_of
+from mpreg_lab.values.parts import Part, Parts
+
+_LATER_ITEM = re.compile(r".+\[[1-9]\d*\]( \d+)?", re.DOTALL)
+"""The name of a step of a loop, other than its first."""
+_SEEDING = (("seed",), ("seed_instance",), ("manual_seed",))
+_MOST_FUNCTIONS = 10_000
+
+
+class _Found(NamedTuple):
+    """A generator, and the name of the variable that has it.
+
+    Attributes:
+        is_global: Whether it is itself a variable of the notebook, which warns of these when it sends a function.
+    """
+
+    name: str
+    generator: Any
+    is_global: bool
+
+
+class _Known(NamedTuple):
+    """The last search in a function.
+
+    Attributes:
+        arrivals: `reducers.arrivals` at that time.
+    """
+
+    function: weakref.ref[Any] | None
+    run: RunId
+    arrivals: int
+    has_generators: bool
+
+
+_known: dict[Hashable, _Known] = {}
+_first_runs: dict[str, RunId] = {}
+"""The run in which this process has first seen each global variable that is a generator."""
+
+
+def watch_draws(function: Any, run: RunId) -> Callable[[], None] | None:
+    """Return what to call in the context of a step after each call of a function. None: nothing needs watching."""
+    identity = identity_of(function)
+    known = _known.get(identity)
+    if known is not None and _needs_no_search(known, function, run):
+        return None
+    arrivals = reducers.arrivals
+    found = _generators_of(function)
+    if len(_known) > _MOST_FUNCTIONS:
+        _known.clear()
+    _known[identity] = _Known(_weak(function), run, arrivals, bool(found))
+    found = [each for each in found if not each.is_global or _first_runs.setdefault(each.name, run) != run]
+    if not found:
+        return None
+    states = [(each, generator_state(each.generator)) for each in found]
+    return partial(_check, function, states, set(map(id, generators_in_arguments())))
+
+
+def _needs_no_search(known: _Known, function: Any, run: RunId) -> bool:
+    if known.has_generators:
+        return has_warned_of_draws(function, run)
+    if known.arrivals != reducers.arrivals:
+        return False
+    # A function that is sent with each call is a new object each time.
+    return known.run == run or (known.function is not None and known.function() is function)
+
+
+def _check(function: Any, states: list[tuple[_Found, bytes]], of_this_call: set[int]) -> None:
+    step = current_step()
+    for found, before in states:
+        if generator_state(found.generator) == before:
+            continue
+        if id(found.generator) not in of_this_call:
+            warn_of_draws(function, step.run, found.name)
+        # A single call may use up its own copy. The wrappers of this package also hold the items, which can differ.
+        elif _LATER_ITEM.fullmatch(step.step) and not module_of(unwrapped(function)).startswith("mpreg_lab."):
+            warn_of_repeats(function, step.run)
+        else:
+            continue
+        states.clear()
+
+
+def _generators_of(function: Any) -> list[_Found]:
+    generators: dict[int, list[Any]] = {}
+
+    def read(value: Any) -> Fingerprint:
+        found, generators[id(value)] = with_generators(value)
+        return found
+
+    parts = Parts(read).add("the function", function)
+    return [
+        _Found(part.name, generator, generator is part.value and _is_of_notebook(part))
+        for part in parts.found
+        for generator in generators.get(id(part.value), ())
+        if not _is_seeded(part, parts)
+    ]
+
+
+def _is_of_notebook(part: Part) -> bool:
+    return type(part.owner) is dict and part.owner.get("__name__") == "__main__"
+
+
+def _is_seeded(part: Part, parts: Parts) -> bool:
+    """Whether the code seeds a variable itself, as in `fake.seed_instance(item)`."""
+    functions = [each for each in parts.references if type(each) is FunctionType]
+    paths = [path for each in functions for path in mentions(each.__code__).variables.get(part.attribute, ())]
+    return any(path in _SEEDING and callable(getattr(type(part.value), path[0], None)) for path in paths)
+
+
+def _weak(function: Any) -> weakref.ref[Any] | None:
+    with suppress(TypeError):
+        return weakref.ref(function)
+    return None
