@@ -45,7 +45,7 @@ FAILING = {
     "max_failures_allows_that_many_and_no_more": [APPLY],
     "a_timeout_that_is_not_reached_changes_nothing": [APPLY],
     "a_timeout_ends_a_stuck_item": [APPLY],
-    "the_timeout_of_a_stuck_item_costs_no_other": [APPLY],
+    "the_timeout_of_a_stuck_item_costs_no_other": [EVERYWHERE],
     "a_limit_counts_items": [APPLY],
     "a_rate_counts_items": [APPLY],
     "items_run_on_the_chosen_node": [APPLY],

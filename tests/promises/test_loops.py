@@ -435,7 +435,8 @@ def test_a_timeout_ends_a_stuck_item(loop):
         over.touch()
 
 
-@promise(without=NO_OPTIONS, clusters=IN_PROCESSES, slow=True)
+# A thread cannot be ended, and on Dask the time counts from when a worker takes the task.
+@promise(without=NO_OPTIONS, clusters=("processes",), slow=True)
 def test_the_timeout_of_a_stuck_item_costs_no_other(loop):
     def work(item):
         if value(item) == BAD:
