@@ -17,6 +17,8 @@ _SMALL = 40
 """Runs with at most this number of rows are checked after each event."""
 _ROWS_PER_EVENT = 2
 """Larger runs are checked at their start and end, and in between so rarely that an event pays for this many rows."""
+_LARGEST = 100_000
+"""Larger loops are tested for what they cost, and a check reads every row."""
 
 _found: list[str] = []
 
@@ -66,6 +68,8 @@ class Checker:
     def after_event(self, scheduler: RunScheduler, event: object) -> None:
         self._events += 1
         rows = len(scheduler.rows)
+        if rows > _LARGEST:
+            return
         if rows <= _SMALL or rows <= self._events * _ROWS_PER_EVENT or event == "start" or scheduler.done:
             self._events = 0
             self._report([*violations(scheduler, self.slots), *self._unlogged(scheduler)], event)
@@ -89,7 +93,7 @@ class Checker:
         for key in scheduler._newly_ready:  # They are logged when they are placed, before the call returns.
             if key < len(before):
                 self._status[key] = before[key]
-        changed = (key for key, status in enumerate(before) if status is not self._status[key])
+        changed = (key for key, (old, new) in enumerate(zip(before, self._status, strict=False)) if old is not new)
         return [f"the change of row {key} is not in the log" for key in changed if key not in logged]
 
 

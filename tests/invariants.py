@@ -86,6 +86,7 @@ def _progress(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[
     timers = [timer for timer in scheduler._timers if scheduler._is_relevant(timer)]
     delayed = {key for _, key, _, is_timeout in timers if not is_timeout}
     limited = {key for _, key, _, is_timeout in timers if is_timeout}
+    limited.update(key for _, _, keys in scheduler._batch_timers for key in keys)
     for key in unfinished:
         sent = scheduler._is_sent[key]
         reasons = ["a slot"] * queued.get(key, 0)

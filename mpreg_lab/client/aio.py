@@ -48,11 +48,12 @@ from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import FunctionName, RunId, Secret, StepName
 from mpreg_lab.values.copying import SubmittedMemo, copied_arguments
-from mpreg_lab.values.items import BriefResults
+from mpreg_lab.values.items import payload_of
 from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.workflow.chunks import shape_of
 from mpreg_lab.workflow.model import Keep, Step, Workflow, references
 from mpreg_lab.workflow.plan import Plan, validate, with_sent_functions
+from mpreg_lab.workflow.ranges import RangeValues
 from mpreg_lab.workflow.rows import NO_STEPS
 
 from .arguments import check_arguments, check_wholly, have_plain_arguments, keeping, shared_arguments
@@ -508,17 +509,19 @@ class AsyncClient:
         peer = self._session.peer
         if peer is None:
             raise ConnectionLostError("the connection to the cluster has ended")
-        values = BriefResults[int]()
+        is_loop = run.table.has_ranges and not peer.text  # JSON has no ranges.
+        values: dict[int, Payload | RemoteResult] = RangeValues(payload_of) if is_loop else {}
         local = LocalRun(NO_STEPS, run.record, values) if peer.connection.carries_objects else None
         run.copies_results, run.lazy, run.can_define = not self._share_values, True, self._functions is not None
         if self.runs.stored is not None and run.is_listed:
             run.produced = values
-        contexts[run.id] = run.queue.contexts
+        contexts[run.id] = run._contexts
         run.at_end(partial(contexts.pop, run.id, None))
         workflow = Workflow((), name=run.record.name)
         submit = Submit(
             run.id, workflow, (), (), timeout_s=run.timeout, keep=True, local=local, open=True, continues=run.continues
         )
+        submit = msgspec.structs.replace(submit, is_loop=is_loop)
         self._session.submit_soon(run, submit, ())
         return local is None
 

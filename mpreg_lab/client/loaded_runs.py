@@ -34,7 +34,7 @@ from .growing_run import start_growing
 from .run import Run, origins_of, refusal
 from .session import connection_lost
 from .starter import Starter
-from .stored_runs import INTERRUPTED, SavedArgument, _refuse, _Unavailable, _unavailable
+from .stored_runs import INTERRUPTED, SavedArgument, SavedItems, _refuse, _Unavailable, _unavailable
 
 _logger = logging.getLogger("mpreg_lab.client.stored_runs")
 
@@ -116,8 +116,12 @@ def _grown(loaded: LoadedRun, template: GrowingWorkflow | None, store: Store) ->
         return arguments[saved]
 
     steps: dict[int, Step] = {}
-    for calls in store.values(loaded.id, [ADDED - key for key in range(len(table))]).values():
-        steps |= {key: _runnable(with_references(step, argument, SavedArgument)) for key, step in calls.value().items()}
+    for at, saved in store.values(loaded.id, [ADDED - key for key in range(len(table))]).items():
+        calls = saved.value()
+        if isinstance(calls, SavedItems):
+            steps |= {key: _runnable(step) for key, step in enumerate(calls.steps(), ADDED - at)}
+        else:
+            steps |= {key: _runnable(with_references(step, argument, SavedArgument)) for key, step in calls.items()}
     known = [
         steps.get(key) or Step(name, EARLIER_RESULT, (name,))  # A call that could not be pickled, or never started.
         for key, name in enumerate(table.names)

@@ -12,7 +12,7 @@ from mpreg_lab.workflow.step_options import SKIP, exceptions_in
 
 from .blocking import hide_internal_frames
 from .futures import CallFuture
-from .mapping import Mapping as MapCalls
+from .loop.mapping import Mapping as MapCalls
 from .submitter import Submitting
 
 _FIELDS = ("resources", *OPTION_DEFAULTS)

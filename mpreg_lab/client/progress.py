@@ -147,7 +147,7 @@ class Progress:
 def _counts(run: RowRun) -> Counts:
     table = run.table
     total = len(table)  # First, so that a call which is added meanwhile does not count as done.
-    left, failed = min(total, len(run.queue.unfinished)), len(table.failure) + len(table.because)
+    left, failed = min(total, run.queue.left), len(table.failure) + len(table.because)
     cancelled = table.status.count(StepStatus.CANCELLED) if not left else 0
     return Counts(max(0, total - left - failed - cancelled), failed, cancelled, left)
 

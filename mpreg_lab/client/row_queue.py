@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import weakref
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from itertools import repeat
+from itertools import chain
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -23,9 +23,11 @@ from mpreg_lab.workflow.columns import LazyColumn
 from mpreg_lab.workflow.model import Group, ParameterValue, Step
 from mpreg_lab.workflow.parameters import distinguishing
 from mpreg_lab.workflow.plan import EARLIER_RESULT, function_name
+from mpreg_lab.workflow.ranges import KeySet, StepKeys, within
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.scheduler import failure_of
 
+from .loop.items import Items
 from .run import Run
 
 _MESSAGE_BYTES = 16 << 20
@@ -103,20 +105,27 @@ class RowQueue:
         cancelled: Whether all steps are cancelled, also those that are added later.
         sends_bytes: Whether the entry node is in another process. Known when the run has begun.
         on_steps: Called with new steps by their keys, before the caller can modify their arguments.
+        on_items: Called with the key of the first of new items, and with these.
     """
 
     def __init__(self, run_id: RunId, record: RunRecord, route: Route) -> None:
         self._id, self.record = run_id, record
         self._route = weakref.proxy(route)  # A cycle would keep the results until the next garbage collection.
         self.lock = runtime.RLock()
-        self.keys: dict[StepName, int] = {}
+        self.keys = StepKeys()
         self.steps = LazyColumn[Step]()
         self.contexts: dict[int, CallerContext] = {}
         self.not_kept: set[StepName] = set()
         self.cancelled = self.has_begun = self.sends_bytes = False
         self.on_steps: Callable[[dict[int, Step]], object] | None = None
         self.unfinished: dict[int, FunctionName] = {}
-        """The function of each step whose outcome has not arrived."""
+        """The function of each step whose outcome has not arrived, except items."""
+        self.on_items: Callable[[int, Items], object] | None = None
+        self._items = KeySet()
+        """The items whose outcomes have not arrived."""
+        self._item_functions: set[FunctionName] = set()
+        self._ending = runtime.Lock()
+        """Held while `_items` changes. Outcomes arrive on a thread that must not wait for `lock`."""
         self.rows: dict[int, Row] = {}
         """The rows that have not ended. Steps of workflows have none."""
         self._numbers: dict[str, int] = {}
@@ -146,27 +155,41 @@ class RowQueue:
     @property
     def is_idle(self) -> bool:
         """Whether all rows have ended."""
-        return not self.unfinished and not self._new
+        return not self.left and not self._new
+
+    @property
+    def left(self) -> int:
+        """The number of steps whose outcomes have not arrived."""
+        return len(self.unfinished) + len(self._items)
+
+    @property
+    def unfinished_items(self) -> list[range]:
+        """The items whose outcomes have not arrived."""
+        return self._items.ranges
 
     def uses(self, function: FunctionName) -> bool:
         """Whether a step that has not ended calls this function."""
+        if self._items and function in self._item_functions:
+            return True
         with self.lock:
             return function in tuple(self.unfinished.values()) or any(r.step.function == function for r in self._new)
 
     def has_ended(self, key: int) -> bool:
         """Whether the outcome of a step has arrived."""
-        return key not in self.unfinished
+        return key not in self.unfinished and key not in self._items
 
     def listen(self, key: int, listener: Callable[[int], object]) -> None:
         """Call `listener(key)` when a step has ended, on any thread. It replaces an earlier one, and must not block."""
         self._listeners[key] = listener
-        if key not in self.unfinished and self._listeners.pop(key, None) is not None:
+        if self.has_ended(key) and self._listeners.pop(key, None) is not None:
             listener(key)
 
     def end(self, key: int) -> None:
         """Note that the outcome of a step has arrived, and tell its row and its listener."""
         if self.unfinished.pop(key, None) is None:
-            return  # Another thread was faster.
+            with self._ending:
+                if not self._items.remove(range(key, key + 1)):
+                    return  # Another thread was faster.
         self.contexts.pop(key, None)
         if self._is_gathering and len(self.unfinished) < _BACKLOG:
             self.flush()
@@ -193,7 +216,7 @@ class RowQueue:
     def reserve(self, names: Sequence[StepName]) -> dict[StepName, StepName]:
         """Same as `unique`, for many names. Return the name that each one has in the run."""
         with self.lock:
-            if self.keys.keys().isdisjoint(names):
+            if not self.keys.has_any(names):
                 self.keys.update(dict.fromkeys(names, -1))
                 return dict(zip(names, names, strict=True))
             return {name: self.unique(name) for name in names}
@@ -258,44 +281,43 @@ class RowQueue:
             self.on_steps(dict(zip(keys, steps, strict=True)))
         return True
 
-    def add_each(
-        self, step: Step, new: NewSteps, step_at: Callable[[int], Step], context: CallerContext
-    ) -> range | None:
-        """Add a step for each of `new.each`, and return their keys. None: nothing was added.
-
-        The caller must not be interrupted.
-
-        Args:
-            step_at: Returns the step at a position, with its arguments. It is only called if someone asks for it.
-        """
-        assert new.each is not None
-        names = new.each.steps
-        self._route.note_functions((step,))
+    def add_items(self, items: Items, new: NewSteps, context: CallerContext) -> range | None:
+        """Add the steps of items, and return their keys. None: nothing was added. It must not be interrupted."""
+        names = items.names
+        self._route.note_functions((items.step,))
         with self.lock:
-            if not self.record.can_grow or self.cancelled or not self.keys.keys().isdisjoint(names):
+            if not self.record.can_grow or self.cancelled or self.keys.has_any(names):
                 return None
             if not self.has_begun:
                 self._begin()
             self.number()
-            table, count = self.record.table, len(names)
-            keys = range(len(table), len(table) + count)
-            numbers = list(keys)  # The dicts share these objects.
-            self.keys.update(zip(names, numbers, strict=True))
-            self.unfinished.update(zip(numbers, repeat(new.steps[0].function)))
-            self.contexts.update(zip(numbers, repeat(context)))
-            self.steps.extend_lazily(count, step_at)
-            table.extend(names, [function_name(step)] * count, [()] * count, [step.resources] * count)
+            table = self.record.table
+            keys = range(len(table), len(table) + len(names))
+            self.keys.add_items(names, keys.start)
+            with self._ending:
+                self._items.append(keys)
+            self._item_functions.add(new.steps[0].function)
+            if not table.has_ranges:  # The run of a loop has one context for all steps.
+                self.contexts.update(dict.fromkeys(keys, context))
+            self.steps.extend_lazily(len(keys), items.step_at)
+            table.add_items(names, function_name(items.step), items.step.resources)
             self._added.append(replace(new, settings=context.settings) if self.sends_bytes else new)
-            if self.on_steps is not None:
-                self.on_steps(dict(zip(keys, map(step_at, range(count)), strict=True)))
+            if self.on_items is not None:
+                self.on_items(keys.start, items)
             return keys
 
-    def end_many(self, keys: Collection[int]) -> None:
-        """Same as `end`, for steps that have no Row."""
-        for table in (self.unfinished, self.contexts):
-            deque(map(table.pop, keys, repeat(None)), maxlen=0)
-        for key in tuple(self._listeners):
-            if key in keys and (listener := self._listeners.pop(key, None)) is not None:
+    def end_range(self, keys: range) -> None:
+        """Same as `end`, for consecutive steps."""
+        with self._ending:
+            are_items = self._items.remove(keys)
+        if not are_items:
+            for key in keys:
+                self.end(key)
+            return
+        for key in within(keys, self.contexts):
+            self.contexts.pop(key, None)
+        for key in within(keys, self._listeners):
+            if (listener := self._listeners.pop(key, None)) is not None:
                 listener(key)
 
     def listen_to_new(self, keys: Iterable[int], listener: Callable[[int], object]) -> None:
@@ -421,7 +443,7 @@ class RowQueue:
     def withdraw(self) -> None:
         """Cancel the steps that have not started."""
         with self.lock:
-            self.drop([*self._new, *tuple(self.unfinished)], unless_started=True)
+            self.drop([*self._new, *tuple(self.unfinished), *chain(*self.unfinished_items)], unless_started=True)
 
     def cancel(self) -> bool:
         """Cancel all steps, also those that are added later. False: it is closed, so the run must be cancelled."""
@@ -429,6 +451,7 @@ class RowQueue:
             self.cancelled = True
             if self.record.can_grow:
                 self.drop([*self._new, *tuple(self.rows.values()), *tuple(self.unfinished)])
+                self.drop(chain(*self.unfinished_items))
             return self.record.can_grow
 
     def close(self) -> bool:
@@ -444,6 +467,7 @@ class RowQueue:
             self.record.can_grow = False
             self.number()
             self._added, self._held, self.on_steps = [], [], None
+            self.on_items = None
             self._supplied.clear()
             self._dropped.clear()
 

@@ -10,6 +10,7 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.errors import (
     MpregError,
     RemoteError,
@@ -23,8 +24,10 @@ from mpreg_lab.types import FunctionName, RunId, StepName
 from mpreg_lab.values.items import Brief, payload_of
 from mpreg_lab.values.payload import Payload, add_note, loaded_error
 from mpreg_lab.view.style import listed
+from mpreg_lab.workflow.columns import replace_where
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Plan, plan_of, unused
+from mpreg_lab.workflow.ranges import KeySet
 from mpreg_lab.workflow.record import Fallback, RunRecord, RunStatus, StepStatus, StepTable
 from mpreg_lab.workflow.results import discarded_result
 from mpreg_lab.workflow.rows import NO_STEPS
@@ -53,6 +56,7 @@ class RowRun(Run):
 
     _owner: RowOwner
     _queue_type = RowQueue
+    _has_ranges = False
     is_listed = True
     """Whether the history and the store can have the run."""
     continues: RunId | None = None
@@ -68,8 +72,10 @@ class RowRun(Run):
         """The ids of the exceptions that the caller has received."""
         self._ended_with_run: set[int] = set()
         """The steps whose outcome had not arrived when the run ended."""
+        self._items_ended_with_run = KeySet()
+        """The same for items."""
         run_id = RunId(runtime.token_hex(16))
-        record = RunRecord(StepTable([], [], [], []), name=name, began_at=runtime.time())
+        record = RunRecord(StepTable.growing(has_ranges=self._has_ranges), name=name, began_at=runtime.time())
         record.can_grow = True
         self.queue = self._queue_type(run_id, record, self)
         super().__init__(run_id, replace(NO_STEPS, keys=self.queue.keys), owner, timeout=timeout, record=record)
@@ -275,9 +281,9 @@ class RowRun(Run):
 
     def take_outcomes(self, outcomes: Mapping[int, Payload | None]) -> None:
         """Handle steps that have ended. See `RunUpdate.ended`."""
-        table, unfinished = self._record.table, self.queue.unfinished
+        table = self._record.table
         for key, payload in outcomes.items():
-            if key not in unfinished:
+            if self.queue.has_ended(key):
                 # A step can fail after it has succeeded, if its result was lost and could not be computed again.
                 has_failed = table.status[key] is StepStatus.FAILED
                 if has_failed and payload is not None and table.names[key] not in self._loaded_errors:
@@ -300,8 +306,16 @@ class RowRun(Run):
             self._end_step(key)
 
     def take_briefs(self, briefs: Mapping[int, Brief]) -> None:
-        """Same as `take_outcomes`. See `RunUpdate.briefs`."""
+        """Same as `take_outcomes`, for small results."""
         self.take_outcomes({key: payload_of(brief) for key, brief in briefs.items()})
+
+    def _take_range(self, first: int, briefs: list[Brief]) -> None:
+        self.take_briefs(dict(enumerate(briefs, first)))
+
+    @property
+    def _contexts(self) -> CallerContext | dict[int, CallerContext]:
+        """The settings of the steps. See `contexts`."""
+        return self.queue.contexts
 
     def _keep(self, key: int, row: Row | None, payload: Payload | None) -> None:
         """Store the result of a step that has succeeded. None: it must be fetched."""
@@ -323,6 +337,8 @@ class RowRun(Run):
         for key in tuple(self.queue.unfinished):
             if not status[key].ended:  # The entry node has never received it.
                 status[key] = StepStatus.CANCELLED
+        for keys in self.queue.unfinished_items:
+            replace_where(status, keys, lambda found: not found.ended, StepStatus.CANCELLED)
         super().finish(RunDone(done.u, refused=done.refused))
 
     def lose(self, error: MpregError, now_s: float) -> None:
@@ -343,7 +359,13 @@ class RowRun(Run):
                 self._keep(key, self.queue.rows.get(key), None)
             self._ended_with_run.add(key)
             self._end_step(key)
+        for keys in self.queue.unfinished_items:
+            self._items_ended_with_run.append(keys)
+            self.queue.end_range(keys)
         super()._end()
+
+    def _has_ended_with_run(self, key: int) -> bool:
+        return key in self._ended_with_run or key in self._items_ended_with_run
 
     def _is_cancelled(self, record: RunRecord) -> bool:
         """Whether the run, which has ended, counts as cancelled."""
@@ -372,7 +394,7 @@ class RowRun(Run):
     def was_cancelled(self, key: int) -> bool:
         """Whether the caller has cancelled a step, or one that it needs."""
         is_cancelled = self._record.table.status[key] is StepStatus.CANCELLED and key not in self._refusals
-        return is_cancelled and (self.queue.cancelled or key not in self._ended_with_run)
+        return is_cancelled and (self.queue.cancelled or not self._has_ended_with_run(key))
 
     def error_of(self, key: int) -> Exception | None:
         """Return the exception of a step, or of the failed step that it needs. None: it has none."""
@@ -383,7 +405,7 @@ class RowRun(Run):
         if status.succeeded or not status.ended:  # It can run again after it has succeeded, if its result was lost.
             return None
         if status is StepStatus.CANCELLED:
-            return self._refusals.get(key, self._refused if key in self._ended_with_run else None)
+            return self._refusals.get(key, self._refused if self._has_ended_with_run(key) else None)
         with self._loading:
             name = table.names[key]
             if (payload := self._error_payloads.pop(key, None)) is not None and name not in self._loaded_errors:

@@ -568,9 +568,9 @@ class Session:
         elif isinstance(active.run, RowRun):
             for number in [number for number in tuple(active.appends) if number < message.appended]:
                 active.appends.pop(number, None)
-            if message.briefs:
-                active.run.take_briefs(message.briefs)
-            if is_current and message.ended:  # Otherwise, the missing changes come with their outcomes.
+            if is_current:  # Otherwise, the missing changes come with their outcomes.
+                for first, briefs in message.briefs or ():
+                    active.run._take_range(first, briefs)
                 active.run.take_outcomes(message.ended)
             if self._deleted_rows:
                 self._send_forgotten()

@@ -27,7 +27,9 @@ from mpreg_lab.store import (
     Store,
     StoreWriter,
 )
+from mpreg_lab.store.range_results import ELSEWHERE, RESULTS, pack_results
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.blocks import Block, BlockKind, Blocks
 from mpreg_lab.values.copying import Memo, copied, copied_arguments
 from mpreg_lab.values.handles import may_name_files, packing_for
 from mpreg_lab.values.hashing import new_hash
@@ -37,8 +39,11 @@ from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.model import Ref, Step, Workflow, references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, map_steps
+from mpreg_lab.workflow.ranges import ItemNames
 from mpreg_lab.workflow.record import Failure, RunRecord, StepTable
 
+from .loop.items import Items
+from .loop.map_run import MapRun
 from .rows import RowRun
 from .run import Run, origins_of
 from .saved_run import SavedRun
@@ -241,6 +246,53 @@ class SavedArgument(NamedTuple):
     key: int
 
 
+class SavedItems(NamedTuple):
+    """Represents consecutive items in the saved steps of a run that grows. See Items.
+
+    Attributes:
+        blocks: The number of items, the kind and the value of each. A value of plain data is its pickle.
+    """
+
+    step: Step
+    line: str
+    first: int
+    blocks: tuple[tuple[int, str, Any], ...]
+
+    def steps(self) -> Iterator[Step]:
+        """Yield the steps, with their arguments."""
+        start = self.first
+        for count, kind, value in self.blocks:
+            names = ItemNames(self.line, range(start, start + count))
+            start += count
+            if isinstance(value, _Unavailable):
+                yield from (replace(self.step, name=name, args=(*self.step.args, value)) for name in names)
+                continue
+            payload = Payload.packed(value) if kind == BlockKind.PLAIN else Payload(value)
+            items = Items(self.step, names, Blocks([Block(count, payload, BlockKind(kind))]), width=0)
+            yield from map(items.step_at, range(count))
+
+
+class _ItemsToSave:
+    """Is pickled as SavedItems, on the thread of the store. The blocks are copies that nothing modifies."""
+
+    def __init__(self, items: Items) -> None:
+        self._items = items
+        self._step = _snapshot(Workflow((items.step,))).steps[0]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        names = self._items.names
+        blocks = [(block.count, block.kind.value, _saved_block(block)) for block in self._items.blocks.blocks]
+        return SavedItems, (self._step, names.line, names.positions.start, tuple(blocks))
+
+
+def _saved_block(block: Block) -> Any:
+    if block.kind is BlockKind.PLAIN:
+        return bytes(block.value.pack()[0])
+    # Loaded and pickled again, because a pickle for a node can name temporary files.
+    value = block.value.value() if block.value.is_loaded else block.value.copy()
+    return Separate(value, partial(_unavailable, []))
+
+
 class _Unavailable(list[Ref]):
     """Represents an argument that cannot be loaded. Contains its references."""
 
@@ -265,11 +317,14 @@ class _UnsavedRun:
         """The keys of large arguments by a hash of the content."""
         self._saving = self._calls
         self._version = -1
-        self._saved_steps = (-1, -1)
+        self._saved_steps = self._saving_steps = (-1, -1)
         """The numbers of steps and fan-outs that were saved."""
         self._saved_origins = (0, 0)
         self._kept: dict[int, int] = {}
         """The number of attempts of each step whose result was saved."""
+        self._saved_ranges: set[int] = set()
+        """The first key of each range of results that was saved."""
+        self._saving_ranges: list[tuple[int, list[Any]]] = []
         self._reachable = True
         self._not_kept: Container[StepName] = ()
         """The steps whose results are discarded, because their workflow keeps only those that it returns."""
@@ -278,6 +333,7 @@ class _UnsavedRun:
             self._calls[WORKFLOW] = _snapshot(run.template or Workflow(()))
             with self._lock:
                 run.on_steps = self._add
+                run.queue.on_items = self._add_items
                 if run.queue.steps:
                     self._add(dict(enumerate(run.queue.steps)))
         else:
@@ -301,6 +357,9 @@ class _UnsavedRun:
             for step in steps.values()
         ]
         self._calls[ADDED - min(steps, default=0)] = dict(zip(steps, _snapshot(Workflow(light)).steps, strict=True))
+
+    def _add_items(self, first: int, items: Items) -> None:
+        self._calls[ADDED - first] = _ItemsToSave(items)
 
     def _saved_once(self, value: Any) -> Any:
         """Return a reference if the value is a large array or table, which many calls of a loop may have."""
@@ -326,10 +385,13 @@ class _UnsavedRun:
         ended = run.done  # Before the record is read, so that no change is missed.
         with self._lock:
             record = run.record
-            if record.version == self._version and not ended:
+            ranges = run.briefs.ranges if isinstance(run, MapRun) else []
+            self._saving_ranges = [each for each in ranges if each[0] not in self._saved_ranges]
+            if record.version == self._version and not ended and not self._saving_ranges:
                 return None
             changes = record.changes(max(0, self._version))
-            grown = (len(record.table), len(record.groups)) != self._saved_steps
+            self._saving_steps = len(record.table), len(record.other_groups) + len(record.items or ())
+            grown = self._saving_steps != self._saved_steps
             steps = KnownSteps.of(record) if grown else None
             origins = origins_of(run)
             if (counts := (len(origins.versions), len(origins.reused))) != self._saved_origins:
@@ -350,7 +412,8 @@ class _UnsavedRun:
             self._calls = {key: calls for key, calls in self._calls.items() if self._saving.get(key) is not calls}
         self._version = saved.changes.version
         if saved.steps is not None:
-            self._saved_steps = len(saved.steps.names), len(saved.steps.groups)
+            self._saved_steps = self._saving_steps
+        self._saved_ranges.update([first for first, _ in self._saving_ranges])
         self._kept |= {key: row.attempts for key, row in saved.changes.rows.items() if row.status.succeeded}
 
     def release(self) -> None:
@@ -363,10 +426,11 @@ class _UnsavedRun:
         for key in steps:
             if (payload := self._result(table.names[key], table.cache.get(key))) is not None:
                 yield from _packed(key, payload)
+        for first, briefs in self._saving_ranges:
+            yield from _packed_range(first, briefs)
         if ended:
-            keys = {name: key for key, name in enumerate(table.names)}
             for name, error in self._run._errors.copy().items():
-                yield from _packed(keys[name], Payload(error))
+                yield from _packed(self._run._plan.keys[name], Payload(error))
             if self._run._refused is not None:
                 yield from _packed(CAUSE, Payload(self._run._refused))
 
@@ -409,6 +473,19 @@ def _packed(key: int, payload: Payload) -> Iterator[tuple[int, Packed]]:
     except (CannotTravelError, UnserialisableResultError):
         return
     yield key, packed
+
+
+def _packed_range(first: int, briefs: list[Any]) -> Iterator[tuple[int, Packed]]:
+    """Yield the value for the results of a range. Those that must be pickled again are values of their own."""
+    packed = pack_results(briefs)
+    if may_name_files(packed[0]):
+        briefs = briefs.copy()
+        for position, brief in enumerate(briefs):
+            if type(brief) is bytes and may_name_files(brief):
+                briefs[position] = ELSEWHERE
+                yield from _packed(first + position, Payload.packed(brief))
+        packed = pack_results(briefs)
+    yield RESULTS - first, packed
 
 
 def _snapshot(workflow: Workflow) -> Workflow:

@@ -26,7 +26,9 @@ from mpreg_lab.loop_thread import LoopThread, uninterrupted
 from mpreg_lab.protocol.messages import Each, NewSteps
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.types import FunctionName, StepName
+from mpreg_lab.values.blocks import Block, blocks_of
 from mpreg_lab.values.copying import SubmittedMemo, copied_arguments
+from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.chunks import shape_of
@@ -38,6 +40,8 @@ from .aio import OTHER_CLUSTER, AsyncClient, RunOwner, with_saved_results
 from .arguments import are_plain, check_arguments, check_wholly, have_plain_arguments, shared_arguments
 from .call_runs import CallsRun
 from .futures import CallFuture, futures_in
+from .loop.inputs import snapshot_of
+from .loop.items import Items
 from .row_queue import NO_ARGUMENTS, Row
 from .rows import RowRun
 from .run import Run, note_functions, place_on_nodes
@@ -358,38 +362,54 @@ class Submitter:
 
         return add()
 
-    @property
-    def shares_values(self) -> bool:
-        """Whether functions receive the original values instead of copies."""
-        return self.aio._share_values
+    # --- loops ---
 
-    @property
-    def sends_bytes(self) -> bool:
-        """Whether messages to the entry node are encoded."""
-        return self.aio._session.sends_bytes
+    def pack_items(self, step: Step, calls: FlatArguments) -> list[Block] | None:
+        """Pack the arguments of the calls of a loop as they are now. None: each call needs a row of its own.
 
-    def add_each(
-        self,
-        run: RowRun,
-        step: Step,
-        each: Each,
-        step_at: Callable[[int], Step],
-        context: CallerContext,
-        batch_size: int,
-    ) -> range | None:
-        """Add a step for each item. Its only own argument is a function that is sent. See `RowQueue.add_each`."""
+        Args:
+            step: What the calls have in common. Its only own argument is a function that is sent.
+        """
         self.loop.check_not_here("map()")
+        self._prepare((step,), uses_earlier=False, doing="map()")
+        peer = self.aio._session.peer
+        if self.aio._share_values or (peer is not None and peer.text):
+            return None
+        is_prepared = False
+
+        def pack_objects(items: list[tuple[Any, ...]]) -> Payload | None:
+            nonlocal is_prepared
+            if not is_prepared:  # The nodes need the latest versions of the classes of these objects.
+                is_prepared = True
+                self._prepare((replace(step, args=(*step.args, calls.values)),), uses_earlier=False, doing="map()")
+            functions = self.aio._functions
+            return snapshot_of(
+                items, is_pickled=self.aio._session.sends_bytes or (functions is not None and functions.by_code)
+            )
+
+        return blocks_of(calls, pack_objects)
+
+    def add_items(self, run: RowRun, items: Items, context: CallerContext, batch_size: int) -> range | None:
+        """Add a step for each item. See `RowQueue.add_items`."""
+        step = items.step
         objects = self._prepare((step,), uses_earlier=False, doing="map()")
         sent = with_sent_functions(_unchecked_plan(step), objects).workflow.steps[0] if objects else step
         # As the argument of two steps, the function is sent only once.
         shared = shared_arguments((sent, sent), SubmittedMemo(), run.queue.unique, self.aio._may_share)[1]
-        self._capture((sent,), [argument.value for argument in shared])
-        shape = len(sent.args) + len(step_at(0).args) - len(step.args), ()
-        new = NewSteps((replace(sent, args=()),), ((),), (NO_ARGUMENTS,), (shape,), shared, together=True)
         if len(shared) != len(sent.args):
             return None
-        add = uninterrupted(run.queue.add_each)
-        return add(step, replace(new, each=each, batch_size=batch_size), step_at, context)
+        self._capture((sent,), [argument.value for argument in shared])
+        new = NewSteps(
+            steps=(replace(sent, args=()),),
+            needs=((),),
+            arguments=(NO_ARGUMENTS,),
+            shapes=((len(sent.args) + items.width, ()),),
+            shared=shared,
+            together=True,
+            each=Each(items.names.line, items.names.positions.start, tuple(items.blocks.blocks)),
+            batch_size=batch_size,
+        )
+        return uninterrupted(run.queue.add_items)(items, new, context)
 
     # --- for both ---
 

@@ -20,7 +20,7 @@ from .cache_check import CacheCheck, check_cache
 from .futures import CallFuture
 from .growing_run import start_growing
 from .history import Runs
-from .mapping import Mapping
+from .loop.mapping import Mapping
 from .open_run import OpenRun
 from .options import CallOptions
 from .outdated import mark_when_awaited, predict

@@ -151,6 +151,8 @@ class ProcessHandle(Handle):
         self._is_open = False
         self._journal: CrashMemory | None = None
         self._crash: journal.Crash | None = None
+        self.is_stuck = False
+        """Whether it is killed to end a cancelled step. Its journal says which other steps had not begun."""
         self._popen, self._location = started or _start_alone(spec, hash_seed)
         self.pid = self._popen.pid
         self._waiter = runtime.Thread(target=self._wait, name=f"mpreg-waits-{spec.name}", daemon=True)
@@ -211,6 +213,11 @@ class ProcessHandle(Handle):
         if self._crash is None and self._journal is not None and not self.alive:
             self._crash = journal.Crash(self._journal.memory[:])
         return self._crash
+
+    def journal_reader(self) -> Callable[[], journal.Crash] | None:
+        """Return a function that reads what the process has begun and ended so far. None if it keeps no journal."""
+        memory = self._journal
+        return None if memory is None else lambda: journal.Crash(memory.memory[:])
 
     def reason(self, wait_s: float = _REPORT_S) -> str:
         """Return why the process has ended. Empty if it is running."""
@@ -316,7 +323,8 @@ class ProcessHandle(Handle):
         finally:
             # Also do this if the caller has stopped waiting, for example when a launch is interrupted.
             self._popen.close()
-            memory, self._journal, self._crash = self._journal, None, None
+            self._crash = self.crash() if self.is_stuck else None
+            memory, self._journal = self._journal, None
             if memory is not None:
                 memory.close()
         await self._disconnect()
@@ -501,6 +509,7 @@ class ProcessLauncher(Launcher):
         self.entries, self._coordinator = (entry,), entry.node
         entry.node.sender.restart_to_cancel, entry.node.losing = self._restart_to_cancel, self._losing
         entry.node.runs.crash_of = self._crash_of
+        entry.node.sender.journal_of = self._journal_of
         entry.node.router.has_joined = partial(has_joined, self.handles)
 
     async def prepare(self, specs: Sequence[NodeSpec]) -> None:
@@ -570,7 +579,7 @@ class ProcessLauncher(Launcher):
         The node receives no steps until the system can report the crash: see `_ended`.
         """
         handle = self._named(name)
-        if handle is None or handle.stopping:
+        if handle is None or (handle.stopping and not handle.is_stuck):
             return ""
         if handle.killed:
             handle.reason(_SLOW_REPORT_S)  # Its journal can be read when it has ended.
@@ -582,7 +591,17 @@ class ProcessLauncher(Launcher):
         return handle.reason(_REPORT_S if handle.paused or self.network.links else _SLOW_REPORT_S)
 
     def _crash_of(self, name: NodeName) -> journal.Crash | None:
-        return None if (handle := self._named(name)) is None or handle.stopping else handle.crash()
+        handle = self._named(name)
+        if handle is None or (handle.stopping and not handle.is_stuck):
+            return None
+        return handle.crash()
+
+    def _journal_of(self, name: NodeName) -> Callable[[], journal.Crash] | None:
+        """Return the way to read the journal of a running node. None with faults, which it would get around."""
+        handle = self._named(name)
+        if handle is None or not handle.alive or handle.paused or self.network.links:
+            return None
+        return handle.journal_reader()
 
     def _ended(self, handle: ProcessHandle) -> None:
         if handle.stopping:
@@ -672,6 +691,7 @@ class ProcessLauncher(Launcher):
                 return  # It was killed or replaced in the meantime.
             handle.stopping = True
             await save_results(self._coordinator, name)
+            handle.is_stuck = True
             with self._coordinator.peers.replacing(name):
                 await handle.kill()
                 if self._ahead is not None:

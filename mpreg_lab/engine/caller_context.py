@@ -77,7 +77,9 @@ class CallerContext:
         return variables
 
     def renewed(self, entered: Context) -> Context:
-        """Return context variables for a further step, given unused ones from `enter`."""
+        """Prepare the thread for a further step. Return its context variables, given unused ones from `enter`."""
+        if "sklearn" in sys.modules or "torch" in sys.modules:
+            self.enter_thread()
         variables = entered.copy()
         if self._has_decimal:
             variables.run(_copy_decimal_context)

@@ -10,6 +10,7 @@
 from .cache import CacheFolder
 from .database import BrokenStoreError, BusyStoreError, transaction
 from .files import make_private
+from .known_steps import KnownSteps
 from .runs import (
     ADDED,
     ARGUMENTS,
@@ -18,7 +19,6 @@ from .runs import (
     VERSIONS,
     WORKFLOW,
     HasId,
-    KnownSteps,
     LoadedRun,
     Store,
     StoreEntry,

@@ -58,6 +58,15 @@ MIGRATIONS = {
     CREATE INDEX by_digest ON value (digest, shared_bytes) WHERE digest IS NOT NULL;
     CREATE TABLE shared (digest TEXT PRIMARY KEY, content BLOB NOT NULL);
     """,
+    # The run of a loop has ranges of steps. They are applied in the order of their numbers, and before single steps.
+    4: """
+    CREATE TABLE step_range (
+        number INTEGER PRIMARY KEY,
+        run INTEGER NOT NULL REFERENCES run ON DELETE CASCADE,
+        state BLOB NOT NULL
+    );
+    CREATE INDEX by_run ON step_range (run);
+    """,
 }
 """The statements that lead to each format from the previous one. A new one needs a fixture in tests/stored."""
 FORMAT = max(MIGRATIONS)

@@ -10,24 +10,25 @@ import sqlite3
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import msgspec
 
 from mpreg_lab.errors import StoreError
 from mpreg_lab.system.files import remove
-from mpreg_lab.types import FunctionName, Resource, RunId, StepName
+from mpreg_lab.types import RunId
 from mpreg_lab.values.payload import Packed, Payload
 from mpreg_lab.view.style import counted
 from mpreg_lab.view.tables import data_frame
-from mpreg_lab.workflow.model import Group
-from mpreg_lab.workflow.record import RecordChanges, RunRecord, RunStatus, StepState, StepTable
+from mpreg_lab.workflow.record import RangeState, RecordChanges, RunRecord, RunStatus, StepState
 
 from .cache import CacheFolder
 from .database import FILE_NAME, BrokenStoreError, connect, store_errors, transaction
 from .files import content_of, files_in, split
 from .foreign_code import without_foreign_code
+from .known_steps import KnownSteps
 from .locks import exclusive, is_alive, remove_dead_writers, writers
+from .range_results import RESULTS, result_at, unpack_results
 from .shared import SharedFiles, size_once
 
 if TYPE_CHECKING:
@@ -57,6 +58,8 @@ _VALUE = """
 SELECT lengths, coalesce(shared.content, value.content), head, digest FROM value LEFT JOIN shared USING (digest)
 WHERE run = ? AND step = ?
 """
+_RANGE = "SELECT min(step) FROM value WHERE run = ? AND step BETWEEN ? AND ?"
+"""Finds the last range of results that starts at a step or before it."""
 
 _logger = logging.getLogger(__name__)
 
@@ -87,26 +90,6 @@ class HasId(Protocol):
     @property
     def id(self) -> RunId:
         """The id of the run."""
-
-
-class KnownSteps(msgspec.Struct, frozen=True):
-    """What is known about the steps of a run before they begin. The fields are columns, as in StepTable."""
-
-    name: str
-    groups: tuple[Group, ...]
-    names: tuple[StepName, ...]
-    functions: tuple[FunctionName, ...]
-    needs: tuple[tuple[int, ...], ...]
-    resources: tuple[tuple[Resource, ...], ...]
-    began_at: float | None = None
-
-    @classmethod
-    def of(cls, record: RunRecord) -> KnownSteps:
-        table = record.table
-        resources = tuple([tuple(sorted(each)) for each in table.resources])
-        needs = tuple(map(tuple, table.needs))
-        names, functions = tuple(table.names), tuple(table.functions)
-        return cls(record.name, record.groups, names, functions, needs, resources, record.began_at)
 
 
 class LoadedRun(NamedTuple):
@@ -272,10 +255,10 @@ class Store:
                 continue
             rows = db.execute("SELECT step, state FROM step WHERE run = ?", (number,))
             states = {key: msgspec.json.decode(row, type=StepState) for key, row in rows}
-            known = msgspec.json.decode(plan, type=KnownSteps)
-            table = StepTable(known.names, known.functions, known.needs, known.resources)
-            record = RunRecord(table, groups=known.groups, name=known.name, began_at=known.began_at)
-            record.apply(msgspec.structs.replace(changes, rows=states))
+            rows = db.execute("SELECT state FROM step_range WHERE run = ? ORDER BY number", (number,))
+            ranges = tuple([msgspec.json.decode(row, type=RangeState) for (row,) in rows])
+            record = msgspec.json.decode(plan, type=KnownSteps).record()
+            record.apply(msgspec.structs.replace(changes, rows=states, ranges=ranges))
             yield LoadedRun(RunId(id), record, running, timeout_s)
 
     def value(self, run: RunId, key: int) -> Payload | None:
@@ -295,10 +278,21 @@ class Store:
                 return found
             about = "SELECT number, python FROM run WHERE id = ?"
             number, python = db.execute(about, (run,)).fetchone() or (None, None)
+            ranges: dict[int, list[Any] | None] = {}
             for key in keys:
-                if (row := db.execute(_VALUE, (number, key)).fetchone()) is None:
+                if (row := db.execute(_VALUE, (number, key)).fetchone()) is not None:
+                    packed = self._packed(run, key, *row)
+                elif key < 0 or (start := db.execute(_RANGE, (number, RESULTS - key, RESULTS)).fetchone()[0]) is None:
                     continue
-                if (packed := self._packed(run, key, *row)) is None:
+                else:
+                    if start not in ranges:
+                        whole = self._packed(run, start, *db.execute(_VALUE, (number, start)).fetchone())
+                        ranges[start] = None if whole is None else unpack_results(whole)
+                    briefs = ranges[start]
+                    packed = None if briefs is None else result_at(briefs, key - (RESULTS - start))
+                    if packed is None and briefs is not None:
+                        continue
+                if packed is None:
                     damaged += 1
                 elif (safe := without_foreign_code(packed, python)) is packed or not omit_foreign:
                     found[key] = Payload.packed(*safe)

@@ -17,14 +17,15 @@ from mpreg_lab.types import RunId
 from mpreg_lab.values.hashing import digest_of
 from mpreg_lab.values.payload import Packed
 from mpreg_lab.view.values import encodable
-from mpreg_lab.workflow.record import RecordChanges
+from mpreg_lab.workflow.record import RangeState, RecordChanges
 from mpreg_lab.workflow.text import whole
 
 from .database import store_errors, transaction
 from .files import LARGE_BYTES
 from .foreign_code import PYTHON
+from .known_steps import KnownSteps
 from .locks import WriterLock
-from .runs import KnownSteps, Store, remove_unused_rows
+from .runs import Store, remove_unused_rows
 from .shared import LargeValue
 
 _WAIT_S = 5.0
@@ -145,7 +146,7 @@ class StoreWriter:
 
     def _save(self, db: sqlite3.Connection, run: SavedChanges, values: Sequence[_Value]) -> int:
         """Save the changes of a run. Return their size."""
-        state = _encoded(msgspec.structs.replace(run.changes, since=0, version=1, rows={}))
+        state = _encoded(msgspec.structs.replace(run.changes, since=0, version=1, rows={}, ranges=()))
         size_bytes = sum(value.size_bytes for value in values)
         if run.id not in self._sizes:
             db.execute(
@@ -162,8 +163,10 @@ class StoreWriter:
             size_bytes += len(plan) - plan_bytes
             db.execute(
                 "UPDATE run SET name = ?, steps = ?, plan = ? WHERE number = ?",
-                (whole(run.steps.name), len(run.steps.names), plan, number),
+                (whole(run.steps.name), run.steps.count, plan, number),
             )
+        for rows_of_range in run.changes.ranges:
+            size_bytes += _save_range(db, number, rows_of_range)
         rows = [(number, key, _encoded(row)) for key, row in run.changes.rows.items()]
         size_bytes += sum(len(row[2]) for row in rows)
         if run.id in self._sizes:  # The row of a step that prints is replaced ten times per second.
@@ -217,6 +220,17 @@ class StoreWriter:
         if db is not None:
             with suppress(sqlite3.Error):
                 db.close()
+
+
+def _save_range(db: sqlite3.Connection, run: int, rows: RangeState) -> int:
+    """Save consecutive rows, in place of those that were saved singly. Return by how much the run has grown."""
+    which = "FROM step WHERE run = ? AND step >= ? AND step < ?"
+    bounds = run, rows.first, rows.first + rows.count
+    (replaced_bytes,) = db.execute(f"SELECT total(length(state)) {which}", bounds).fetchone()
+    db.execute(f"DELETE {which}", bounds)
+    state = _encoded(rows)
+    db.execute("INSERT INTO step_range (run, state) VALUES (?, ?)", (run, state))
+    return len(state) - int(replaced_bytes)
 
 
 def _encoded(value: Any) -> bytes:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from mpreg_lab.workflow.record import MEASURED_S, RunRecord, RunStatus, StepTable
@@ -36,16 +36,28 @@ def why_not_faster(record: RunRecord, processors: int, packed_s: float = 0.0) ->
     table, total_s = record.table, record.now_s + packed_s
     if total_s < SHORTEST_S or len(table) < 2 or None in table.ended_s or record.status is RunStatus.FAILED:
         return None
-    starts, ends = ([s for s in column if s is not None] for column in (table.started_s, table.ended_s))
-    if not starts or len(starts) != len(ends):
+    if len(table) > _MOST_ROWS and _has_several_processes(table):
         return None
-    span_s, ran_s = max(ends) - min(starts), sum(ends) - sum(starts)
+    first_s = min(_known(table.started_s), default=None)
+    if first_s is None or None in table.started_s:
+        return None
+    span_s = max(_known(table.ended_s)) - first_s
+    ran_s = sum(_known(table.ended_s)) - sum(_known(table.started_s))
     is_parallel = span_s >= SHORTEST_S and ran_s >= _PARALLEL * span_s
     if processors > 1 and is_parallel and (found := _took_turns(table, span_s, ran_s)):
         return found
     if len(table) > _MOST_ROWS:
         return None
     return _moved_data(table, ran_s, packed_s) or (None if is_parallel else _one_step(table, span_s))
+
+
+def _known(times_s: Iterable[float | None]) -> Iterator[float]:
+    return (time_s for time_s in times_s if time_s is not None)
+
+
+def _has_several_processes(table: StepTable) -> bool:
+    # Sizes are only known between processes.
+    return len({table.node[row] for row, usage in table.usage.items() if usage.out_bytes is not None}) > 1
 
 
 def _ran_s(table: StepTable, row: int) -> float:
@@ -56,8 +68,8 @@ def _ran_s(table: StepTable, row: int) -> float:
 def _took_turns(table: StepTable, span_s: float, ran_s: float) -> Slowness | None:
     """Several steps ran at once in one process, which used a single processor all the time."""
     measured = {row: usage for row, usage in table.usage.items() if usage.cpu_s is not None}
-    if len({table.node[row] for row, usage in table.usage.items() if usage.out_bytes is not None}) > 1:
-        return None  # Sizes are only known between processes.
+    if _has_several_processes(table):
+        return None
     cpu_s = sum(usage.cpu_s or 0.0 for usage in measured.values())
     other_s = ran_s - sum(_ran_s(table, row) for row in measured)
     if other_s < MEASURED_S * (len(table) - len(measured)):  # They were too short to be measured, and did not await.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
+
 from mpreg_lab.types import FunctionName
 
 from .model import Step
@@ -13,13 +15,19 @@ _LONGEST_STEP_S = 0.03
 _LONGEST_IN_CHAIN_S = 0.0005
 """Longer steps gain more from a chain, in which their results do not travel."""
 _WINDOW_S = 0.3
+_options_of_batch = attrgetter("timeout_s", "max_failures")
 
 
 def can_be_batched(step: Step) -> bool:
-    """Whether a step has no option that concerns its single call."""
-    if step.cache or step.always_run or step.timeout_s is not None:
+    """Whether a step needs no decision of the entry node for its single call."""
+    if step.cache or step.always_run:
         return False
-    return step.limit is None and step.rate is None and step.max_failures is None
+    return step.limit is None and step.rate is None
+
+
+def are_alike(step: Step, other: Step) -> bool:
+    """Whether two steps with the same demand agree in the options that a batch has only once."""
+    return bool(_options_of_batch(step) == _options_of_batch(other))
 
 
 class BatchSizes:
@@ -36,6 +44,10 @@ class BatchSizes:
             sum_s, calls = _WINDOW_S, calls * _WINDOW_S / sum_s
         sum_s, calls = self._measured[function] = sum_s + total_s, calls + count
         return sum_s / calls
+
+    def forget(self, function: FunctionName) -> None:
+        """Measure a function anew. Its next calls are sent singly."""
+        self._measured.pop(function, None)
 
     def size(self, function: FunctionName, share: int, *, in_chain: bool = False) -> int:
         """Return the size of the next batch. 1: the steps are sent singly.

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from bisect import bisect
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain, compress
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from msgspec.structs import replace
 
-from mpreg_lab.types import StepName
-
 from .model import Step
+from .ranges import Column, ItemNames, Same, ranges_of
 
 T = TypeVar("T")
 
@@ -26,7 +26,7 @@ def read(column: Sequence[T], keys: Sequence[int]) -> Sequence[T]:
     return column[keys.start : keys.stop] if type(keys) is range else list(map(column.__getitem__, keys))
 
 
-def write(column: list[Any], keys: Sequence[int], values: Sequence[Any]) -> None:
+def write(column: list[Any] | Column[Any], keys: Sequence[int], values: Sequence[Any]) -> None:
     """Give each of these rows its value."""
     if type(keys) is range:
         column[keys.start : keys.stop] = values
@@ -35,9 +35,40 @@ def write(column: list[Any], keys: Sequence[int], values: Sequence[Any]) -> None
             column[key] = value
 
 
-def fill(column: list[Any], keys: Sequence[int], value: Any) -> None:
+def fill(column: list[Any] | Column[Any], keys: Sequence[int], value: Any) -> None:
     """Give these rows the same value."""
-    write(column, keys, [value] * len(keys))
+    write(column, keys, Same(value, len(keys)))
+
+
+def are_all(column: Sequence[T], keys: Sequence[int], value: T) -> bool:
+    """Whether all these rows have a value."""
+    if type(column) is Column and type(keys) is range:
+        return all(values.count(value) == len(values) for _, values in column.pieces(keys))
+    return read(column, keys).count(value) == len(keys)
+
+
+def keys_where(column: Sequence[T], test: Callable[[T], object]) -> Iterator[int]:
+    """Yield the keys of the rows whose values pass a test."""
+    if type(column) is Column:
+        return chain.from_iterable(ranges_where(column, range(len(column)), test))
+    return compress(range(len(column)), map(test, column))
+
+
+def ranges_where(column: Sequence[T], keys: range, test: Callable[[T], object]) -> list[range]:
+    """Return those of these rows whose values pass a test. Rows that were filled together are tested once."""
+    found = []
+    for part, values in column.pieces(keys) if type(column) is Column else [(keys, read(column, keys))]:
+        if type(values) is not Same:
+            found += ranges_of(list(compress(part, map(test, values))))
+        elif test(values.value):
+            found.append(part)
+    return found
+
+
+def replace_where(column: list[T], keys: range, test: Callable[[T], object], value: T) -> None:
+    """Give a value to those of these rows whose values pass a test."""
+    for alike in ranges_where(column, keys, test):
+        fill(column, alike, value)
 
 
 class LazyColumn(dict[Any, Any], Generic[T]):
@@ -91,9 +122,9 @@ class LazyColumn(dict[Any, Any], Generic[T]):
 
 
 class RepeatedStep(Sequence[Step]):
-    """Steps that differ only in their names. Calling it with a position returns one of them."""
+    """The steps of items, which differ only in their names. Calling it with a position returns one of them."""
 
-    def __init__(self, step: Step, names: Sequence[StepName]) -> None:
+    def __init__(self, step: Step, names: ItemNames) -> None:
         self.step, self.names = step, names
 
     def __call__(self, position: int) -> Step:
@@ -108,8 +139,3 @@ class RepeatedStep(Sequence[Step]):
     def __getitem__(self, position: slice) -> Sequence[Step]: ...
     def __getitem__(self, position: int | slice) -> Step | Sequence[Step]:
         return RepeatedStep(self.step, self.names[position]) if isinstance(position, slice) else self(position)
-
-
-def names_of(steps: Iterable[Step]) -> Sequence[StepName]:
-    """Return the names of steps."""
-    return steps.names if isinstance(steps, RepeatedStep) else [step.name for step in steps]

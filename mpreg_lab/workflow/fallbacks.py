@@ -9,7 +9,7 @@ import operator
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from functools import partial
-from itertools import count, islice
+from itertools import chain, count, islice
 from types import FunctionType
 from typing import Any
 
@@ -17,10 +17,11 @@ from mpreg_lab.errors import NodeLostError, NotCachedError, ReferenceValueError,
 from mpreg_lab.types import StepName
 
 from .containers import find, is_container
-from .model import Ref, Step, substitute
+from .model import Ref, substitute
 from .plan import is_expression
 from .record import LEFT_OUT, Fallback, StepTable
 from .retries import kinds_of
+from .rows import Rows
 from .step_options import RAISE, SKIP
 
 _GAP: Any = object()
@@ -54,29 +55,44 @@ class Batches:
     A batch is a fan-out. Steps outside of fan-outs belong together if they call the same function.
     """
 
-    def __init__(self, steps: Sequence[Step], table: StepTable) -> None:
-        self._steps, self._table = steps, table
-        self._members: dict[tuple[bool, str], list[int]] = {}
+    def __init__(self, rows: Rows, table: StepTable) -> None:
+        self._rows, self._table = rows, table
+        self._members: dict[tuple[bool, str], list[range]] = {}
+        self._sizes = Counter[tuple[bool, str]]()
         self._known = 0
         self._failures = Counter[tuple[bool, str]]()
-        self._stopped: set[tuple[bool, str]] = set()
+        self._stopped: dict[tuple[bool, str], int] = {}
+        """The step whose failure was one too many, for each batch that has one."""
 
-    def failed(self, key: int, *, is_open: bool) -> tuple[Fallback | None, Sequence[int]]:
+    def failed(self, key: int, *, is_open: bool) -> tuple[Fallback | None, Iterable[int]]:
         """Count the failure of a step. Return its fallback if it is tolerated, and the steps that must not start."""
-        step = self._steps[key]
+        step = self._rows.steps[key]
         if step.on_error == RAISE:
             return None, ()
         if step.max_failures is not None:
-            for other in range(self._known, len(self._steps)):
-                if self._steps[other].max_failures is not None:
-                    self._members.setdefault(_batch_of(self._table, other), []).append(other)
-            self._known, batch = len(self._steps), _batch_of(self._table, key)
+            self._find_members()
+            batch = _batch_of(self._table, key)
             self._failures[batch] += 1
-            size = max(len(self._members[batch]), FEWEST_FOR_SHARE if is_open and not batch[0] else 0)
+            size = max(self._sizes[batch], FEWEST_FOR_SHARE if is_open and not batch[0] else 0)
             if batch in self._stopped or are_too_many(self._failures[batch], size, step.max_failures):
-                self._stopped.add(batch)
-                return None, self._members[batch]
+                self._stopped.setdefault(batch, key)
+                return None, chain.from_iterable(self._members[batch])
         return LEFT_OUT if step.on_error == SKIP else Fallback(step.on_error), ()
+
+    def stopped_by(self, key: int) -> int | None:
+        """Return the failed step because of which this one must not start. None: it may."""
+        if not self._stopped or self._rows.steps[key].max_failures is None:
+            return None
+        return self._stopped.get(_batch_of(self._table, key))
+
+    def _find_members(self) -> None:
+        while self._known < len(self._rows):
+            alike = self._rows.added_with(self._known)
+            if self._rows.steps[alike.start].max_failures is not None:
+                batch = _batch_of(self._table, alike.start)
+                self._members.setdefault(batch, []).append(alike)
+                self._sizes[batch] += len(alike)
+            self._known = alike.stop
 
 
 def _batch_of(table: StepTable, key: int) -> tuple[bool, str]:

@@ -9,13 +9,16 @@ An open run does not know its graph in advance. When its next step has dependent
 
 from __future__ import annotations
 
+from bisect import insort
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
-from itertools import repeat, starmap
+from itertools import chain, repeat, starmap
+from operator import attrgetter
 
 from mpreg_lab.types import FunctionName, NodeName, Resource
 
+from .ranges import within
 from .record import StepStatus
 from .results import Results
 from .rows import Rows
@@ -38,24 +41,29 @@ _ENDED = frozenset(status for status in StepStatus if status.ended)
 
 
 class Queue:
-    """The priorities of the steps with one demand. Most arrive in order, and need no heap."""
+    """The priorities of the steps with one demand. Most arrive in order, and need no heap.
 
-    __slots__ = ("_heap", "_sorted", "_waiting")
+    Items wait as ranges. Only the next one gets a priority, which is its key.
+    """
+
+    __slots__ = ("_heap", "_in_ranges", "_ranges", "_sorted", "_waiting")
 
     def __init__(self, waiting: dict[int, int]) -> None:
         self._sorted: deque[int] = deque()
         self._heap: list[int] = []
+        self._ranges: list[range] = []
+        self._in_ranges = 0
         self._waiting = waiting
 
     def __iter__(self) -> Iterator[int]:
         """Yield the keys of the steps in order."""
-        priorities = sorted({*self._sorted, *self._heap})
-        return (each & KEY_MASK for each in priorities if self._waiting.get(each & KEY_MASK) == each)
+        priorities = {each for each in (*self._sorted, *self._heap) if self._waiting.get(each & KEY_MASK) == each}
+        return (each & KEY_MASK for each in sorted(chain(priorities, *self._ranges)))
 
     @property
     def in_order(self) -> deque[int] | None:
         """All priorities, including outdated ones, if they have arrived in order."""
-        return None if self._heap else self._sorted
+        return None if self._heap or self._ranges else self._sorted
 
     def add(self, priority: int) -> None:
         """Add a step, or give it a new priority."""
@@ -66,12 +74,36 @@ class Queue:
             heappush(self._heap, priority)
 
     def add_range(self, keys: range) -> None:
-        """Add new steps that have no rank."""
-        self._waiting.update(zip(keys, keys, strict=True))
-        self._sorted.extend(keys)
+        """Add items."""
+        insort(self._ranges, keys, key=attrgetter("start"))
+        self._in_ranges += len(keys)
+
+    def take_range(self, start: int, most: int) -> range:
+        """Remove and return the first items, at most so many, if they begin with this key."""
+        if not self._ranges or self._ranges[0].start != start:
+            return range(0)
+        taken = self._ranges[0][:most]
+        if rest := self._ranges[0][most:]:
+            self._ranges[0] = rest
+        else:
+            del self._ranges[0]
+        self._in_ranges -= len(taken)
+        return taken
+
+    def remove_items(self, keys: Collection[int]) -> None:
+        """Remove those of these steps that wait in ranges."""
+        left = []
+        for waiting in self._ranges:
+            start = waiting.start
+            for key in within(waiting, keys):
+                left.append(range(start, key))
+                start = key + 1
+            left.append(range(start, waiting.stop))
+        self._ranges = list(filter(None, left))
+        self._in_ranges = sum(map(len, left))
 
     def take(self, most: int) -> list[int]:
-        """Remove the first steps, at most so many, and return their priorities."""
+        """Remove the first steps that have a priority, at most so many, and return their priorities."""
         ordered, waiting = self._sorted, self._waiting
         if not self._heap:
             found = list(starmap(ordered.popleft, repeat((), min(most, len(ordered)))))
@@ -83,17 +115,24 @@ class Queue:
                 del waiting[priority & KEY_MASK]
             return found
         found = []
-        while len(found) < most and (first := self.first()) is not None:
+        while len(found) < most and (first := self._first_priority()) is not None:
             del waiting[first & KEY_MASK]
             found.append(first)
         return found
 
     def __len__(self) -> int:
         """Return the number of steps, or more if some have left without their turn."""
-        return len(self._sorted) + len(self._heap)
+        return len(self._sorted) + len(self._heap) + self._in_ranges
 
     def first(self) -> int | None:
         """Return the first priority. None: no step waits."""
+        first = self._first_priority()
+        if self._ranges and (first is None or self._ranges[0].start < first):
+            (first,) = self.take_range(self._ranges[0].start, 1)
+            self.add(first)
+        return first
+
+    def _first_priority(self) -> int | None:
         ordered, heap, waiting = self._sorted, self._heap, self._waiting
         while ordered and waiting.get(ordered[0] & KEY_MASK) != ordered[0]:
             ordered.popleft()
@@ -155,9 +194,23 @@ class ReadySteps:
             self._rank([last, key])
         return last != key
 
+    def clear(self) -> None:
+        """Take all steps from their queues."""
+        self.queues.clear()
+        self.waiting.clear()
+
     def remove(self, keys: Iterable[int]) -> None:
         """Take steps from their queues, if they wait."""
-        demands = {self._demand(key) for key in keys if self.waiting.pop(key, None) is not None}
+        demands = set()
+        items = set()
+        for key in keys:
+            if self.waiting.pop(key, None) is not None:
+                demands.add(self._demand(key))
+            elif self._rows.common_step((key,)) is not None:
+                items.add(key)
+        for demand, queue in self.queues.items() if items else ():
+            queue.remove_items(items)
+            demands.add(demand)
         for demand in demands:
             if self.queues[demand].first() is None:
                 del self.queues[demand]

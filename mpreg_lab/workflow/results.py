@@ -11,15 +11,18 @@ Most results are small, and the client keeps them until it forgets the run. Thei
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
+from operator import itemgetter
 from typing import Any
 
 import msgspec
 
 from mpreg_lab.types import NodeName, RunId, StepName
 
+from .ranges import within
 from .record import StepStatus
 from .rows import GrowingRows, Rows
 
@@ -93,12 +96,11 @@ class Results:
     Attributes:
         values: For each step that has a result, a RemoteResult or an object that represents the result itself.
         copies: Copies of RemoteResults on the entry node. They replace results whose nodes are lost.
-        wanted: The steps whose results are sent to the client.
+        wanted: The steps whose results are sent to the client. So are those of all items: see `is_wanted`.
         lost: The steps whose results are no longer available, and have not been computed again.
         released: The steps whose results the client no longer needs.
         handed_over: The released results that their only dependent has taken. It may have modified them.
         shared: The shared arguments by name.
-        shared_by: The shared arguments of the steps that may still be sent.
         loans: The number of results that other runs have borrowed.
         counts: Whether the end of a step can have any effect. Otherwise, `ended` need not be called.
         on_orders: Called when `take_orders` has something to return again.
@@ -112,11 +114,12 @@ class Results:
         self.released: set[int] = set()
         self.handed_over: set[int] = set()
         self.shared: dict[StepName, Shared] = {}
-        self.shared_by: dict[int, list[Shared]] = {}
         self.loans = 0
         self.counts = False
         self.on_orders: Callable[[], object] | None = None
         self._rows, self._status = rows, status
+        self._shared_by: dict[int, list[Shared]] = {}  # the shared arguments of the steps that may still be sent
+        self._shared_by_items: list[tuple[int, int, Shared]] = []  # the same for ranges, after their start and stop
         self._counted: dict[int, _Counted] = {}
         self._spares_failed = False
         self._doubtful: set[int] = set()  # results on nodes that could not be reached, but may be alive
@@ -143,10 +146,8 @@ class Results:
     def ended(self, key: int, *, can_repeat: bool = False) -> None:
         """Note that a step has ended. `can_repeat`: whether it runs again if its result is lost."""
         if not can_repeat:
-            for shared in self.shared_by.pop(key, ()):
-                shared.users -= 1
-                if not shared.users:
-                    self._discard_shared(shared)
+            for shared in self._shared_by.pop(key, None) or self.shared_with(key):
+                self._unshare(shared, 1)
         if self._partial:
             self._return_items(key)
         needs = self._rows.needs[key]
@@ -158,6 +159,20 @@ class Results:
                 self._settle(need, counted)
         if key in self._counted or key in self.released:
             self._settle(key, self._count(key))
+
+    def items_ended(self, keys: range, *, can_repeat: bool) -> None:
+        """Same as `ended`, for items that were added together. They have no inputs."""
+        if not can_repeat:
+            for shared in self.shared_with(keys.start):
+                self._unshare(shared, len(keys))
+        for key in {*within(keys, self._counted), *within(keys, self.released)}:
+            self._settle(key, self._count(key))
+
+    def is_wanted(self, key: int) -> bool:
+        """Whether the result of a step is sent to the client."""
+        if key in self.wanted:
+            return True
+        return key not in self.released and self._rows.common_step((key,)) is not None
 
     def measured(self, key: int, size_bytes: int) -> None:
         """Note that the result of a step is large enough to leave memory when it is idle."""
@@ -176,13 +191,35 @@ class Results:
         shared = self.shared.setdefault(name, Shared(name, value))
         for key in keys:
             shared.users += 1
-            self.shared_by.setdefault(key, []).append(shared)
+            self._shared_by.setdefault(key, []).append(shared)
+
+    def share_among_items(self, name: StepName, value: Any, keys: range) -> None:
+        """Add an argument of the items that are being added."""
+        self.share(name, value, ())
+        self.shared[name].users += len(keys)
+        self._shared_by_items.append((keys.start, keys.stop, self.shared[name]))
+
+    def shared_with(self, key: int) -> Sequence[Shared]:
+        """Return the shared arguments of a step that may still be sent."""
+        if key in self._shared_by:
+            return self._shared_by[key]
+        index = bisect(self._shared_by_items, key, key=itemgetter(0))
+        if not index:
+            return ()
+        _, stop, shared = self._shared_by_items[index - 1]
+        return [shared] if key < stop and shared.users else ()
+
+    def _unshare(self, shared: Shared, users: int) -> None:
+        shared.users -= users
+        if not shared.users:
+            self._discard_shared(shared)
 
     def finish(self) -> None:
         """Note that the run has ended, so that no step is sent again."""
         for shared in tuple(self.shared.values()):
             self._discard_shared(shared)
-        self.shared_by.clear()
+        self._shared_by.clear()
+        self._shared_by_items.clear()
 
     # --- the client and other runs ---
 
@@ -441,6 +478,7 @@ class Results:
 
     def _discard_shared(self, shared: Shared) -> None:
         del self.shared[shared.name]
+        shared.value = None  # A range refers to this object until the end of the run.
         orders = self._give_orders()
         orders.discarded.append(shared.name)
         for node in shared.nodes:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import compress
-from typing import cast
+from typing import Any, cast
 
 from mpreg_lab.errors import DuplicateStepError, UnknownStepError
 from mpreg_lab.types import StepName
 
-from .columns import LazyColumn, RepeatedStep, names_of
+from .columns import LazyColumn, RepeatedStep
 from .model import Step, Workflow
 from .plan import Plan, plan_of
+from .ranges import Same, StepKeys
+
+_NEEDS_NEW_NAME = "a step that is added to a run must have a new name"
 
 
 class Rows:
@@ -37,26 +40,60 @@ class Rows:
         return len(self.needs)
 
     def common_step(self, keys: Sequence[int]) -> Step | None:
-        """Return a step from which these differ only in their names, if they were added as such."""
+        """Return a step from which these differ only in their names, if they were added as one range of items."""
         return None
+
+    def added_with(self, key: int) -> range:
+        """Return the range of items that a step belongs to, or else only its own key."""
+        return range(key, key + 1)
 
 
 class GrowingRows(Rows):
-    """The steps of an open run."""
+    """The steps of an open run.
+
+    Args:
+        new_column: See `StepTable.new_column`.
+    """
 
     __slots__ = ("_steps",)
+    keys: StepKeys
     needs: list[tuple[int, ...]]
     dependents: list[Sequence[int]]
     order: list[int]
 
-    def __init__(self) -> None:
+    def __init__(self, new_column: Callable[[], list[Any]] = list) -> None:
         self._steps = LazyColumn[Step]()
         self.steps = cast("Sequence[Step]", self._steps)
-        self.keys, self.needs, self.dependents, self.order = {}, [], [], []
+        self.keys = StepKeys()
+        self.needs = new_column()
+        self.dependents = new_column()
+        self.order = new_column()
 
     def common_step(self, keys: Sequence[int]) -> Step | None:
         found = self._steps.maker_of(keys)
         return found[1].step if found is not None and isinstance(found[1], RepeatedStep) else None
+
+    def added_with(self, key: int) -> range:
+        found = self._steps.maker_of((key,))
+        if found is None or not isinstance(found[1], RepeatedStep):
+            return range(key, key + 1)
+        return range(found[0], found[0] + len(found[1]))
+
+    def add_items(self, steps: RepeatedStep) -> range:
+        """Append the steps of items, which have no inputs. Return their keys.
+
+        Raises:
+            DuplicateStepError: If a name is in use. Nothing was added.
+        """
+        if self.keys.has_any(steps.names):
+            raise DuplicateStepError(_NEEDS_NEW_NAME)
+        keys = range(len(self), len(self) + len(steps))
+        self.keys.add_items(steps.names, keys.start)
+        self._steps.extend_lazily(len(keys), steps)
+        self.needs.extend(Same((), len(keys)))
+        self.dependents.extend(Same((), len(keys)))
+        self.order.extend(keys)
+        return keys
 
     def add(self, steps: Sequence[Step], needs: Sequence[tuple[int, ...]]) -> Sequence[int]:
         """Append steps, which can need earlier ones and each other. Return their keys in topological order.
@@ -66,9 +103,9 @@ class GrowingRows(Rows):
                 added.
         """
         first, end = len(self), len(self) + len(steps)
-        keys = dict(zip(names_of(steps), range(first, end), strict=True))
-        if len(keys) != len(steps) or not self.keys.keys().isdisjoint(keys):
-            raise DuplicateStepError("a step that is added to a run must have a new name")
+        keys = {step.name: key for key, step in enumerate(steps, first)}
+        if len(keys) != len(steps) or self.keys.has_any(keys):
+            raise DuplicateStepError(_NEEDS_NEW_NAME)
         linked = list(compress(enumerate(needs, first), needs)) if any(needs) else []
         if len(needs) != len(steps) or any(
             min(wanted) < 0 or max(wanted) >= end or len({*wanted}) < len(wanted) for _, wanted in linked
@@ -79,13 +116,10 @@ class GrowingRows(Rows):
             inner = [[need - first for need in wanted if need >= first] for wanted in needs]
             order = [first + key for key in plan_of(Workflow(steps), keys, inner).order]
         self.keys.update(keys)
-        if isinstance(steps, RepeatedStep):
-            self._steps.extend_lazily(len(steps), steps)
-        else:
-            self._steps.extend(steps)
-        self.needs += needs
-        self.order += order
-        self.dependents += [()] * len(steps)
+        self._steps.extend(steps)
+        self.needs.extend(needs)
+        self.order.extend(order)
+        self.dependents.extend([()] * len(steps))
         for key, wanted in linked:
             for need in wanted:
                 if isinstance(dependents := self.dependents[need], list):

@@ -11,6 +11,12 @@ a node as a whole (`Execute.then`), which runs it on one thread without further 
 A batch is a number of brief steps with the same demand, which a node receives together (`Execute.beside`). Each of them
 stays a step with an outcome of its own, but plain results arrive together, as ReturnedMany.
 
+The items of a loop wait, are sent, return and are handed back as ranges. Nothing here runs for each of them, unless
+it fails, prints, or takes long.
+
+A timeout counts from the start of an attempt. One that does not start in time expires too, because its message may have
+been lost: see `_deadline_s`.
+
 A step with a limit or a rate waits in its queue until `throttles.py` allows it, and is never part of a chain. If a step
 with `on_error` fails, its dependents go on with its fallback: see `fallbacks.py`.
 
@@ -20,22 +26,24 @@ An open run begins without steps. `Added` appends rows, and the run ends when it
 from __future__ import annotations
 
 import heapq
+import math
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from itertools import compress
-from operator import not_
-from typing import Any, Protocol
+from itertools import chain, compress
+from operator import not_, sub
+from typing import Any, Protocol, cast
 
 import msgspec
 
 from mpreg_lab.errors import MpregError, NodeLostError, StepTimeoutError
 from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
 
-from .batch_sizes import can_be_batched
-from .columns import RepeatedStep, compact, fill, read, write
+from .batch_sizes import are_alike, can_be_batched
+from .columns import RepeatedStep, are_all, compact, fill, keys_where, read, write
 from .fallbacks import OUR_FAULT, Batches, LeftOutError
 from .model import Step
 from .plan import EARLIER_RESULT, Earlier, Plan, Reuse, reusable
+from .ranges import Column, RangeValues, Same, within
 from .ready import KEY_MASK, Queue, ReadySteps
 from .ready import Demand as Demand
 from .record import (
@@ -65,6 +73,10 @@ _MANY = 8
 _ITEM_BYTES = 16 * 1024
 _MOST_IDLE_CRASHES = 3
 """If nodes crash more often without starting a step of a run, the steps that they receive may be the cause."""
+_BEHIND_OTHERS_S = 1.0
+"""How long a step may wait on a node that is at work before its timeout begins. By then, the node hands it back."""
+_RESTART_S = 10.0
+"""The time that it may take to restart a node whose step cannot be interrupted after its timeout."""
 _EARLY_S = 1e-6
 """Event loops call timers slightly early, by up to the resolution of their clock."""
 BYTES_PER_S = 1e9
@@ -134,8 +146,11 @@ class BatchPlacer(Protocol):
     def began_many(self, node: NodeName, step: Step, keys: Sequence[int]) -> None:
         """Same as `Placer.began`, for steps like this one."""
 
-    def ended_many(self, node: NodeName, step: Step, keys: Sequence[int], total_s: float) -> None:
+    def ended_many(self, node: NodeName, step: Step, keys: Sequence[int], total_s: float | None) -> None:
         """Same as `Placer.ended`, for steps like this one."""
+
+    def slowed(self, step: Step) -> None:
+        """Note that a batch of steps like this one has not ended as expected. Their durations are measured anew."""
 
 
 # --- events -------------------------------------------------------------------------------------------------------
@@ -180,6 +195,14 @@ class HandedBack(_Event, frozen=True):
     attempt: int
 
 
+class HandedBackMany(_Event, frozen=True):
+    """A node returns first attempts of a batch that it has not started."""
+
+    keys: range
+    is_overtaxed: bool
+    """Whether they have waited for a slot. Otherwise, they are the rest of a batch that has become slow."""
+
+
 class Returned(_Event, frozen=True):
     """A function returned. `value` represents the result; the scheduler only stores it."""
 
@@ -204,8 +227,10 @@ class ReturnedMany(_Event, frozen=True):
     keys: Sequence[int]
     started_s: Sequence[float]
     ended_s: Sequence[float]
-    values: Sequence[Any]
+    values: list[Any]
     total_s: float
+    load: Callable[[Any], Any]
+    """Converts one of the values to the `value` of a Returned event."""
     worker: NodeName | None = None
     """Where they ran, if they were given to the POOL."""
 
@@ -276,6 +301,8 @@ class Added(_Event, frozen=True):
     """Why none of the steps may run. They are cancelled, and it becomes the error of the first one."""
     batch_size: int = 0
     """The size of the batches of these steps. 0: it follows from their durations."""
+    most_in_batch: int = sys.maxsize
+    """A limit for that size, because the arguments of items are large."""
 
 
 class Supplied(_Event, frozen=True):
@@ -308,6 +335,7 @@ Event = (
     | Waiting
     | Reported
     | HandedBack
+    | HandedBackMany
     | Returned
     | ReturnedMany
     | Raised
@@ -344,6 +372,12 @@ class Abort(msgspec.Struct, frozen=True, gc=False):
     key: int
     node: NodeName
     attempt: int
+    beside: Sequence[int] = ()
+    """Further steps on this node, whose first attempts are stopped too."""
+
+
+ReadJournal = Callable[[], Sequence[Event]]
+"""Returns what a node has not reported, from its journal: the outcomes of calls, and Began for those that run."""
 
 
 class RunScheduler:
@@ -360,11 +394,13 @@ class RunScheduler:
         permits: Counts the attempts with limits and rates, together with those of other runs. None: on their own.
         random: Returns a random number from 0 to 1, for jitter.
         batcher: The placer, if its nodes accept batches.
+        journal_of: Returns the way to read the journal of a node. None: it cannot be read now.
 
     Attributes:
         rows: The steps and their dependencies.
         is_open: Whether more steps can be added.
-        ended: In a run that began open, the keys of the steps that have ended. The owner removes those it has seen.
+        ended: In a run that began open, the keys of the steps that have ended, and in a table with ranges, ranges of
+            those that have returned. The owner removes those it has seen.
         record: See RunRecord.
         results: Knows where the results are, and who needs them.
         values: For each step that succeeded, by key, the `value` of its Returned event, until it is discarded.
@@ -386,14 +422,15 @@ class RunScheduler:
         permits: RunPermits | None = None,
         random: Callable[[], float] = lambda: 0.5,
         batcher: BatchPlacer | None = None,
+        journal_of: Callable[[NodeName], ReadJournal | None] = lambda _: None,
     ) -> None:
         count = len(plan.needs)
         self.plan = plan
-        self.rows = GrowingRows() if is_open else Rows(plan)
-        self.is_open = is_open
-        self.ended: list[int] | None = [] if is_open else None
         if record is None:
-            record = RunRecord(StepTable([], [], [], [])) if is_open else plan.record()
+            record = RunRecord(StepTable.growing()) if is_open else plan.record()
+        self.rows = GrowingRows(record.table.new_column) if is_open else Rows(plan)
+        self.is_open = is_open
+        self.ended: list[int | range] | None = [] if is_open else None
         self.record = record
         self.record.nodes = tuple(nodes)
         self.results = Results(self.rows, record.table.status, values)
@@ -407,20 +444,24 @@ class RunScheduler:
         self._reuse = reuse
         self._placer = placer
         self._batcher = batcher
+        self._journal_of = journal_of
         self._given_sizes: list[tuple[range, int]] = []
+        self._most_in_batch = sys.maxsize
         self._large: set[FunctionName] = set()  # functions that have returned a large result
+        self._slowed_s = -math.inf  # when a batch was last handed back, because its steps had become slower
         self._room = 0  # how many steps can join the one that was just placed
         self._suspects: set[int] = set()  # steps that were running together when their node crashed
         self._idle_crashes = 0
         self._steps = self.rows.steps
         self._table = self.record.table
-        self._missing = list(map(len, plan.needs))
+        self._missing: list[int] = self._table.new_column()
         self._left = count
-        self._is_sent = [False] * count  # whether a node has the step
+        self._is_sent: list[bool] = self._table.new_column()  # whether a node has the step
         # For a step in a chain, these are set early: its record shows it as waiting until the step before has ended.
-        self._attempt = [0] * count
-        self._node: list[NodeName | None] = [None] * count
-        self._next = [-1] * count  # the step that follows in the same chain
+        self._attempt: list[int] = self._table.new_column()
+        self._node: list[NodeName | None] = self._table.new_column()
+        self._next: list[int] = self._table.new_column()  # the step that follows in the same chain
+        self._extend(list(map(len, plan.needs)))
         self._begun_s: dict[int, float] = {}  # steps of a chain that began before the previous outcome was received
         self._patience: dict[tuple[int, int], float] = {}  # when (key, attempt) stops waiting for a suitable node
         self._newly_ready: list[int] = []  # steps that are placed when all events of a call have been handled
@@ -433,6 +474,10 @@ class RunScheduler:
         self._failed_on: dict[int, set[NodeName]] = {}
         self._tried: dict[int, tuple[Any, Failure]] = {}  # the last failure of a step that is retried
         self._timers: list[tuple[float, int, int, bool]] = []  # a heap of (due_s, key, attempt, is a timeout)
+        self._batch_timers: list[tuple[float, int, Sequence[int]]] = []  # a heap of (due_s, a number, keys)
+        self._heard_s: dict[NodeName, float] = {}  # when a step last began or ended on a node, if there are timers
+        self._last_batch_s = -math.inf  # when a batch of steps with a timeout was last sent
+        self._blocked_until_s: dict[NodeName, float] = {}  # for nodes that a step with a timeout may keep from working
         self._todo: list[Execute | Abort] = []
 
     @property
@@ -455,15 +500,21 @@ class RunScheduler:
         """When the next Tick is due: for a retry, a timeout, or another attempt to place a step. None: never."""
         while self._timers and not self._is_relevant(self._timers[0]):
             heapq.heappop(self._timers)
-        return self._timers[0][0] if self._timers else None
+        due_s = self._timers[0][0] if self._timers else None
+        if self._batch_timers and (due_s is None or self._batch_timers[0][0] < due_s):
+            return self._batch_timers[0][0]
+        return due_s
 
     def runs_on(self, node: NodeName) -> bool:
         """Return whether the node has any step of this run."""
-        return any(out and other == node for out, other in zip(self._is_sent, self._node, strict=True))
+        return any(self._node[key] == node for key in keys_where(self._is_sent, bool))
 
     def sent_to(self, node: NodeName) -> list[int]:
         """Return the steps that a node has, in topological order."""
-        return [key for key in self.rows.order if self._is_sent[key] and self._node[key] == node]
+        sent = [key for key in keys_where(self._is_sent, bool) if self._node[key] == node]
+        if not any(map(self._missing.__getitem__, sent)):
+            return sent  # None of them follows another in a chain.
+        return list(filter(set(sent).__contains__, self.rows.order))
 
     def attempt_of(self, key: int) -> int:
         """Return the number of the latest attempt of a step. 0: it was not sent."""
@@ -528,6 +579,7 @@ class RunScheduler:
             self._taken_from_pool(key, event.worker, event.started_s)
         if self.permits.held and (node := self._node[key]) is not None:
             self.permits.began(key, node, event.now_s)
+        self._hear(key, event.now_s)
         if self._missing[key]:
             self._begun_s[key] = event.started_s
             return
@@ -582,11 +634,59 @@ class RunScheduler:
             self._take_back(key, event.now_s)
             self._placer.overtaxed(node)
 
+    def _handed_back_many(self, event: HandedBackMany) -> None:
+        keys, now_s = event.keys, event.now_s
+        node, step = self._node[keys[0]], self._steps[keys[0]]
+        if node is None or self._batcher is None:
+            return
+        if not event.is_overtaxed:
+            self._batcher.slowed(step)
+            self._slowed_s = now_s
+            # Otherwise, one node would get all of them again.
+            self._given_sizes = [given for given in self._given_sizes if keys[0] not in given[0]]
+        if self.rows.common_step(keys) is not None and self._are_first_attempts_on(node, keys) and not self._unwanted:
+            self._take_items_back(keys, node, now_s)
+        else:
+            for key in keys:
+                if self.is_current(key, 1):
+                    self._take_back(key, now_s)
+        if event.is_overtaxed:
+            self._placer.overtaxed(node)
+
+    def _are_first_attempts_on(self, node: NodeName, keys: Sequence[int]) -> bool:
+        return (
+            are_all(self._is_sent, keys, True) and are_all(self._attempt, keys, 1) and are_all(self._node, keys, node)
+        )
+
+    def _take_items_back(self, keys: range, node: NodeName, now_s: float) -> None:
+        """Same as `_take_back`, for a range."""
+        assert self._batcher is not None
+        step = self._steps[keys[0]]
+        self._batcher.ended_many(node, step, keys, None)
+        self._mark_sent(keys, None, None)
+        if self._batches is not None and (cause := self._batches.stopped_by(keys[0])) is not None:
+            self._skip_unsent(keys, cause, now_s)
+        else:
+            self._queue_items(keys, step, now_s)
+
+    def _mark_sent(self, keys: Sequence[int], node: NodeName | None, now_s: float | None) -> None:
+        """Note that a node has the first attempts of steps. None: they are no longer on one."""
+        table = self._table
+        attempt = 0 if node is None else 1
+        fill(self._is_sent, keys, node is not None)
+        fill(self._attempt, keys, attempt)
+        fill(self._node, keys, node)
+        fill(table.attempts, keys, attempt)
+        fill(table.node, keys, node)
+        fill(table.sent_s, keys, now_s)
+
     def _take_back(self, key: int, now_s: float) -> None:
         """Let a step that has not started wait for a slot again. That is no attempt."""
         self._withdraw(key)
         if key in self._unwanted:
             self._drop((key,), now_s)
+        elif self._batches is not None and (cause := self._batches.stopped_by(key)) is not None:
+            self._skip_unsent((key,), cause, now_s)
         else:
             self._ready(key, now_s)
 
@@ -612,6 +712,7 @@ class RunScheduler:
             return
         node, table, now_s = self._node[key], self._table, event.now_s
         assert node is not None
+        self._hear(key, now_s)
         self.values[key] = event.value
         known_s = now_s if event.known_s is None else event.known_s
         table.known_s[key] = known_s
@@ -663,32 +764,62 @@ class RunScheduler:
                 self._ready(dependent, now_s)
 
     def _returned_many(self, event: ReturnedMany) -> None:
-        keys, table, results, now_s = event.keys, self._table, self.results, event.now_s
+        keys, table, now_s = event.keys, self._table, event.now_s
         if self._node[keys[0]] == POOL and event.worker is not None:
             self._batch_taken_from_pool(keys, event.worker)
-        node, count = self._node[keys[0]], len(keys)
-        is_expected = all(read(self._is_sent, keys)) and set(read(self._attempt, keys)) == {1}
-        is_special = results.lost or self._lent or table.progress or set(read(self._node, keys)) != {node}
-        if not is_expected or is_special or node is None or self._batcher is None:
-            for key, started_s, ended_s, value in zip(keys, event.started_s, event.ended_s, event.values, strict=True):
-                self._returned(Returned(now_s, key, 1, started_s, ended_s, value, known_s=ended_s))
+        node = self._node[keys[0]]
+        step = self._steps[keys[0]]
+        is_late = step.timeout_s is not None and max(map(sub, event.ended_s, event.started_s)) > step.timeout_s
+        if node is None or self._batcher is None or is_late or not self._can_end_together(node, keys):
+            self._return_singly(event)
             return
-        self.values.update(zip(keys, event.values, strict=True))
+        self._hear(keys[0], now_s)
+        is_range = type(keys) is range and table.has_ranges
+        if is_range and isinstance(self.values, RangeValues):
+            self.values.add_range(keys[0], event.values)
+        else:
+            self.values.update(zip(keys, map(event.load, event.values), strict=True))
         write(table.started_s, keys, event.started_s)
         write(table.ended_s, keys, event.ended_s)
         write(table.known_s, keys, event.ended_s)
         fill(table.status, keys, _DONE)
         fill(self._is_sent, keys, False)
         self.record.changed_many(keys, event.ended_s[-1])
-        self._left -= count
+        self._left -= len(keys)
         if self.ended is not None:
-            self.ended += keys
-        if results.counts:
-            common = self.rows.common_step(keys)
+            self.ended += [cast("range", keys)] if is_range else keys
+        # Batches from before the steps became slower would hide that, because they have thousands of brief ones.
+        is_recent = (table.sent_s[keys[0]] or 0.0) >= self._slowed_s
+        self._batcher.ended_many(node, step, keys, event.total_s if is_recent else None)
+        if type(keys) is range and self.rows.common_step(keys) is not None:
+            self.results.items_ended(keys, can_repeat=step.retries > 0)
+        elif self.results.counts:
             for key in keys:
-                results.ended(key, can_repeat=(common or self._steps[key]).retries > 0)
-        self._batcher.ended_many(node, self._steps[keys[0]], keys, event.total_s)
-        missing, status = self._missing, table.status
+                self.results.ended(key, can_repeat=self._steps[key].retries > 0)
+        if not are_all(self.rows.dependents, keys, ()):
+            self._pass_on(keys, now_s)
+
+    def _can_end_together(self, node: NodeName, keys: Sequence[int]) -> bool:
+        """Whether the results of all these steps are expected from a node, and none of them needs more."""
+        if not self._are_first_attempts_on(node, keys):
+            return False
+        return not any(key in keys for key in chain(self.results.lost, self._lent, self._table.progress))
+
+    def _return_singly(self, event: ReturnedMany) -> None:
+        for key, started_s, ended_s, value in zip(
+            event.keys, event.started_s, event.ended_s, event.values, strict=True
+        ):
+            timeout_s = self._steps[key].timeout_s
+            if timeout_s is not None and ended_s - started_s > timeout_s and self.is_current(key, 1):
+                # The start of a brief step is not reported. The outcome must not depend on that.
+                self._table.started_s[key] = started_s
+                self._time_out(key, event.now_s)
+            else:
+                self._returned(Returned(event.now_s, key, 1, started_s, ended_s, event.load(value), known_s=ended_s))
+
+    def _pass_on(self, keys: Sequence[int], now_s: float) -> None:
+        """Let the dependents of steps that have returned in a batch go on."""
+        missing, status = self._missing, self._table.status
         for dependents in filter(None, read(self.rows.dependents, keys)):
             for dependent in dependents:
                 missing[dependent] -= 1
@@ -713,6 +844,8 @@ class RunScheduler:
         node, table = self._node[key], self._table
         assert node is not None
         ran_s = None if event.started_s is None else event.ended_s - event.started_s
+        if event.kinds:  # Otherwise, the node has not reported this.
+            self._hear(key, event.now_s)
         is_left_out = event.failure.type_name == LeftOutError.__name__ and event.failure.message in self.rows.keys
         self._release_slot(key, ran_s)
         if event.failure.type_name in _MAY_STILL_RUN:
@@ -795,43 +928,70 @@ class RunScheduler:
         return True
 
     def _tick(self, event: Tick) -> None:
+        while self._batch_timers and self._batch_timers[0][0] <= event.now_s:
+            due_s, _, keys = heapq.heappop(self._batch_timers)
+            # Only the steps that are still out get timers of their own. Usually, there are none.
+            for key in compress(keys, read(self._is_sent, keys)):
+                heapq.heappush(self._timers, (max(due_s, event.now_s), key, self._attempt[key], True))
+        looked_at: set[NodeName] = set()
         while self._timers and self._timers[0][0] <= event.now_s:
             timer = heapq.heappop(self._timers)
             if not self._is_relevant(timer):
                 continue
             _, key, _, out = timer
             if out:
-                self._time_out(key, event.now_s)
+                self._expire(key, event.now_s, looked_at)
             else:
                 self._ready(key, event.now_s)
 
     def _cancel(self, event: Cancel) -> None:
         self.is_open = False
-        self._drop(range(len(self._steps)), event.now_s)
+        self._ready_steps.clear()
+        if self._table.has_ranges:
+            self._cancel_ranges(event.now_s)
+        count = len(self._steps)  # A client that shares the record may have added more rows.
+        unfinished = keys_where(self._table.status, lambda status: not status.ended)
+        self._drop([key for key in unfinished if key < count], event.now_s)
         self.record.end(RunStatus.CANCELLED, event.now_s)
+
+    def _cancel_ranges(self, now_s: float) -> None:
+        """Cancel the ranges that wait here or on nodes. Their steps are not listed in `ended`, as the run ends."""
+        status, nodes = cast("Column[StepStatus]", self._table.status), cast("Column[NodeName | None]", self._node)
+        for queued, statuses in list(status.pieces(range(len(self._steps)))):
+            if len(queued) < 2 or type(statuses) is not Same or statuses.value is not _QUEUED:
+                continue
+            if within(queued, self._table.waits_for) or within(queued, self._lent):
+                continue  # These have more to undo.
+            for keys, same_node in list(nodes.pieces(queued)):
+                if (node := same_node[0]) is not None and self._batcher is not None:
+                    self._todo.append(Abort(keys[0], node, 1, keys[1:]))
+                    self._batcher.ended_many(node, self._steps[keys[0]], keys, None)
+                    fill(self._is_sent, keys, False)
+            fill(status, queued, StepStatus.CANCELLED)
+            self.record.changed_many(queued, now_s)
+            self._left -= len(queued)
 
     def _added(self, event: Added) -> None:
         rows, table, now_s, count = self.rows, self._table, event.now_s, len(event.steps)
         if not self.is_open or not isinstance(rows, GrowingRows):
             return
         first = len(rows)
-        order = rows.add(event.steps, event.needs)
-        common = event.steps if isinstance(event.steps, RepeatedStep) else None
-        if common is not None and len(table) == first:
-            table.extend(common.names, [common.step.function] * count, event.needs, [common.step.resources] * count)
-        for key in range(len(table), first + count):  # A client that shares the record has added them.
-            table.append(rows.steps[key].name, rows.steps[key].function, rows.needs[key], rows.steps[key].resources)
+        if isinstance(event.steps, RepeatedStep):
+            order: Sequence[int] = rows.add_items(event.steps)
+            if len(table) == first:  # Otherwise, a client that shares the record has added them.
+                table.add_items(event.steps.names, event.steps.step.function, event.steps.step.resources)
+        else:
+            order = rows.add(event.steps, event.needs)
+            for key in range(len(table), first + count):
+                table.append(rows.steps[key].name, rows.steps[key].function, rows.needs[key], rows.steps[key].resources)
         self._left += count
-        self._is_sent += [False] * count
-        self._attempt += [0] * count
-        self._node += [None] * count
-        self._next += [-1] * count
-        self._missing += [0] * count
+        self._extend(table.repeated(0, count))
         self._awaited.update(event.awaited)
         if event.batch_size:
             self._given_sizes.append((range(first, first + count), event.batch_size))
-        if common is not None and count and not event.failed and can_be_batched(common.step):
-            self._queue_alike(range(first, first + count), common.step, now_s)
+        self._most_in_batch = min(self._most_in_batch, event.most_in_batch)
+        if isinstance(event.steps, RepeatedStep) and count and not event.failed:
+            self._queue_items(range(first, first + count), event.steps.step, now_s)
             return
         if event.chains and count > 1:
             self._ready_steps.add_graph(range(first, first + count))
@@ -864,12 +1024,17 @@ class RunScheduler:
             if not missing[key] and status[key] is _WAITING and key not in self._awaited:
                 self._ready(key, now_s)
 
-    def _queue_alike(self, keys: range, step: Step, now_s: float) -> None:
-        """Let new steps wait for slots, which have no inputs and differ only in their names."""
-        fill(self._table.status, keys, _QUEUED)
+    def _queue_items(self, keys: range, step: Step, now_s: float) -> None:
+        """Let items wait for slots."""
         fill(self._table.ready_s, keys, now_s)
+        fill(self._table.status, keys, _QUEUED)
         self.record.changed_many(keys, now_s)
-        demand, ready = (step.function, step.resources, step.node, None), self._ready_steps
+        throttle = throttle_of(step)
+        if throttle is not None:
+            self._table.waits_for.update(dict.fromkeys(keys, str(throttle)))
+            for key in keys:
+                self.record.changed(key, now_s)
+        demand, ready = (step.function, step.resources, step.node, throttle), self._ready_steps
         is_new = demand not in ready.queues
         ready.queues.setdefault(demand, Queue(ready.waiting)).add_range(keys)
         if is_new:  # Otherwise, they wait for a Freed event.
@@ -1011,7 +1176,8 @@ class RunScheduler:
         if step.function in self._large and not given:
             return 1
         in_chain = len(self.rows.dependents[key]) == 1 and self._missing[self.rows.dependents[key][0]] == 1
-        return self._batcher.batch_size(step, node, waiting, in_chain=in_chain, given=given)
+        size = self._batcher.batch_size(step, node, waiting, in_chain=in_chain, given=given)
+        return size if given else min(size, self._most_in_batch)
 
     def _can_join_batch(self, key: int) -> bool:
         if self._attempt[key] or key in self._failed_on or not can_be_batched(self._steps[key]):
@@ -1026,26 +1192,32 @@ class RunScheduler:
 
     def _fill_batch(self, queue: Queue, now_s: float) -> None:
         """Send the next steps of a queue together with the one that was just placed."""
-        first, table, room, self._room = self._todo[-1], self._table, self._room, 0
+        first = self._todo[-1]
+        room, self._room = self._room, 0
         assert isinstance(first, Execute)
         assert self._batcher is not None
-        priorities = queue.take(room)
-        keys = compact(priorities if min(priorities, default=0) >= 0 else [each & KEY_MASK for each in priorities])
-        if self.rows.common_step(keys) is None or any(read(self._attempt, keys)) or self._failed_on:
-            joins = list(map(self._can_join_batch, keys))
-            for priority in compress(priorities, map(not_, joins)):
-                queue.add(priority)
-            keys = compact(list(compress(keys, joins)))
+        keys: Sequence[int] = ()
+        if self.rows.common_step((first.key, first.key + 1)) is not None:
+            keys = queue.take_range(first.key + 1, room)
+        keys = keys or self._take_alike(queue, first.step, room)
         if not keys:
             return
-        for column, value in (
-            *((self._attempt, 1), (self._node, first.node), (self._is_sent, True)),
-            *((table.attempts, 1), (table.node, first.node), (table.sent_s, now_s)),
-        ):
-            fill(column, keys, value)
+        self._mark_sent(keys, first.node, now_s)
         self.record.changed_many(keys, now_s)
         self._batcher.began_many(first.node, first.step, keys)
         self._todo[-1] = msgspec.structs.replace(first, beside=keys)
+        if first.step.timeout_s is not None:
+            self._last_batch_s = now_s
+            heapq.heappush(self._batch_timers, (now_s + first.step.timeout_s, self.placed, keys))
+
+    def _take_alike(self, queue: Queue, first: Step, most: int) -> Sequence[int]:
+        """Take steps from a queue that can be in one batch with this one."""
+        priorities = queue.take(most)
+        keys = priorities if min(priorities, default=0) >= 0 else [each & KEY_MASK for each in priorities]
+        joins = [self._can_join_batch(key) and are_alike(self._steps[key], first) for key in keys]
+        for priority in compress(priorities, map(not_, joins)):
+            queue.add(priority)
+        return compact(list(compress(keys, joins)))
 
     def _place_throttled(self, key: int, throttle: Throttle, near: Mapping[NodeName, int], now_s: float) -> bool:
         """Like `_place`, for a step with a limit or a rate."""
@@ -1209,13 +1381,13 @@ class RunScheduler:
 
     def _send_chain(self, last: int, node: NodeName, now_s: float) -> tuple[Execute, ...]:
         """Send the steps that can follow this one in a chain."""
-        chain: list[Execute] = []
+        followers: list[Execute] = []
         step = self._steps[last]
         # A chain ends at a step with retries or a timeout. When such an attempt is given up, its node may already
         # have continued with the chain, and a retry would run the following steps twice. So would a fallback.
         if step.on_error != RAISE:
             return ()
-        while len(chain) < CHAIN_LIMIT - 1 and not step.retries and step.timeout_s is None:
+        while len(followers) < CHAIN_LIMIT - 1 and not step.retries and step.timeout_s is None:
             dependents = self.rows.dependents[last]
             if len(dependents) != 1 or self._missing[follower := dependents[0]] != 1:
                 break
@@ -1229,9 +1401,9 @@ class RunScheduler:
             if self.results.lost and self.results.lost.intersection(self.rows.needs[follower]) - {last}:
                 break
             self._next[last] = follower
-            chain.append(self._send(follower, node, now_s))
+            followers.append(self._send(follower, node, now_s))
             last = follower
-        return tuple(chain)
+        return tuple(followers)
 
     def _send(self, key: int, node: NodeName, now_s: float, then: tuple[Execute, ...] = ()) -> Execute:
         self._attempt[key] += 1
@@ -1272,6 +1444,53 @@ class RunScheduler:
         else:
             heapq.heappush(self._timers, (due_s, key, event.attempt, False))
 
+    def _hear(self, key: int, now_s: float) -> None:
+        """Note that the node of a step is at work."""
+        if (self._timers or self._batch_timers) and (node := self._node[key]) is not None:
+            self._heard_s[node] = now_s
+
+    def _deadline_s(self, key: int) -> float:
+        """Return when the attempt that a node has times out."""
+        timeout_s, node = self._steps[key].timeout_s, self._node[key]
+        assert timeout_s is not None
+        assert node is not None
+        if (started_s := self._table.started_s[key]) is not None:
+            return started_s + timeout_s
+        # It may wait behind other steps. Or it was lost, or has blocked its node before that could report its start.
+        sent_s = self._table.sent_s[key] or 0.0
+        since_s = min(max(sent_s, self._heard_s.get(node, sent_s)), sent_s + _BEHIND_OTHERS_S)
+        if self._last_batch_s >= sent_s - _BEHIND_OTHERS_S:
+            since_s = sent_s + _BEHIND_OTHERS_S  # A node reports nothing while a batch advances.
+        return max(since_s + timeout_s, self._blocked_until_s.get(node, 0.0))
+
+    def _expire(self, key: int, now_s: float, looked_at: set[NodeName]) -> None:
+        """Let an attempt time out, unless its deadline has moved. The journal of each node is read at most once."""
+        node, attempt = self._node[key], self._attempt[key]
+        assert node is not None
+        has_started = self._table.started_s[key] is not None
+        if node == POOL and not has_started:
+            return  # The timer is that of an earlier stay in the pool.
+        if not has_started and node not in looked_at and self._deadline_s(key) <= now_s + _EARLY_S:
+            looked_at.add(node)
+            self._look_at(node)
+            if not self.is_current(key, attempt):
+                return
+        if (deadline_s := self._deadline_s(key)) > now_s + _EARLY_S:
+            heapq.heappush(self._timers, (deadline_s, key, attempt, True))
+        else:
+            self._time_out(key, now_s)
+
+    def _look_at(self, node: NodeName) -> None:
+        """Find out what a silent node does. A function that holds the GIL keeps it from reporting anything."""
+        read_journal = self._journal_of(node)
+        for event in () if read_journal is None else read_journal():
+            if type(event) is not Began:
+                _HANDLE[type(event)](self, event)
+            elif (timeout_s := self._steps[event.key].timeout_s) is not None:
+                self._began(event)
+                self._blocked_until_s[node] = event.started_s + timeout_s + _RESTART_S
+                heapq.heappush(self._timers, (event.started_s + timeout_s, event.key, event.attempt, True))
+
     def _time_out(self, key: int, now_s: float) -> None:
         step, node, attempt = self._steps[key], self._node[key], self._attempt[key]
         assert node is not None
@@ -1282,15 +1501,23 @@ class RunScheduler:
             step=step.name,
         )
         self._todo.append(Abort(key, node, attempt))
+        if started_s is not None and self._journal_of(node) is not None:
+            # If it cannot be interrupted, its node is restarted. The steps behind it are not to blame.
+            self._blocked_until_s[node] = now_s + _RESTART_S
+            self._idle_crashes = 0
         self._raised(Raised(now_s, key, attempt, started_s, now_s, error, failure_of(error)))
 
     def _fail(self, key: int, error: object, failure: Failure, now_s: float) -> None:
         """Record the final failure of a step. If too many steps of its batch have failed, skip the rest."""
-        self._batches = self._batches or Batches(self._steps, self._table)
+        self._batches = self._batches or Batches(self.rows, self._table)
         fallback, batch = self._batches.failed(key, is_open=self.is_open)
         self._fail_with(fallback, key, error, failure, now_s)
+        self._skip_unsent(batch, key, now_s)
+
+    def _skip_unsent(self, keys: Iterable[int], key: int, now_s: float) -> None:
+        """Skip those of these steps that no node has, because the failure of another was one too many."""
         status = self._table.status
-        unsent = [other for other in batch if not status[other].ended and not self._is_sent[other]]
+        unsent = [other for other in keys if not status[other].ended and not self._is_sent[other]]
         for other in unsent:
             status[other] = _WAITING
             self._waiters.pop(other, None)
@@ -1371,6 +1598,15 @@ class RunScheduler:
 
     # --- helpers ---
 
+    def _extend(self, missing: Sequence[int]) -> None:
+        """Add rows to the columns of the scheduler. `missing` has the number of results that each waits for."""
+        count, repeated = len(missing), self._table.repeated
+        self._is_sent.extend(repeated(False, count))
+        self._attempt.extend(repeated(0, count))
+        self._node.extend(repeated(None, count))
+        self._next.extend(repeated(-1, count))
+        self._missing.extend(missing)
+
     def _release_slot(self, key: int, ran_s: float | None = None) -> None:
         """Release the slot of a step. A step that waits in a chain does not have one yet."""
         if self._table.progress:
@@ -1404,6 +1640,7 @@ _HANDLE: dict[type, Callable[[RunScheduler, Any], None]] = {
     Waiting: RunScheduler._waiting,
     Reported: RunScheduler._reported,
     HandedBack: RunScheduler._handed_back,
+    HandedBackMany: RunScheduler._handed_back_many,
     Returned: RunScheduler._returned,
     ReturnedMany: RunScheduler._returned_many,
     Raised: RunScheduler._raised,

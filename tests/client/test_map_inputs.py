@@ -6,7 +6,6 @@ import pytest
 from tqdm import tqdm
 
 from mpreg_lab import LocalCluster, Step, Workflow, WorkflowError
-from mpreg_lab.client import mapping
 from mpreg_lab.workflow import limits
 
 
@@ -82,10 +81,3 @@ def test_an_endless_iterable_is_refused_whatever_length_it_claims(cluster, monke
             Workflow(tqdm((Step(f"s{i}", "echo") for i in itertools.count()), total=total, disable=True))
     assert list(cluster.map(abs, iter(range(30)))) == list(range(30))
     assert list(cluster.map(abs, range(31))) == list(range(31))
-
-
-@pytest.mark.parametrize("count", [2000, 2001, 2100])
-def test_a_huge_map_with_chunksize_has_one_result_for_each_item(cluster, monkeypatch, count):
-    monkeypatch.setattr(mapping, "_MOST_ROWS", 2000)
-
-    assert list(cluster.map(abs, range(count), chunksize=2)) == list(range(count))

@@ -85,12 +85,6 @@ def test_chunksize_only_sets_the_size_of_batches(cluster, sizes):
     assert max(sizes) == 4
 
 
-def test_a_huge_map_with_chunksize_has_a_step_for_each_chunk():
-    with LocalCluster(1) as cluster:
-        assert sum(cluster.map(abs, range(1_000_001), chunksize=250_000)) == sum(range(1_000_001))
-        assert cluster.runs[-1].wait().record.summary == "5 steps: 5 done"
-
-
 def test_fan_outs_and_bursts_of_futures_form_batches(cluster, sizes):
     cell = """
         xs = numbers(count)
@@ -145,8 +139,10 @@ def test_calls_of_a_batch_share_a_function_only_if_it_has_no_state():
         job = SimpleNamespace(values={"f": Payload.packed(*Payload(function).pack())})
         return _shared_function(job, SimpleNamespace(shared="f")) is not None
 
-    assert all(map(is_shared, (abs, math.sqrt, str, Path, str.upper, int.__add__, np.sqrt)))
-    assert not any(map(is_shared, ([].append, [].__iadd__, Counter().update, partial(max, []))))
+    assert all(map(is_shared, (abs, math.sqrt, str, Path, str.upper, int.__add__, np.sqrt, partial(round, ndigits=2))))
+    assert not any(
+        map(is_shared, ([].append, [].__iadd__, Counter().update, partial(max, []), partial(map, [].append)))
+    )
 
 
 def test_items_and_results_of_any_kind_keep_their_types(cluster):

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from mpreg_lab import DaskCluster, Group, LocalCluster, Ref, Step, Workflow, parse_workflow
-from mpreg_lab.client import mapping
+from mpreg_lab.client.loop import mapping
 from mpreg_lab.errors import NotCachedError
 from mpreg_lab.node.cache import changes
 from mpreg_lab.view.reasons import cache_texts, changed_lines, reasons_line

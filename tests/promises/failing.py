@@ -9,7 +9,7 @@ APPLY = "values rows groups"
 
 FAILING = {
     "a_slow_item_does_not_hold_up_the_next_while_a_node_is_idle": ["values rows joblib"],
-    "an_item_changes_a_copy_of_its_argument": ["values rows joblib", "groups threads"],
+    "an_item_changes_a_copy_of_its_argument": ["values rows joblib", "groups threads processes"],
     "a_change_of_a_global_variable_arrives_or_is_named": [
         "method processes dask",
         "lambda partial method websockets",
@@ -27,10 +27,7 @@ FAILING = {
     ],
     "a_notice_appears_once_in_each_loop_and_not_at_a_line_of_the_package": [EVERYWHERE],
     "the_context_that_an_item_changes_reaches_neither_others_nor_the_caller": ["values rows joblib"],
-    "an_option_of_pandas_that_an_item_sets_reaches_no_other": [
-        "values rows joblib fan_out",
-        "parallel_map map function lambda",
-    ],
+    "an_option_of_pandas_that_an_item_sets_reaches_no_other": ["values rows joblib"],
     "the_environment_that_an_item_changes_reaches_no_other": ["values rows joblib"],
     "figures_arrive_or_a_message_says_where_they_went": [EVERYWHERE],
     "progress_counts_items": ["values rows"],

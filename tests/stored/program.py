@@ -269,6 +269,17 @@ def maps():
             list(cluster.map("invert", range(1, 25), chunksize=10, return_exceptions=True))
 
 
+def ranges():
+    """Save runs of `map` whose items, rows and results are ranges: store 4."""
+    with launched(store="written/store") as cluster:
+        cluster.register(square)
+        cluster.register(invert)
+        list(cluster.map("square", range(40), chunksize=10))
+        list(cluster.map("predict", [Model(i) for i in range(20)], range(20), chunksize=10))
+        list(cluster.map(sorted, [[x, 0] for x in range(20)], chunksize=10))
+        list(cluster.options(on_error=-1, retries=1).map("invert", range(1, 25), chunksize=8))
+
+
 def applies():
     """Save a run for each way in which `apply` takes data apart."""
     import contextlib
@@ -297,7 +308,9 @@ def cached_map(store="written/store"):
         return list(cluster.options(cache=True).map(square, [*range(17), 3])), cluster.runs[-1]
 
 
-PARTS = {part.__name__: part for part in (values, errors, code, json, failure, cached, maps, applies, cached_map)}
+PARTS = {
+    part.__name__: part for part in (values, errors, code, json, failure, cached, maps, ranges, applies, cached_map)
+}
 
 if __name__ == "__main__":
     assert Path(mpreg_lab.__file__).parents[1] == Path.cwd()

@@ -183,3 +183,22 @@ def test_the_cached_items_of_a_map_are_used_after_an_upgrade(tmp_path):
     assert values == [*squares(17), 9]
     if HAS_THIS_PYTHON:
         assert statuses == ["cached"] * 18
+
+
+def test_the_ranges_of_store_4_can_be_read_and_run_again(tmp_path):
+    with LocalCluster(1, store=copy_of_store("format-4-ranges", tmp_path)) as cluster:
+        cluster.register(lambda x: x * x, name="square")
+        cluster.register(lambda model, x: model.predict(x), name="predict")
+        cluster.register(invert)
+        numbers, objects, lists, tolerant = cluster.runs[:]
+
+        assert numbers["square"] == numbers.rerun()["square"] == squares(40)
+        assert objects["predict"] == [x * x + 3 for x in range(20)]
+        assert lists["sorted"] == [[0, x] for x in range(20)]
+        assert lists.workflow.steps[13].args[-1] == [13, 0]
+        assert tolerant["invert"] == inverses(-1)
+        assert [step.attempts for step in tolerant.record.steps.values()] == [1 + (x % 10 == 0) for x in range(1, 25)]
+        assert tolerant.record.steps["invert[2]"].printed == "inverting 3\n"
+        assert all(0 <= step.ran_s < 60 for step in numbers.record.steps.values())
+        if HAS_THIS_PYTHON:
+            assert objects.rerun()["predict"] == objects["predict"]

@@ -18,7 +18,8 @@ from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, continued, copy_of_
 
 OF_THIS_PYTHON = [name for name, python in WITH_CODE.items() if python == PYTHON]
 WITH_CACHE = ["8207e20c", "3793f42e"]
-with_values = pytest.mark.parametrize("store", ["ede5bb9", "format-2", "format-3", *WITH_CACHE], indirect=True)
+WITH_VALUES = ["ede5bb9", "format-2", "format-3", "format-4", *WITH_CACHE]
+with_values = pytest.mark.parametrize("store", WITH_VALUES, indirect=True)
 # The functions of these tests differ from those of program.py, which a rerun notices in newer formats.
 with_other_functions = pytest.mark.filterwarnings("ignore:the rerun reuses outdated results")
 with_code = pytest.mark.parametrize("store", OF_THIS_PYTHON, indirect=True)
@@ -208,7 +209,7 @@ def test_a_json_file_loads(release):
     assert "no price for tea" in run.to_html()
 
 
-@pytest.mark.parametrize("release", [name for name in OF_THIS_PYTHON if not name.startswith("format-2")])
+@pytest.mark.parametrize("release", [name for name in OF_THIS_PYTHON if not name.startswith(("format-2", "format-4"))])
 def test_a_failure_file_loads(release):
     call = Run.load_failure(FIXTURES / release / "checked.failure")
     assert (call.step.step, call.step.attempt, call.step.node) == ("checked", 1, "node-1")

@@ -337,9 +337,10 @@ def test_a_step_that_takes_too_long_is_given_up():
     bench = Bench(step("a", timeout_s=5.0), step("b", "a"))
     bench.start()
     bench.began("a", 1.0)
-    assert bench.scheduler.due_s == 5.0
+    assert bench.feed(Tick(5.9)) == []  # The time counts from its start.
+    assert bench.scheduler.due_s == 6.0
 
-    assert bench.feed(Tick(5.0)) == ["-a@n1"]
+    assert bench.feed(Tick(6.0)) == ["-a@n1"]
     error = bench.scheduler.errors[0]
     assert type(error) is StepTimeoutError
     assert str(error) == "step 'a' (f) on node 'n1' took longer than 5 s; it was running"

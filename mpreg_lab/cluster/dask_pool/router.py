@@ -96,7 +96,8 @@ class PoolRouter(Router):
 
     def _may_batch(self, step: Step) -> bool:
         info = self._functions.get(step.function)
-        return (info is None or info.takes_slot) and can_be_batched(step)
+        # Without the journal of a worker, a step that blocks it could not be told from the others.
+        return (info is None or info.takes_slot) and can_be_batched(step) and step.timeout_s is None
 
     def pin(
         self, step: Step, near: Mapping[NodeName, int], avoid: Collection[NodeName], is_full: Callable[[NodeName], bool]
@@ -138,7 +139,7 @@ class PoolRouter(Router):
     def ended(self, node: NodeName, step: Step, ran_s: float | None) -> None:
         self._count_ends(step, 1, ran_s)
 
-    def ended_many(self, node: NodeName, step: Step, keys: Sequence[int], total_s: float) -> None:
+    def ended_many(self, node: NodeName, step: Step, keys: Sequence[int], total_s: float | None) -> None:
         self._count_ends(step, len(keys), None if node == POOL else total_s)  # They only move to their worker.
 
     def _count_ends(self, step: Step, count: int, ran_s: float | None) -> None:

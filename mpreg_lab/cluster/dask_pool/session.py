@@ -103,8 +103,7 @@ class _Task:
 class _Executor(Executor):
     def _split(self, job: Job, calls: BatchCalls) -> None:
         """Return the rest of a slow batch to the program, because Dask decides what runs beside it."""
-        for rest in calls.take_rest(1):
-            self._outbox.extend([(job, CallHandedBack(key, 1, 0), 0.0) for key in rest.batch.keys])
+        self._outbox.extend([(job, CallHandedBack(key, 1, 0), 0.0) for key in calls.take_rest()])
 
 
 class _EntryNode:

@@ -44,13 +44,15 @@ class AppendQueue:
             yield self._early.pop(self.applied - 1)
 
 
-def check_each(new: NewSteps) -> None:
+def check_each(new: NewSteps, *, is_binary: bool) -> None:
     """Raise ProtocolError if a message repeats its step for several items, and its other fields do not match that."""
     if new.each is None:
         return
+    if not is_binary:
+        raise ProtocolError("`each` has pickles, so it needs binary frames and the token")
     is_one = len(new.steps) == 1 and new.needs == ((),) and len(new.shared) <= 1 and new.together
-    if not is_one or len(new.each.steps) != len(new.each.items) or new.earlier or new.results or new.awaited:
-        raise ProtocolError("with `each`, a message must have one step without inputs, and a name for each item")
+    if not is_one or not new.each.blocks or new.earlier or new.results or new.awaited:
+        raise ProtocolError("with `each`, a message must have one step without inputs, and at least one item")
 
 
 def problems(new: Submit | NewSteps, steps: Sequence[Step], check: Check) -> Iterator[tuple[int, MpregError]]:

@@ -249,6 +249,11 @@ class ClientRuns:
                 served.run.lost(name, unsent, reason, is_member=is_member, crash=crash)
             self._single.lost(name, unsent, reason)
 
+    def is_running_on(self, node: NodeName, journal: Crash) -> bool:
+        """Whether a node is making a call whose outcome is expected here, according to its journal."""
+        with self._lock:
+            return any(served.run.is_running_on(node, journal) for served in self._served.values())
+
     def lose_results(self, places: Collection[tuple[RunId, StepName]]) -> None:
         """Handle the loss of results that the POOL had, given by their runs and steps. It reports its calls itself."""
         with self._lock:
@@ -479,7 +484,7 @@ class ClientRuns:
         """Apply an Append message whose turn it is."""
         for new in message.added:
             _check_settings(peer, new.settings)
-            check_each(new)
+            check_each(new, is_binary=not peer.text)
             first = run.count
             failed: dict[int, Exception] = {
                 first + position: error for position, error in problems(new, new.steps, self._router.check)
@@ -630,4 +635,8 @@ def _post(peer: Peer, message: Message) -> None:
             peer.post(RunDone(message.u, refused=Payload(error), version=message.version))
         elif isinstance(message, RunUpdate) and any(message.ended.values()):
             # The client fetches the results one by one, and then receives the error.
-            peer.post(RunUpdate(message.u, message.changes, dict.fromkeys(message.ended), message.appended))
+            peer.post(
+                RunUpdate(
+                    message.u, message.changes, dict.fromkeys(message.ended), message.appended, briefs=message.briefs
+                )
+            )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
@@ -19,6 +21,7 @@ from mpreg_lab.node.execution.journal import Crash
 from mpreg_lab.node.router import Router
 from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.protocol.messages import (
+    BatchHandedBack,
     BatchReturned,
     CallReturned,
     Calls,
@@ -34,16 +37,18 @@ from mpreg_lab.protocol.messages import (
     Supply,
 )
 from mpreg_lab.types import POOL, NodeName, RunId, StepName
-from mpreg_lab.values.items import BRIEF_TYPES, BriefResults
+from mpreg_lab.values.items import Brief, payload_of
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.columns import RepeatedStep
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse
-from mpreg_lab.workflow.record import FaultNote, RunRecord, StepStatus
+from mpreg_lab.workflow.ranges import RangeValues, overlap
+from mpreg_lab.workflow.record import FaultNote, RunRecord, StepStatus, StepTable
 from mpreg_lab.workflow.retries import LONGEST_DELAY_S, notice_of_delay
 from mpreg_lab.workflow.scheduler import (
     Abort,
     Added,
+    Began,
     Closed,
     Demand,
     Dropped,
@@ -52,6 +57,7 @@ from mpreg_lab.workflow.scheduler import (
     Freed,
     Lost,
     Raised,
+    ReadJournal,
     Returned,
     RunScheduler,
     Supplied,
@@ -61,6 +67,7 @@ from mpreg_lab.workflow.scheduler import (
 from mpreg_lab.workflow.throttles import RunPermits, Throttles
 
 from .appends import AppendQueue
+from .run_batches import most_in_batch
 from .run_calls import RunCalls
 from .run_report import RunReport
 from .run_values import RunValues
@@ -110,6 +117,10 @@ class EntryRun:
         """The subjects of the warnings so far."""
         self._reuse = reuse = _reuse(plan.keys, plan.workflow.steps, 0, plan.wanted, submit, sources)
         _, record, values = submit.local if isinstance(submit.local, LocalRun) else (None, None, None)
+        is_local = record is not None
+        if submit.is_loop and submit.open:
+            record = record or RunRecord(StepTable.growing(has_ranges=True))
+            values = values if is_local else RangeValues(payload_of)
         permits = RunPermits(throttles, submit.u)
         self._scheduler = RunScheduler(
             plan,
@@ -122,6 +133,7 @@ class EntryRun:
             permits=permits,
             random=runtime.random,
             batcher=placer,
+            journal_of=partial(_journal_of, weakref.ref(self)),
         )
         self._rows, self._results = self._scheduler.rows, self._scheduler.results
         self._results.wanted.update(plan.wanted)
@@ -133,8 +145,8 @@ class EntryRun:
             self._borrow(plan.keys, submit, sources, reuse)
         if submit.workflow.keep == "returned":
             self.values.keep_only_returned()
-        self._calls = RunCalls(submit, self._scheduler, self.values, sender, history, is_local=record is not None)
-        self.report = RunReport(submit.u, self._scheduler.record, kept=kept, shared=record is not None)
+        self._calls = RunCalls(submit, self._scheduler, self.values, sender, history, is_local=is_local)
+        self.report = RunReport(submit.u, self._scheduler.record, kept=kept, shared=is_local)
         self.appends = AppendQueue()
         self._driver = Driver(
             self._scheduler,
@@ -199,16 +211,17 @@ class EntryRun:
             return
         first = len(self._rows)
         steps: Sequence[Step] = new.steps
-        needs, wanted, shared = new.needs, new.wanted, new.shared
-        if new.each is not None:
-            steps, needs = RepeatedStep(new.steps[0], new.each.steps), ((),) * len(new.each.steps)
-            wanted = tuple(range(first, first + len(steps)))
-            shared = tuple([msgspec.structs.replace(argument, steps=wanted) for argument in shared])
+        most = sys.maxsize
+        if new.each is None:
+            self.values.share(new.shared)
+        else:
+            steps = RepeatedStep(new.steps[0], new.each.names)
+            most = most_in_batch(new.each)
+            self.values.share_among_items(new.shared, range(first, first + len(steps)))
         self._calls.add(new)
-        self._results.wanted.update(wanted)
+        self._results.wanted.update(new.wanted)
         if new.lazy:
-            self._lazy.update(wanted)
-        self.values.share(shared)
+            self._lazy.update(new.wanted)
         reuse = None
         if new.earlier or new.results:
             keys = {step.name: key for key, step in enumerate(new.steps, first)}
@@ -216,9 +229,10 @@ class EntryRun:
                 self._borrow(keys, new, sources, reuse)
         needed = {*new.wanted, *new.needed} if reuse else ()
         now_s = self._driver.now_s
-        self._driver.feed(
-            [Added(now_s, steps, needs, new.together, reuse, needed, new.awaited, failed, refused, new.batch_size)]
+        added = Added(
+            now_s, steps, new.needs, new.together, reuse, needed, new.awaited, failed, refused, new.batch_size, most
         )
+        self._driver.feed([added])
         self._measure(reuse)
 
     def supply(self, supply: Supply, source: EntryRun | None) -> None:
@@ -259,10 +273,24 @@ class EntryRun:
         for message in self.report.since(version):
             if self._scheduler.ended is not None and isinstance(message, RunUpdate):
                 status = self.record.table.status
-                keys = range(len(self._rows)) if self.report.shared else message.changes.rows
-                yield self._with_outcomes(message, [key for key in keys if status[key].ended])
+                if self.report.shared:
+                    keys = sorted(self.record.changed_singly())
+                    ranges = [range(len(self._rows))]
+                else:
+                    keys = list(message.changes.rows)
+                    ranges = [range(rows.first, rows.first + rows.count) for rows in message.changes.ranges]
+                ended = [key for key in keys if status[key].ended]
+                yield self._with_outcomes(message, [*ended, *self._returned_in(ranges)])
             else:
                 yield message
+
+    def _returned_in(self, ranges: Sequence[range]) -> list[range]:
+        """Return the ranges that have returned together, and overlap one of these."""
+        values = self._scheduler.values
+        if not isinstance(values, RangeValues):
+            return []
+        returned = [range(first, first + len(briefs)) for first, briefs in values.ranges]
+        return [keys for keys in returned if any(overlap(keys, other) for other in ranges)]
 
     def _borrow(
         self, keys: Mapping[StepName, int], new: Submit | NewSteps, sources: Mapping[RunId, EntryRun], reuse: Reuse
@@ -328,6 +356,33 @@ class EntryRun:
             if crash.has_not_started(self.id, key, scheduler.attempt_of(key), began_s + sent_s(key))
         )
 
+    def _unreported(self, node: NodeName, journal: Crash) -> list[Event]:
+        """Return the events for the calls that a node has ended or begun, according to its journal."""
+        sent = self._scheduler.sent_to(node)
+        outcomes = sorted(journal.outcomes(self.id, set(sent)), key=lambda outcome: outcome.key)
+        outcomes = [outcome for outcome in outcomes if self._scheduler.is_current(outcome.key, outcome.attempt)]
+        events = self._events([(node, outcomes)])
+        ended = {outcome.key for outcome in outcomes}
+        now_s = self._driver.now_s
+        for key in sent:
+            attempt = self._scheduler.attempt_of(key)
+            if key not in ended and (began_s := journal.start_of(self.id, key, attempt)) is not None:
+                events.append(Began(now_s, key, attempt, now_s - (runtime.monotonic() - began_s)))
+        return events
+
+    def is_running_on(self, node: NodeName, journal: Crash) -> bool:
+        """Whether the journal of a node has the start of a call whose outcome is expected, but not its end."""
+        scheduler = self._scheduler
+        begun = {
+            key
+            for key in scheduler.sent_to(node)
+            if journal.start_of(self.id, key, scheduler.attempt_of(key)) is not None
+        }
+        for outcome in journal.outcomes(self.id, set(begun)) if begun else ():
+            if scheduler.is_current(outcome.key, outcome.attempt):
+                begun.discard(outcome.key)
+        return bool(begun)
+
     def lose_results(self, places: Collection[tuple[RunId, StepName]]) -> None:
         """See `ClientRuns.lose_results`."""
         if lost := self._results.lose_some(POOL, places):
@@ -335,17 +390,22 @@ class EntryRun:
 
     def take_outcomes(self, reported: Iterable[tuple[NodeName, Sequence[Outcome]]]) -> None:
         """Process the outcomes of calls, each with the node that has executed the call."""
+        self._driver.feed(self._events(reported))
+
+    def _events(self, reported: Iterable[tuple[NodeName, Sequence[Outcome]]]) -> list[Event]:
         now_s, keys = self._driver.now_s, len(self._rows.needs)
         events: list[Event] = []
         for node, outcomes in reported:
             for outcome in outcomes:
                 if type(outcome) is BatchReturned:
                     events += self._calls.returned_many(node, outcome, now_s)
+                elif type(outcome) is BatchHandedBack:
+                    events += self._calls.handed_back(outcome, now_s)
                 elif not 0 <= outcome.key < keys:
                     continue
                 elif isinstance(outcome, CallReturned):
                     returned = self._calls.returned(node, outcome, now_s)
-                    if outcome.value is None and outcome.key in self._results.wanted and outcome.key not in self._lazy:
+                    if outcome.value is None and self._results.is_wanted(outcome.key) and outcome.key not in self._lazy:
                         self._lock.send(partial(self._start_copy, returned, returned.value))
                     else:
                         events.append(returned)
@@ -353,7 +413,7 @@ class EntryRun:
                     events.append(event)
                     if type(event) is Raised and event.retry_after_s:
                         self._warn_of_delay(event)
-        self._driver.feed(events)
+        return events
 
     def is_of(self, submit: Submit) -> bool:
         """Whether the run was started by an equal message, so that this one is a duplicate."""
@@ -415,25 +475,31 @@ class EntryRun:
             update = self._with_outcomes(update, ended)
         self._send(msgspec.structs.replace(update, notice=notice) if notice else update)
         if ended is not None:
-            self._calls.drop_arguments(ended)
+            self._calls.drop_arguments([key for key in ended if isinstance(key, int)])
 
-    def _with_outcomes(self, update: RunUpdate, ended: Sequence[int]) -> RunUpdate:
+    def _with_outcomes(self, update: RunUpdate, ended: Sequence[int | range]) -> RunUpdate:
         values, errors = self._scheduler.values, self._scheduler.errors
         outcomes: dict[int, Payload | None] = {}
-        wanted, briefs = self._results.wanted, {}
-        if self.report.shared and isinstance(values, BriefResults) and wanted.issuperset(ended):
-            briefs = dict(zip(ended, values.stored(ended), strict=True))
-            ended = [key for key, value in briefs.items() if type(value) not in BRIEF_TYPES]
-            for key in ended:
-                briefs.pop(key)
+        briefs = []
         for key in ended:
-            if key in errors:
+            if isinstance(key, range):
+                briefs.append((key.start, self._briefs_of(key)))
+            elif key in errors:
                 outcomes[key] = self._error(key)
-            elif key in wanted and key in values and isinstance(here := self.values.at_hand(key), Payload):
+            elif key in values and self._results.is_wanted(key) and type(here := self.values.at_hand(key)) is Payload:
                 outcomes[key] = here
             else:
                 outcomes[key] = None
         return RunUpdate(self.id, update.changes, outcomes, self.appends.applied, briefs=briefs or None)
+
+    def _briefs_of(self, keys: range) -> list[Brief]:
+        """Return the results of a range that has returned. A client in this process shares the list."""
+        values = self._scheduler.values
+        assert isinstance(values, RangeValues)
+        _, briefs = values.range_at(keys.start) or (0, [])
+        if self.report.shared or ... not in briefs:
+            return briefs
+        return [None if brief is ... else brief for brief in briefs]  # The client has had and released these.
 
     def _error(self, key: int) -> Payload:
         """Return the exception of a step, in the same payload each time.
@@ -470,6 +536,14 @@ class EntryRun:
             f"the run took longer than {self._timeout_s:g} s. In progress: {', '.join(out[:8])}"
             + (f" and {len(out) - 8} more" if len(out) > 8 else "")
         )
+
+
+def _journal_of(held: weakref.ref[EntryRun], node: NodeName) -> ReadJournal | None:
+    """See `RunScheduler`. A strong reference to the run would keep its results until the next garbage collection."""
+    run = held()
+    if run is None or (read := run._sender.journal_of(node)) is None:
+        return None
+    return lambda: run._unreported(node, read())
 
 
 def _ignore(_: Message) -> None:

@@ -3,33 +3,52 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from operator import add, length_hint
+from operator import length_hint
 from typing import Any
 
 from mpreg_lab.node.execution.journal import RESULT_BYTES_PER_S
-from mpreg_lab.protocol.messages import BatchReturned
-from mpreg_lab.types import StepName
-from mpreg_lab.values.items import BRIEF_TYPES, Item, as_payload, item_of, payload_of, plain_pickle
+from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, Each, keys_in, spans_of
+from mpreg_lab.types import NodeName, StepName
+from mpreg_lab.values.blocks import Blocks, size_of
+from mpreg_lab.values.items import BRIEF_TYPES, Item, item_of, payload_of, plain_pickle
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.workflow.columns import compact
 from mpreg_lab.workflow.model import Ref
+from mpreg_lab.workflow.ranges import Times
 from mpreg_lab.workflow.scheduler import ReturnedMany
 
+_BATCH_BYTES = 4 << 20
+"""The items of a batch take at most about this much, unless the user has chosen its size."""
 
-@dataclass(frozen=True)
+
 class ItemArguments:
-    """The arguments of the steps of a `map`. Calling it with a position returns those of one step.
+    """The arguments of consecutive items of a loop. Calling it with a position returns those of one step.
 
-    Attributes:
+    Args:
         shared: The shared argument that precedes those in each item, which is a function. None: there is none.
+        is_local: Whether the client is in this process. The arguments of other clients are not unpickled here.
     """
 
-    items: Sequence[Item]
-    shared: StepName | None
+    def __init__(self, each: Each, shared: StepName | None, *, is_local: bool) -> None:
+        self._each = each
+        self._blocks = Blocks(each.blocks)
+        self._shared = shared
+        self._is_local = is_local
 
     def __call__(self, position: int) -> Payload:
-        return as_payload(self.items[position], *(() if self.shared is None else (Ref(self.shared),)))
+        first = () if self._shared is None else (Ref(self._shared),)
+        return self._blocks.arguments(position, first, may_load=self._is_local)
+
+    def batch(self, keys: range, position: int, first: Call) -> CallBatch:
+        """Return the batch for the items from this position on, which have these keys."""
+        blocks, skipped = self._blocks.covering(range(position, position + len(keys)))
+        line, start = self._each.line, self._each.first + position
+        return CallBatch(spans_of(keys), tuple(blocks), skipped, line, start, calls={0: first}, shared=self._shared)
+
+
+def most_in_batch(each: Each) -> int:
+    """Return how many of these items a batch may have."""
+    item_bytes = sum(map(size_of, each.blocks)) / max(1, len(each.names))
+    return max(1, int(_BATCH_BYTES / max(1.0, item_bytes)))
 
 
 def item_for(
@@ -63,18 +82,41 @@ def item_for(
     return None if None in parts or list(map(type, args)).count(Ref) != len(needs) else parts  # type: ignore[return-value]
 
 
-def returned_many(outcome: BatchReturned, count: int, now_s: float, *, as_payloads: bool) -> ReturnedMany | None:
-    """Convert the outcome of a batch to an event. None if it does not fit a run with so many steps."""
-    keys = outcome.keys
-    if not keys or {len(outcome.began_s), len(outcome.ran_s), len(outcome.values)} != {len(keys)}:
-        return None
-    if type(rows := compact(list(keys))) is not range and len(set(keys)) < len(keys):
-        return None
-    if min(keys) < 0 or max(keys) >= count or not BRIEF_TYPES.issuperset(map(type, outcome.values)):
-        return None
-    offset_s = now_s - outcome.now_s
-    started_s = [began_s + offset_s for began_s in outcome.began_s]
-    ended_s = list(map(add, started_s, outcome.ran_s))
-    values = list(map(payload_of, outcome.values)) if as_payloads else outcome.values
-    size_bytes = sum(map(length_hint, outcome.values))  # It is 0 for numbers.
-    return ReturnedMany(now_s, rows, started_s, ended_s, values, sum(outcome.ran_s) + size_bytes / RESULT_BYTES_PER_S)
+def returned_many(
+    node: NodeName, outcome: BatchReturned, count: int, now_s: float, *, by_range: bool
+) -> list[ReturnedMany]:
+    """Convert the outcome of a batch to events. There are none if it does not fit a run with so many steps.
+
+    Args:
+        by_range: Whether each range of consecutive keys has an event of its own.
+    """
+    values = outcome.values
+    if not _is_valid(outcome, count):
+        return []
+    origin_s = now_s - outcome.now_s + outcome.origin_s
+    started_s = Times.unpacked(origin_s, outcome.began)
+    ended_s = Times.unpacked(origin_s, outcome.ended)
+    size_bytes = sum(map(length_hint, values))  # It is 0 for numbers.
+    mean_s = (outcome.total_s + size_bytes / RESULT_BYTES_PER_S) / len(values)
+    events = []
+    start = 0
+    for keys in [keys_in((span,)) for span in outcome.spans] if by_range else [outcome.keys]:
+        part = slice(start, start + len(keys))
+        total_s = mean_s * len(keys)
+        events.append(
+            ReturnedMany(now_s, keys, started_s[part], ended_s[part], values[part], total_s, payload_of, node)
+        )
+        start = part.stop
+    return events
+
+
+def _is_valid(outcome: BatchReturned, count: int) -> bool:
+    calls = sum([length for _, length in outcome.spans])
+    if not calls or calls != len(outcome.values) or {len(outcome.began), len(outcome.ended)} != {4 * calls}:
+        return False
+    end = 0
+    for first, length in sorted(outcome.spans):
+        if first < end:
+            return False
+        end = first + length
+    return end <= count and BRIEF_TYPES.issuperset(map(type, outcome.values))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from bisect import bisect
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import repeat
 from typing import Any
 
 import msgspec
@@ -16,6 +15,7 @@ from mpreg_lab.node.execution.caller import INLINE_BYTES
 from mpreg_lab.node.execution.calls import NOT_SENT
 from mpreg_lab.node.execution.journal import RESULT_BYTES_PER_S
 from mpreg_lab.protocol.messages import (
+    BatchHandedBack,
     BatchReturned,
     Caching,
     Call,
@@ -34,20 +34,24 @@ from mpreg_lab.protocol.messages import (
     RemoteResult,
     Submit,
     is_mpreg_server,
+    spans_of,
 )
 from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
-from mpreg_lab.values.items import BriefResults, Item, pack_items
+from mpreg_lab.values.blocks import block_of
+from mpreg_lab.values.items import Item
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.workflow.columns import LazyColumn, compact, read
+from mpreg_lab.workflow.columns import LazyColumn, are_all, compact, fill, read
 from mpreg_lab.workflow.fallbacks import Shortened, ShortenedLists, fallbacks_for
 from mpreg_lab.workflow.model import Step, references
 from mpreg_lab.workflow.plan import SENT_FUNCTION
+from mpreg_lab.workflow.ranges import ranges_of
 from mpreg_lab.workflow.scheduler import (
     Abort,
     Began,
     Event,
     Execute,
     HandedBack,
+    HandedBackMany,
     Raised,
     Reported,
     Returned,
@@ -64,6 +68,7 @@ _TOO_BRIEF_S = 0.00005
 _MANY_USERS = 4
 """A pool runs fewer steps where their list is, instead of sending items to them."""
 _NO_ARGUMENTS = Payload(((), {}))
+_NOT_SENT = -math.inf, NOT_SENT
 
 
 class RunCalls:
@@ -101,11 +106,13 @@ class RunCalls:
         self._batches = [0]
         """The first key of the workflow, and of each group of steps that was appended."""
         self._settings = submit.settings
-        self._settings_by_key: dict[int, str] = {}
+        self._added_settings = [""]
+        """The settings of each of these."""
         self._with_items: set[int] = set()
         """The steps that were sent with their inputs in an item. Their nodes do not keep these."""
-        self._sent_steps: dict[int, tuple[float, int]] = {}
+        self._sent: list[tuple[float, int]] = scheduler.record.table.new_column()
         """When each step was last sent, and the number of the message. Nodes of this process need no message."""
+        self._sent.extend([_NOT_SENT] * len(submit.arguments))
         if submit.cache_keys:
             self._reuse_cached(submit.workflow.steps, 0, submit.cache_keys)
 
@@ -116,12 +123,13 @@ class RunCalls:
             self._arguments.extend(new.arguments)
         else:
             shared = new.shared[0].name if new.shared else None
-            self._arguments.extend_lazily(len(new.each.items), ItemArguments(new.each.items, shared))
+            arguments = ItemArguments(new.each, shared, is_local=self._is_local)
+            self._arguments.extend_lazily(len(new.each.names), arguments)
+        self._sent.extend(self._scheduler.record.table.repeated(_NOT_SENT, len(self._arguments) - first))
         self._fresh.update(new.fresh)
         self._batches.append(first)
         self._late.update(new.late or ())
-        if new.settings:
-            self._settings_by_key.update(dict.fromkeys(range(first, len(self._arguments)), new.settings))
+        self._added_settings.append(new.settings)
         if new.cache_keys:
             self._reuse_cached(new.steps, first, new.cache_keys)
 
@@ -162,9 +170,10 @@ class RunCalls:
         for item in map(self._bound, self._singly(todo)) if self._late else todo:
             node = item.node
             if not isinstance(item, Execute):
-                aborted.setdefault((node, item.key in self._sent_steps), []).append(item.key)
+                was_sent = self._sent[item.key] is not _NOT_SENT
+                aborted.setdefault((node, was_sent), []).extend((item.key, *item.beside))
             elif item.beside:
-                for settings, keys in self._by_settings([item.key, *item.beside]).items():
+                for settings, keys in self._by_settings(item).items():
                     part = Execute(self._rows.steps[keys[0]], keys[0], node, beside=keys[1:])
                     sent.setdefault((node, settings), []).append(part)
             elif (
@@ -172,12 +181,11 @@ class RunCalls:
                 and is_brief(item.step.function)
                 and (not item.then or all(map(is_brief, {piece.step.function for piece in item.then})))
             ):
-                self._sent_steps.pop(item.key, None)
+                self._sent[item.key] = _NOT_SENT
                 calls = tuple(map(self._call, (item, *item.then))) if item.then else (self._call(item),)
                 direct.setdefault(node, []).append(calls)
             else:
-                settings = self._settings or self._settings_by_key.get(item.key) or settings_of(self.id, item.key)
-                sent.setdefault((node, settings), []).append(item)
+                sent.setdefault((node, self._settings_of(item.key)), []).append(item)
         for (node, was_sent), keys in aborted.items():
             self._sender.cancel_calls(node, CancelCalls(self.id, tuple(keys)), sent=was_sent)
         for node, chains in direct.items():
@@ -193,14 +201,19 @@ class RunCalls:
             else:
                 yield item
 
-    def _by_settings(self, keys: list[int]) -> Mapping[str, Sequence[int]]:
-        """Group steps by their settings, because a message has one."""
-        alike = self._settings or self._rows.common_step(keys) is not None
+    def _by_settings(self, item: Execute) -> Mapping[str, Sequence[int]]:
+        """Group the steps of a batch by their settings, because a message has one."""
+        keys = _keys_of(item)
+        if self._settings or self._rows.common_step(keys) is not None:
+            return {self._settings_of(item.key): keys}
         groups: dict[str, list[int]] = {}
-        for key in keys[:1] if alike else keys:
-            settings = self._settings or self._settings_by_key.get(key) or settings_of(self.id, key)
-            groups.setdefault(settings, []).append(key)
-        return dict.fromkeys(groups, keys) if alike else groups
+        for key in keys:
+            groups.setdefault(self._settings_of(key), []).append(key)
+        return groups
+
+    def _settings_of(self, key: int) -> str:
+        added = self._added_settings[bisect(self._batches, key) - 1]
+        return self._settings or added or settings_of(self.id, key)
 
     def _bound(self, item: Execute | Abort) -> Execute | Abort:
         """Let a call that has waited use the function as it was submitted, if the nodes no longer have this version."""
@@ -216,14 +229,14 @@ class RunCalls:
         sent = now_s, message.number
         for item in items:
             if item.beside:
-                keys = [item.key, *item.beside]
-                self._sent_steps.update(zip(keys, repeat(sent)))
+                keys = _keys_of(item)
+                fill(self._sent, keys, sent)
                 batch = self._batch(message, item, keys)
                 chains.append(self._for_pool(item.step, batch) if node == POOL else batch)
                 continue
             calls, made = [], {item.key}
             for piece in (item, *item.then):
-                self._sent_steps[piece.key] = sent
+                self._sent[piece.key] = sent
                 is_temporary = bool(item.then) and self._results.is_temporary(piece.key)
                 calls.append(self._call(piece, self._add_values(message, piece.key, node, made), is_temporary))
                 made.add(piece.key)
@@ -231,28 +244,37 @@ class RunCalls:
             chains.append(self._for_pool(item.step, chain) if node == POOL else chain)
         self._values.send(node, message, tuple(chains))
 
-    def _batch(self, message: Calls, item: Execute, keys: list[int]) -> Chain:
+    def _batch(self, message: Calls, item: Execute, keys: Sequence[int]) -> Chain:
         """Return a batch, and add the values that it needs to its message."""
-        node, rows, results, rows_at = item.node, self._rows, self._results, compact(keys)
-        first = self._call(item, self._add_values(message, item.key, node, ()))
-        names = list(read(self._scheduler.record.table.names, rows_at))
-        if (found := self._arguments.maker_of(rows_at)) is not None and type(of_map := found[1]) is ItemArguments:
-            own_items = read(of_map.items, compact([key - found[0] for key in keys]) if found[0] else rows_at)
-            return Chain((first,), batch=CallBatch(keys, names, pack_items(own_items), {0: first}, of_map.shared))
+        first = self._call(item, self._add_values(message, item.key, item.node, ()))
+        found = self._arguments.maker_of(keys)
+        if type(keys) is range and found is not None and type(of_loop := found[1]) is ItemArguments:
+            batch = of_loop.batch(keys, keys.start - found[0], first)
+        else:
+            batch = self._batch_of_steps(message, item, keys, first)
+        if item.step.max_failures is not None:
+            batch = msgspec.structs.replace(batch, ends_at_failure=True)
+        return Chain((first,), batch=batch)
+
+    def _batch_of_steps(self, message: Calls, item: Execute, keys: Sequence[int], first: Call) -> CallBatch:
+        """Return a batch of steps that have arguments of their own. As far as possible, these become items."""
+        node, rows, results = item.node, self._rows, self._results
         # Calls of a function that is sent have it as their first argument.
-        shared = results.shared_by.get(item.key, [])[:1] if item.step.function == SENT_FUNCTION else []
-        name, calls = shared[0].name if shared else None, {0: first}
+        shared = list(results.shared_with(item.key)[:1]) if item.step.function == SENT_FUNCTION else []
+        name = shared[0].name if shared else None
+        calls = {0: first}
         items: list[Item] = [b""]
         for position, key in enumerate(keys[1:], 1):
             needs, own = rows.needs[key], None
-            if results.shared_by.get(key, []) == shared and not (needs and self._fallbacks):
+            if list(results.shared_with(key)) == shared and not (needs and self._fallbacks):
                 own = item_for(self._arguments[key], needs, self._value_of, name)
             items.append(own or b"")
             if own is None:
                 step = Execute(rows.steps[key], key, node)
                 calls[position] = self._call(step, self._add_values(message, key, node, ()))
         self._with_items.update([key for key, own in zip(keys, items, strict=True) if own])
-        return Chain((first,), batch=CallBatch(keys, names, pack_items(items), calls, name))
+        names = tuple(read(self._scheduler.record.table.names, keys))
+        return CallBatch(spans_of(keys), (block_of(items),), names=names, calls=calls, shared=name)
 
     def _value_of(self, step: StepName) -> object:
         return self._results.values.get(self._rows.keys.get(step, -1))
@@ -260,14 +282,14 @@ class RunCalls:
     def _for_pool(self, first: Step, chain: Chain) -> Chain:
         """Return a chain or a batch with all that a pool needs to choose its worker."""
         calls = chain.calls if chain.batch is None else chain.batch.calls.values()
-        keys, shared_by = {call.key for call in calls}, self._results.shared_by
+        keys = {call.key for call in calls}
         names = [
             self._name(need)
             for call in calls
             for need in self._rows.needs[call.key]
             if need not in keys and need not in self._fallbacks
         ]
-        names += [shared.name for call in calls for shared in shared_by.get(call.key, ())]
+        names += [shared.name for call in calls for shared in self._results.shared_with(call.key)]
         inputs = tuple(dict.fromkeys(names))
         return Chain(chain.calls, inputs, tuple(first.resources), first.node, self._items(keys), chain.batch)
 
@@ -298,7 +320,7 @@ class RunCalls:
             step.function,
             self._arguments[key],
             piece.attempt,
-            bool(self._rows.needs[key]) or key in self._results.shared_by,
+            bool(self._rows.needs[key] or self._results.shared_with(key)),
             self._caching(key, step) if step.cache or step.always_run else None,
             self._discards(key) if fetches else (),
             fetches,
@@ -330,7 +352,7 @@ class RunCalls:
         results, values, remote = self._results, message.values, []
         fetches: tuple[StepName, ...] = ()
         results.sending(key, node)
-        for shared in results.shared_by.get(key, ()):
+        for shared in results.shared_with(key):
             if results.sends_shared(shared, node):
                 values[shared.name] = shared.value
             elif shared.name not in values:
@@ -398,7 +420,7 @@ class RunCalls:
             value = RemoteResult(node, self.id, self._name(key), 0 if usage is None else usage.out_bytes or 0)
             self._values.are_remote = True
         ended_s = known_s = now_s - outcome.idle_s
-        was_sent = key in self._sent_steps
+        was_sent = self._sent[key] is not _NOT_SENT
         if was_sent:
             ended_s -= self._one_way_s(node, outcome, now_s)
         may_be_large = outcome.ran_s > _TOO_BRIEF_S or outcome.value is None or outcome.cached
@@ -423,18 +445,30 @@ class RunCalls:
             now_s, key, outcome.attempt, started_s, ended_s, value, printed, known_s, outcome.cached, usage, report_s
         )
 
-    def returned_many(self, node: NodeName, outcome: BatchReturned, now_s: float) -> list[Event]:
-        """Return the event for results of a batch. None of them stays on the node."""
-        as_payloads = not isinstance(self._results.values, BriefResults)
-        if (event := returned_many(outcome, len(self._rows), now_s, as_payloads=as_payloads)) is None:
-            return []
-        if self._with_items:
-            self._with_items.difference_update(outcome.keys)
-        return [msgspec.structs.replace(event, worker=node)]
+    def returned_many(self, node: NodeName, outcome: BatchReturned, now_s: float) -> Sequence[Event]:
+        """Return the events for results of a batch. None of them stays on the node."""
+        events = returned_many(node, outcome, len(self._rows), now_s, by_range=self._scheduler.record.table.has_ranges)
+        for event in events if self._with_items else ():
+            self._with_items.difference_update(event.keys)
+        return events
+
+    def handed_back(self, outcome: BatchHandedBack, now_s: float) -> list[Event]:
+        """Return the events for the rest of a batch."""
+        events: list[Event] = []
+        for first, count in outcome.spans:
+            keys = range(first, min(first + count, len(self._sent)))
+            # With another number, it is a late duplicate: the step was sent again and may have started.
+            sent = self._sent[first] if keys else _NOT_SENT
+            if sent[1] == outcome.number and are_all(self._sent, keys, sent):
+                current = [keys]
+            else:
+                current = ranges_of([key for key in keys if self._sent[key][1] == outcome.number])
+            events += [HandedBackMany(now_s, keys, not outcome.has_begun) for keys in current if keys]
+        return events
 
     def sent_s(self, key: int) -> float:
         """Return when a step was last sent in a message."""
-        return self._sent_steps.get(key, (-math.inf,))[0]
+        return self._sent[key][0]
 
     def event(self, node: NodeName, outcome: Outcome, now_s: float) -> Event | None:
         """Convert any other outcome to an event for the scheduler. None: it is outdated."""
@@ -449,7 +483,7 @@ class RunCalls:
             case CallWaiting():
                 return Waiting(now_s, key, attempt, outcome.waiting)
             # With another number, it is a late duplicate: the step was sent again and may have started.
-            case CallHandedBack() if outcome.number == self._sent_steps.get(key, (0.0, NOT_SENT))[1]:
+            case CallHandedBack() if outcome.number == self._sent[key][1]:
                 return HandedBack(now_s, key, attempt)
             case CallFailed(ran_s=None) if self._results.has_input_moved(key):
                 return HandedBack(now_s, key, attempt)  # The node could not fetch it from its old location.
@@ -476,14 +510,14 @@ class RunCalls:
     def _could_discard(self, key: int) -> bool:
         """Whether `keep="returned"` would discard the result of a step, or one of its inputs."""
         results = self._results
-        return not results.released and not results.wanted.issuperset((key, *self._rows.needs[key]))
+        return not results.released and not all(map(results.is_wanted, (key, *self._rows.needs[key])))
 
     def _one_way_s(self, node: NodeName, outcome: CallReturned | CallFailed, now_s: float) -> float:
         """Estimate how long the transfer of an outcome took: half of the time that the call was not on its node."""
-        if node == self._sender.name or outcome.key not in self._sent_steps:
+        if node == self._sender.name or self._sent[outcome.key] is _NOT_SENT:
             return 0.0
         # If the call had to wait for its link to open, the transfer began at that moment.
-        sent_s = max(self._sent_steps[outcome.key][0], self._sender.open_since_s(node))
+        sent_s = max(self._sent[outcome.key][0], self._sender.open_since_s(node))
         return max(0.0, now_s - sent_s - outcome.waited_s - (outcome.ran_s or 0.0) - outcome.idle_s) / 2
 
     def _received_bytes(self, key: int, node: NodeName) -> int | None:
@@ -494,7 +528,7 @@ class RunCalls:
         scheduler, dependents = self._scheduler, self._rows.dependents
         node = (scheduler.node_of(key) or node) if node == POOL else node
         size_bytes = self._arguments[key].packed_bytes
-        size_bytes += sum(shared.value.packed_bytes for shared in self._results.shared_by.get(key, ()))
+        size_bytes += sum(shared.value.packed_bytes for shared in self._results.shared_with(key))
         for need in self._rows.needs[key]:
             if scheduler.node_of(need) != node and need in scheduler.values:
                 parts = len(dependents[need]) if need in self._results.partial_inputs(key) else 1
@@ -503,3 +537,10 @@ class RunCalls:
 
     def _name(self, key: int) -> StepName:
         return self._rows.steps[key].name
+
+
+def _keys_of(item: Execute) -> Sequence[int]:
+    """Return the keys of a batch, as a range if they are consecutive."""
+    if type(item.beside) is range and item.beside.start == item.key + 1:
+        return range(item.key, item.beside.stop)
+    return compact([item.key, *item.beside])

@@ -60,6 +60,12 @@ class RunValues:
             self.results.share(shared.name, shared.value, shared.steps)
             self.here[shared.name] = self.results.shared[shared.name].value
 
+    def share_among_items(self, arguments: Iterable[SharedArgument], keys: range) -> None:
+        """Add the shared arguments of new items."""
+        for shared in arguments:
+            self.results.share_among_items(shared.name, shared.value, keys)
+            self.here[shared.name] = shared.value
+
     def keep_only_returned(self) -> None:
         """Discard each result that the client does not want as soon as no step needs it."""
         steps, wanted = enumerate(self._rows.steps), self.results.wanted
@@ -203,7 +209,8 @@ class RunValues:
         step = self._rows.steps[key].name
         if not self._scheduler.record.table.status[key].succeeded:
             return f"step {step!r} has no result"
-        if key not in self.results.released:
+        # A client in this process releases the result of an item in the list that it shares with this node.
+        if key not in self.results.released and self._rows.common_step((key,)) is None:
             return (
                 f"the result of step {step!r} is no longer available. Compute it again: run.rerun(from_step={step!r})"
             )

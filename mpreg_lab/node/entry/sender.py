@@ -22,6 +22,7 @@ from mpreg_lab.node.execution.batches import unbatched
 from mpreg_lab.node.execution.calls import NOT_SENT, NodeCalls, Origin, Report, failed_calls
 from mpreg_lab.node.execution.dispatcher import Dispatcher
 from mpreg_lab.node.execution.jobs import Job
+from mpreg_lab.node.execution.journal import Crash
 from mpreg_lab.node.peers.cluster_peers import ClusterPeers
 from mpreg_lab.node.router import Router
 from mpreg_lab.protocol.messages import (
@@ -46,6 +47,8 @@ from mpreg_lab.workflow.plan import SENT_FUNCTION
 
 from .workers import Workers
 
+_BLOCKED_S = 1.0
+"""A node that has steps and starts none for so long is blocked, by a function that holds the GIL."""
 _STUCK_S = 0.15
 """How long to wait for a cancelled call to end by itself."""
 _FETCH_AGAIN_S = 5.0
@@ -60,6 +63,7 @@ class Runs(Protocol):
     def take_outcomes(self, run: RunId, node: NodeName, outcomes: Sequence[Outcome]) -> None: ...
     def is_direct(self, run: RunId) -> bool: ...
     def has_remote_client(self, run: RunId) -> bool: ...
+    def is_running_on(self, node: NodeName, journal: Crash) -> bool: ...
 
 
 class Neighbour(Protocol):
@@ -89,6 +93,7 @@ class Sender:
         open_since_s: See `ClusterPeers.open_since_s`.
         used: The other nodes to which calls were sent.
         restart_to_cancel: Called with the name of a node on which cancelled calls are still running.
+        journal_of: Returns a function that reads the journal of a running node. None: that is not possible now.
     """
 
     runs: Runs
@@ -106,6 +111,7 @@ class Sender:
         is_stopped: Callable[[], bool],
     ) -> None:
         self.name = peers.itself.name
+        self.journal_of: Callable[[NodeName], Callable[[], Crash] | None] = lambda _: None
         self.is_brief = dispatcher.is_brief
         self.open_since_s = peers.open_since_s
         self.restart_to_cancel: Callable[[NodeName], Awaitable[None]] | None = None
@@ -208,14 +214,27 @@ class Sender:
         try:
             await asyncio.wait((ended,), timeout=_STUCK_S)
             # Other steps on that node must be able to end first.
+            look_s = runtime.monotonic() + _BLOCKED_S
             while not ended.done() and self._router.steps_on(node):
                 await asyncio.wait((ended,), timeout=_STUCK_S)
+                if runtime.monotonic() >= look_s:
+                    if self._is_blocked(node):
+                        break
+                    look_s = runtime.monotonic() + _BLOCKED_S
             if not ended.done():
                 await restart_to_cancel(node)
         finally:
             ended.cancel()
             self._router.release(node)
             await asyncio.gather(ended, return_exceptions=True)
+
+    def _is_blocked(self, node: NodeName) -> bool:
+        """Whether a cancelled call keeps a node from starting its other steps. A restart costs these no attempt."""
+        if (read := self.journal_of(node)) is None:
+            return False
+        journal = read()
+        has_stopped = runtime.monotonic() - journal.last_start_s >= _BLOCKED_S
+        return has_stopped and not self.runs.is_running_on(node, journal)
 
     async def await_end(self, node: NodeName, run: RunId, key: int) -> bool:
         """Wait until a call that was given up is not running. Return False if its node is lost or cannot say so.

@@ -8,8 +8,10 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from contextvars import Context
 from functools import partial
+from operator import sub
 from types import BuiltinFunctionType, FunctionType, MethodDescriptorType, ModuleType, WrapperDescriptorType
 from typing import Any, overload
 
@@ -24,14 +26,15 @@ from mpreg_lab.engine.per_node_values import holding
 from mpreg_lab.engine.shared_connections import use_connections
 from mpreg_lab.errors import MpregError
 from mpreg_lab.node.functions import Function
-from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, CallFailed, CallReturned, Chain
+from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, CallFailed, CallReturned, Chain, spans_of
 from mpreg_lab.step_context import set_step
 from mpreg_lab.system import after_fork
-from mpreg_lab.values.copying import copied_result
+from mpreg_lab.values.blocks import Blocks
+from mpreg_lab.values.copying import Memo, are_immutable, copied_arguments, copied_result
 from mpreg_lab.values.differences import check_arguments, received
-from mpreg_lab.values.items import Brief, Item, arguments_in, as_payload, brief_of, may_have_objects
-from mpreg_lab.values.unpickling import load_plain
+from mpreg_lab.values.items import Brief, Item, ToCopy, arguments_in, as_payload, brief_of, may_have_objects
 from mpreg_lab.workflow.model import Ref
+from mpreg_lab.workflow.ranges import pack_offsets
 
 from .caller import Caller
 from .copied_generators import watch_draws
@@ -49,70 +52,91 @@ class BatchCalls(Sequence[Call]):
 
     Attributes:
         todo: The positions of the calls that have not begun. Threads take from it without a lock.
-        done: The key, start, duration and result of each call that has not been reported.
+        done: The key, start, end and result of each call that has not been reported.
+        items: The arguments of the calls. None until `load` has succeeded.
+        began_s: When a thread began with the batch. Infinite until then.
         needs_copies: Whether the function that is sent has turned out to be an object, of which each call has a copy.
     """
 
-    def __init__(self, first: Call, batch: CallBatch, items: Sequence[Item]) -> None:
-        self.items = items
-        self.function, self.batch, self._first = first.function, batch, first
-        self.todo = iter(range(len(batch.keys)))
+    def __init__(self, first: Call, batch: CallBatch) -> None:
+        self.function = first.function
+        self.batch = batch
+        self.keys = batch.keys
+        self.steps = batch.steps
+        self.todo = iter(range(len(self.keys)))
         self.done: deque[tuple[int, float, float, Brief]] = deque()
+        self.items: Sequence[Item] | None = None
+        self.began_s = math.inf
         self.needs_copies = False
+        self._first = first
+        self._blocks = Blocks(batch.blocks)
         self._calls = dict(batch.calls)
 
     def __len__(self) -> int:
-        return len(self.batch.keys)
+        return len(self.keys)
 
     @overload
     def __getitem__(self, position: int) -> Call: ...
     @overload
-    def __getitem__(self, position: slice) -> BatchCalls: ...
-    def __getitem__(self, position: int | slice) -> Call | BatchCalls:
-        batch = self.batch
+    def __getitem__(self, position: slice) -> list[Call]: ...
+    def __getitem__(self, position: int | slice) -> Call | list[Call]:
         if isinstance(position, slice):
-            kept = range(len(self))[position]
-            calls = {at - kept.start: call for at, call in batch.calls.items() if at in kept}
-            part = CallBatch(batch.keys[position], batch.steps[position], b"", calls, batch.shared)
-            return BatchCalls(self._first, part, self.items[position])
+            return [self[at] for at in range(len(self))[position]]
         if (found := self._calls.get(position)) is None:
-            first = () if batch.shared is None else (Ref(batch.shared),)
-            key, step, arguments = batch.keys[position], batch.steps[position], as_payload(self.items[position], *first)
-            found = self._calls[position] = Call(
-                key,
-                step,
-                self.function,
-                arguments,
-                refers=bool(first),
-                fetches=self._first.fetches if first else (),
-                submitted=self._first.submitted,
-            )
+            found = self._calls[position] = self._new_call(position)
         return found
 
-    @property
-    def unreported_s(self) -> float:
-        """When the first call in `done` began. Only for the thread that may call `take_done`."""
-        return self.done[0][1] if self.done else math.inf
+    def _new_call(self, position: int) -> Call:
+        key = self.keys[position]
+        first = () if self.batch.shared is None else (Ref(self.batch.shared),)
+        if self.items is not None and type(self.items) is list:
+            arguments = as_payload(self.items[position], *first)
+        else:
+            # Any thread can ask for a call, also the event loop. The call itself loads its item, and reports errors.
+            arguments = self._blocks.arguments(self.batch.skipped + position, first, may_load=True)
+        return Call(
+            key,
+            self.steps[position],
+            self.function,
+            arguments,
+            refers=bool(first),
+            fetches=self._first.fetches if first else (),
+            submitted=self._first.submitted,
+        )
 
-    def take_rest(self, parts: int) -> list[BatchCalls]:
-        """Take the calls that have not begun from this batch, and return them as at most so many batches."""
-        rest = list(self.todo)
-        size = -(-len(rest) // parts)
-        return [self[start : start + size] for start in rest[:: size or 1]]
+    def load(self) -> None:
+        """Take the blocks apart, on the thread of the batch. If that fails, each call fails with the reason."""
+        start = self.batch.skipped
+        with suppress(MpregError):
+            self.items = self._blocks.items(range(start, start + len(self)))
+
+    def take_rest(self) -> list[int]:
+        """Take the calls that have not begun from this batch, and return their keys."""
+        return list(map(self.keys.__getitem__, list(self.todo)))  # `list` takes all before another thread takes one.
 
     def take_done(self) -> BatchReturned | None:
         """Return the outcome of the calls in `done`, and remove them. Only one thread may do this at a time."""
         if not self.done:
             return None
         take = self.done.popleft
-        keys, began_s, ran_s, values = zip(*[take() for _ in range(len(self.done))], strict=True)
-        return BatchReturned(keys, began_s, ran_s, values, runtime.monotonic())
+        keys, began_s, ended_s, values = zip(*[take() for _ in range(len(self.done))], strict=True)
+        origin_s = began_s[0]
+        began = pack_offsets(began_s, origin_s)
+        ended = pack_offsets(ended_s, origin_s)
+        total_s = sum(map(sub, ended_s, began_s))
+        return BatchReturned(spans_of(keys), list(values), origin_s, began, ended, total_s, runtime.monotonic())
 
 
 def calls_of(chain: Chain) -> Sequence[Call]:
     """Return the calls of a chain or a batch."""
-    batch = chain.batch
-    return chain.calls if batch is None else BatchCalls(chain.calls[0], batch, load_plain(batch.items))
+    return chain.calls if chain.batch is None else BatchCalls(chain.calls[0], chain.batch)
+
+
+def is_valid(batch: CallBatch) -> bool:
+    """Whether a batch has a name and an item for each of its calls, and has any."""
+    count = sum([length for _, length in batch.spans])
+    items = sum([block.count for block in batch.blocks]) - batch.skipped
+    return 0 < count <= items and len(batch.names) in (0, count)
 
 
 def unbatched(chains: Sequence[Chain]) -> Iterator[Chain]:
@@ -138,14 +162,19 @@ def make_batch(
     """
     others = calls.batch.calls
     can_be_quick = function is not None and job.unfetched is None and not caller.shares_values
+    calls.began_s = runtime.monotonic()
     position: int | None = next(calls.todo, None)
     while position is not None:
         # The first call is made like any other: it compares variables, and sets up what the others use.
-        job.position, call = position, calls[position]
+        job.position = position
+        call = calls[position]
         if job.unfetched is not None:
             job.unfetched = replace(job.unfetched, key=call.key)
         make_call(job, call, function)
-        job.handed, position = None, next(calls.todo, None)
+        job.handed = None
+        if not position:
+            calls.load()  # After the first call, which has imported what the items need as part of a step.
+        position = next(calls.todo, None)
         is_set_up = can_be_quick and job.printed.place is not None  # A call that was dropped has set up nothing.
         if position is not None and position not in others and is_set_up and not caller.memory.is_tight:
             assert function is not None
@@ -161,29 +190,49 @@ def _make_quick_calls(
     journal: Journal | None,
     put: Callable[[Job, CallReturned | CallFailed], object],
 ) -> int | None:
-    """Make calls from this position on. Return that of the next call that needs more. None: there is none."""
-    batch, printed, meter, run, state = calls.batch, job.printed, job.meter, job.run, caller.process_state
-    if calls.needs_copies or (first := _shared_function(job, batch)) is None:
+    """Make calls from this position on. Return that of the next call that needs more. None: there is none.
+
+    The loop runs once for each item of a `map`. It is one piece with local variables, because a further call or
+    attribute would cost as much as a brief item.
+    """
+    items = calls.items
+    if items is None or calls.needs_copies or (first := _shared_function(job, calls.batch)) is None:
         calls.needs_copies = True
         return position
-    if seeding_of(first[0] if first else function, run, batch.steps[position]) is not None:
+    run = job.run
+    called = first[0] if first else function
+    if seeding_of(called, run, calls.steps[position]) is not None:
         return position  # Each such call may need a warning.
-    job.meter = None  # Reading it takes longer than a brief call. The first call of each batch is measured.
-    keys, steps, items, others, todo, done = batch.keys, batch.steps, calls.items, batch.calls, calls.todo, calls.done
-    now, node, forks, tag, packs = runtime.monotonic, caller.node, len(_forks), tag_of(run), job.pack
+    keys = calls.keys
+    steps = calls.steps = list(calls.steps)
+    others = calls.batch.calls
+    todo = calls.todo
+    printed = job.printed
+    state = caller.process_state
+    now = runtime.monotonic
+    forks = len(_forks)
+    tag = tag_of(run)
     thread = runtime.current_thread().ident if caller.interrupts else None
-    entered, context, prepared, submitted = calls[position], None, Context(), calls[position].submitted
-    contexts, node_values = contexts_by_key(run), printed.place[0]
+    contexts = contexts_by_key(run)
+    node_values = printed.place[0]
     no_keywords: dict[str, Any] = {}
+    # The thread is prepared for this call, and again for a later one with other settings.
+    entered = calls[position]
+    submitted = entered.submitted
+    context = None
+    prepared = Context()
+    meter, job.meter = job.meter, None  # Reading it takes longer than a brief call. The first call was measured.
     following: int | None = position
-    check_draws = None if state is None else watch_draws(first[0] if first else function, run)
-    release = use_connections(first[0] if first else function)
+    check_draws = None if state is None else watch_draws(called, run)
+    release = use_connections(called)
     try:
         while (at := following) is not None and at not in others:
-            key, job.position = keys[at], at
+            key = keys[at]
+            job.position = at
             job.since_s = began_s = now()  # Before `dropped` is read: see `Executor._begin`.
             if job.dropped and key in job.dropped:
-                job.since_s, following = None, next(todo, None)
+                job.since_s = None
+                following = next(todo, None)
                 continue
             if journal is not None:
                 journal.begin(next(journal.places), tag, key, 1, began_s)
@@ -193,11 +242,14 @@ def _make_quick_calls(
                 if context is None or (contexts is not None and contexts.get(key, context) is not context):
                     caller.leave(job, entered)
                     entered = calls[at]
-                    prepared, context = caller.enter(job, entered, printed), context_of(run, job.settings, key)
+                    prepared = caller.enter(job, entered, printed)
+                    context = context_of(run, job.settings, key)
                 variables = context.renewed(prepared)
-                variables.run(set_step, (run, steps[at], 1, node, printed))
+                variables.run(set_step, (run, steps[at], 1, caller.node, printed))
                 if type(item := items[at]) is tuple:
-                    args, kwargs, has_objects = first + item, no_keywords, False
+                    args = first + item
+                    kwargs = no_keywords
+                    has_objects = False
                 elif has_objects := may_have_objects(item):
                     args, kwargs = received(_arguments, item, first)
                 else:
@@ -211,20 +263,21 @@ def _make_quick_calls(
                     is_ours = True
                 finally:
                     if has_objects:
-                        check_arguments(first[0] if first else function, run, steps[at])
+                        check_arguments(called, run, steps[at])
                 if check_draws is not None:
                     variables.run(check_draws)
-                ran_s = now() - began_s
+                ended_s = now()
                 if len(_forks) != forks:
                     end_child(None)
                 is_plain = printed.is_empty and not (holding and (run, steps[at], 1) in holding)
-                if is_plain and (brief := brief_of(value, any_class=packs)) is not ...:
+                if is_plain and (brief := brief_of(value, any_class=job.pack)) is not ...:
                     if journal is not None:
-                        journal.returned(tag, key, ran_s, brief)
-                    job.since_s, job.told = None, False
-                    done.append((key, began_s, ran_s, brief))
+                        journal.returned(tag, key, ended_s - began_s, brief)
+                    job.since_s = None
+                    job.told = False
+                    calls.done.append((key, began_s, ended_s, brief))
                 else:
-                    del args, kwargs  # Otherwise, a result that is an argument would be copied.
+                    del args, kwargs, item  # Otherwise, a result that is an argument would be copied.
                     value = copied_result(value)
                     put(job, caller.returned(job, calls[at], value, began_s, printed, None))
                     if caller.memory.is_tight:
@@ -232,6 +285,7 @@ def _make_quick_calls(
             except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
                 put(job, caller.raised(job, calls[at], error, began_s, printed, None, __file__, is_ours=is_ours))
             if state is not None and state.has_changes:
+                # The next call is made like any other, which restores the process before it.
                 caller.leave(job, calls[at])
                 return next(todo, None)
             following = next(todo, None)
@@ -253,12 +307,19 @@ def _shared_function(job: Job, batch: CallBatch) -> tuple[Any, ...] | None:
         function = payload.value() if payload.is_loaded else payload.copy()
     except (KeyError, MpregError):
         return None
-    return (function,) if type(function) is FunctionType or _has_no_state(function) else None
+    return (function,) if _has_no_state(function) else None
 
 
 def _has_no_state(function: object) -> bool:
     """Whether a copy of a callable would be the same object. A built-in method, such as `[].append`, has its object."""
     kind = type(function)
+    if kind is FunctionType:
+        return True
+    if type(function) is partial:
+        values = (*function.args, *function.keywords.values())
+        return _has_no_state(function.func) and all(
+            are_immutable((value,)) and _is_no_method(value) for value in values
+        )
     if kind is BuiltinFunctionType:
         return isinstance(getattr(function, "__self__", None), ModuleType | type | None)
     return (
@@ -267,5 +328,11 @@ def _has_no_state(function: object) -> bool:
     )
 
 
-def _arguments(_: object, item: Item, first: tuple[Any, ...]) -> tuple[Any, dict[str, Any]]:
+def _is_no_method(value: object) -> bool:
+    return type(value) is not BuiltinFunctionType or _has_no_state(value)
+
+
+def _arguments(memo: Memo, item: Item, first: tuple[Any, ...]) -> tuple[Any, dict[str, Any]]:
+    if type(item) is ToCopy:
+        return first + copied_arguments(tuple(item), {}, memo)[0], {}
     return arguments_in(item, *first)

@@ -46,7 +46,7 @@ from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.fallbacks import kinds_outside_function
 
 from . import executor
-from .batches import calls_of, unbatched
+from .batches import calls_of, is_valid, unbatched
 from .dispatcher import Dispatcher
 from .executor import Executor
 from .jobs import Job
@@ -285,8 +285,8 @@ class NodeCalls:
         if not all(chain.calls for chain in calls.chains):
             raise ProtocolError("a chain must contain at least one call")
         for batch in filter(None, [chain.batch for chain in calls.chains]):
-            if not len(batch.keys) == len(batch.steps) > 0:
-                raise ProtocolError("a batch must have a key and a step for each of its calls")
+            if not is_valid(batch):
+                raise ProtocolError("a batch must have a name and an item for each of its calls")
         with self._lock:
             # Orders about values can arrive after their run was forgotten.
             if (calls.chains or run in self.values) and not self._is_duplicate(calls):

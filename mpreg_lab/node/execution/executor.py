@@ -2,12 +2,13 @@
 
 The calls of a chain run in sequence on one thread, and each result is available to the next call. Outcomes are reported
 in batches, at the end of a chain and every 20 ms while calls are running. `caller.py` makes each single call, and
-`batches.py` those of a batch. If a call of a batch takes longer than expected, the others become jobs of their own.
+`batches.py` those of a batch. If a batch takes longer than expected, its rest is handed back to the entry node.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
@@ -26,6 +27,7 @@ from mpreg_lab.node.functions import Function
 from mpreg_lab.node.router import ONE_AHEAD_S
 from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.protocol.messages import (
+    BatchHandedBack,
     BatchReturned,
     Call,
     CallFailed,
@@ -35,6 +37,7 @@ from mpreg_lab.protocol.messages import (
     CallStarted,
     CallWaiting,
     Outcome,
+    spans_of,
 )
 from mpreg_lab.step_context import cancel_started, enter_step
 from mpreg_lab.types import FunctionName, NodeName, RunId
@@ -52,8 +55,8 @@ _IDLE_TICKS = 2
 """If no call ends during this many reports, the waiting jobs are handed back."""
 _REPORT_TICKS = 5
 """The output and progress of running calls is part of every fifth report."""
-_LONG_BATCH_S = 0.25
-"""The results of a batch are reported at its end, or after this time."""
+_LONG_BATCH_S = 0.3
+"""After this time, the calls of a batch have become slower. Its rest is shared among all slots, in smaller batches."""
 _SLOW_IN_BATCH_S = 0.08
 """After this time, a call no longer holds up the others of its batch."""
 _INTERRUPT_AGAIN_S = 0.01
@@ -376,15 +379,14 @@ class Executor:
     def _take_done(self, job: Job, calls: BatchCalls) -> None:
         """Store the plain results of a batch for the next report. The caller has the lock."""
         if (done := calls.take_done()) is not None:
-            self._dispatcher.has_run(calls.function, sum(done.ran_s) / len(done.keys), len(done.keys))
+            self._dispatcher.has_run(calls.function, done.total_s / len(done.values), len(done.values))
             self._outbox.append((job, done, done.now_s))
 
     def _split(self, job: Job, calls: BatchCalls) -> None:
-        """Let other slots or nodes make the remaining calls of a batch."""
-        if parts := calls.take_rest(self._slots):
-            self._dispatcher.takes_long(calls.function)
-            self._waiting.extendleft([_with_calls(job, part) for part in reversed(parts)])
-            self.start_waiting()
+        """Hand the calls of a batch that have not begun back to the entry node, which knows where slots are free."""
+        if keys := calls.take_rest():
+            outcome = BatchHandedBack(spans_of(keys), job.number, has_begun=calls.began_s < math.inf)
+            self._outbox.append((job, outcome, runtime.monotonic()))
 
     def report_waiting(self, job: Job, *, waiting: bool) -> None:
         """Report that the function releases its slot while it waits for other steps, or that it resumes."""
@@ -417,12 +419,13 @@ class Executor:
             running = job.current
             if type(calls := job.calls) is BatchCalls:
                 is_slow = running is not None and now_s - running[1] >= _SLOW_IN_BATCH_S
-                if is_slow or now_s - calls.unreported_s >= _LONG_BATCH_S:
+                if is_slow or now_s - calls.began_s >= _LONG_BATCH_S:
                     self._take_done(job, calls)
+                    self._split(job, calls)
                 if not is_slow:
                     advancing += 1
                     continue
-                self._split(job, calls)
+                self._dispatcher.takes_long(calls.function)
             if running is None:
                 continue
             if not job.told:
@@ -524,6 +527,8 @@ class Executor:
         job.told = False
         job.since_s = None
         self._outbox.append((job, outcome, runtime.monotonic()))
+        if type(outcome) is CallFailed and type(job.calls) is BatchCalls and job.calls.batch.ends_at_failure:
+            self._split(job, job.calls)
         job.position += 1
         return type(outcome) is CallReturned and outcome.key not in job.dropped
 
@@ -535,11 +540,11 @@ class Executor:
             return False
         if (brief := brief_in(outcome.value)) is ...:
             return False
-        job.values.pop(calls.batch.steps[job.position], None)
+        job.values.pop(calls.steps[job.position], None)
         if self.journal is not None:
             self.journal.returned(tag_of(job.run), outcome.key, outcome.ran_s, brief)
         began_s, job.since_s, job.told = job.since_s, None, False
-        calls.done.append((outcome.key, began_s, outcome.ran_s, brief))
+        calls.done.append((outcome.key, began_s, began_s + outcome.ran_s, brief))
         return True
 
     # --- reports. The caller has the lock ---
@@ -559,7 +564,7 @@ class Executor:
             job, outcome, since_s = outbox.popleft()
             if type(outcome) is BatchReturned:
                 # The entry node ignores those that were cancelled.
-                self.ended += len(outcome.keys)
+                self.ended += len(outcome.values)
                 self.late += len(job.dropped.intersection(outcome.keys)) if job.dropped else 0
                 found.setdefault((job.run, job.report), []).append(replace(outcome, now_s=now_s))
                 continue
@@ -569,7 +574,7 @@ class Executor:
                     self.late += 1
                 elif now_s > since_s:  # The worker thread may have read the clock after this one.
                     force_setattr(outcome, "idle_s", now_s - since_s)  # It has not been sent yet.
-            if outcome.key not in job.dropped:
+            if outcome.key not in job.dropped or type(outcome) is BatchHandedBack:
                 found.setdefault((job.run, job.report), []).append(outcome)
         for (run, report), outcomes in found.items():
             (report or self._report)(run, outcomes)
@@ -582,9 +587,11 @@ class Executor:
             if job.position or job.origin is None or job.origin not in busy:
                 kept.append(job)
                 continue
-            first, now_s = job.calls[0], runtime.monotonic()
-            for key in _keys_of(job) if _is_batch(job) else (first.key,):
-                self._outbox.append((job, CallHandedBack(key, first.attempt, job.number), now_s))
+            if type(job.calls) is BatchCalls:
+                self._split(job, job.calls)
+            else:
+                first = job.calls[0]
+                self._outbox.append((job, CallHandedBack(first.key, first.attempt, job.number), runtime.monotonic()))
         self._waiting.extend(kept)
         self._flush()
 
@@ -594,7 +601,7 @@ def _is_batch(job: Job) -> bool:
 
 
 def _keys_of(job: Job) -> Sequence[int]:
-    return job.calls.batch.keys if type(job.calls) is BatchCalls else [call.key for call in job.calls]
+    return job.calls.keys if type(job.calls) is BatchCalls else [call.key for call in job.calls]
 
 
 def _with_calls(job: Job, calls: Sequence[Call]) -> Job:

@@ -84,18 +84,20 @@ class Journal:
 
 
 class Crash:
-    """What the journal of a process says after its end.
+    """What the journal of a process says after its end, or while a function keeps it from answering.
 
     Attributes:
         since_s: From this time on, all starts are known. Infinite if the process has kept no journal.
+        last_start_s: When the latest call began.
     """
 
     def __init__(self, journal: bytes) -> None:
         self._journal, self._marker = journal, journal[:_MARKER_BYTES]
         starts = [start for start in _START.iter_unpack(journal[_MARKER_BYTES:_OUTCOMES_AT]) if start[2]]
-        self._started: defaultdict[int, set[tuple[int, int]]] = defaultdict(set)
-        for tag, key, attempt, _ in starts:
-            self._started[tag].add((key, attempt))
+        self._started: defaultdict[int, dict[tuple[int, int], float]] = defaultdict(dict)
+        for tag, key, attempt, began_s in starts:
+            self._started[tag][key, attempt] = began_s
+        self.last_start_s = max([start[3] for start in starts], default=-math.inf)
         self.since_s = -math.inf if any(self._marker) else math.inf
         if len(starts) == _STARTS:  # Threads write slightly out of order, so the oldest ones do not count.
             self.since_s = sorted([start[3] for start in starts])[_STARTS // 8]
@@ -103,6 +105,10 @@ class Crash:
     def has_not_started(self, run: RunId, key: int, attempt: int, sent_s: float) -> bool:
         """Whether it is certain that a call was not made, given when it was sent."""
         return sent_s > self.since_s and (key, attempt) not in self._started[tag_of(run)]
+
+    def start_of(self, run: RunId, key: int, attempt: int) -> float | None:
+        """Return when a call began. None: it has not, or so long ago that the journal no longer has it."""
+        return self._started[tag_of(run)].get((key, attempt))
 
     def outcomes(self, run: RunId, keys: set[int]) -> Iterator[Outcome]:
         """Yield the outcomes of these steps, as far as they are in the journal."""

@@ -115,6 +115,19 @@ class ModuleCopies:
                 with suppress(AttributeError, ImportError):
                     delattr(place.owner(), place.attribute)
 
+    @property
+    def has_changes(self) -> bool:
+        """Whether `restore` has something to undo."""
+        for variables, name, value, items in tuple(self._settings.values()) if self._settings else ():
+            if variables.get(name, variables) is not value:
+                return True
+            try:
+                if items is not None and value != items:
+                    return True
+            except (TypeError, ValueError):  # A step has added a value that cannot be compared, such as an array.
+                return True
+        return False
+
     def restore(self) -> None:
         """Undo what steps have done to the settings in modules. A module's own functions may keep state in it."""
         for variables, name, value, items in tuple(self._settings.values()):

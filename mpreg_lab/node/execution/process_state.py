@@ -96,7 +96,10 @@ class ProcessState:
     @property
     def has_changes(self) -> bool:
         """Whether running steps have changed the process."""
-        return bool(self._changed)
+        if self._changed or modules.has_changes:
+            return True
+        # pandas has many ways to set an option, so they are compared. That takes about a microsecond.
+        return self._has_pandas and adapter("pandas").options() != self._pandas
 
     def end(self, step: Attempt) -> None:
         """Undo the changes of a step."""

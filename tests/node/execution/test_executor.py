@@ -19,8 +19,9 @@ from mpreg_lab.node.execution.caller import INLINE_BYTES
 from mpreg_lab.node.execution.executor import Executor
 from mpreg_lab.node.execution.jobs import Job
 from mpreg_lab.node.functions import FunctionTable
-from mpreg_lab.protocol.messages import Call, CallBatch, CallFailed, CallHandedBack, CallReturned, CallStarted
+from mpreg_lab.protocol.messages import Call, CallBatch, CallFailed, CallHandedBack, CallReturned, CallStarted, spans_of
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
+from mpreg_lab.values.blocks import block_of
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.text import unmarked
@@ -598,9 +599,11 @@ async def test_calls_that_wait_behind_a_slow_one_are_handed_back_if_one_node_sen
 
 async def test_calls_that_wait_behind_a_batch_of_brief_calls_stay(monkeypatch):
     monkeypatch.setattr("mpreg_lab.node.execution.executor._SLOW_IN_BATCH_S", 3600)
+    monkeypatch.setattr("mpreg_lab.node.execution.executor._LONG_BATCH_S", 3600)
     bench, begun, gate = Bench(slots=1), threading.Event(), threading.Event()
     first, behind = bench.call(lambda: begun.set() or gate.wait(30)), bench.call(here)
-    batch = BatchCalls(first, CallBatch([first.key, 7], [first.step, StepName("s7")], b"", {0: first}), [(), ()])
+    names = first.step, StepName("s7")
+    batch = BatchCalls(first, CallBatch(spans_of([first.key, 7]), (block_of([(), ()]),), names=names, calls={0: first}))
     bench.executor.submit(Job(RUN, batch, {}, pack=False, origin=NodeName("a")))
     bench.executor.submit(Job(RUN, (behind,), {}, pack=False, origin=NodeName("a")))
     await asyncio.to_thread(begun.wait, 30)

@@ -7,19 +7,23 @@ from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
+from mpreg_lab.client.futures import CallFuture, futures_in
 from mpreg_lab.values.blame import is_table
+from mpreg_lab.values.blocks import LARGEST_BYTES
 from mpreg_lab.values.copying import IMMUTABLE, SubmittedMemo, copied
 from mpreg_lab.values.fingerprint import fingerprint
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.libraries import is_library, module_of
+from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.values.sizes import estimated_bytes
+from mpreg_lab.workflow.containers import find
 from mpreg_lab.workflow.limits import most_mapped, too_many_calls
-
-from .futures import CallFuture, futures_in
+from mpreg_lab.workflow.model import Ref
 
 _REPEATED = 16
 """How many of the last objects are recognised if an iterator yields them again."""
 _FEW_ITEMS = 50
-_VIEWS = type({}.keys()), type({}.values()), type({}.items())
+_VIEWS: tuple[type, ...] = type({}.keys()), type({}.values()), type({}.items())
 _CONTAINERS = frozenset((list, tuple, range, str, bytes, set, frozenset, dict, deque, itertools.repeat, *_VIEWS))
 
 
@@ -36,6 +40,8 @@ def read_arguments(iterables: Sequence[Iterable[Any]]) -> FlatArguments:
     """Return the arguments of all calls. Raises WorkflowError if the iterables may be endless."""
     width = len(iterables)
     most = most_mapped(iterables)
+    if width == 1 and type(whole := iterables[0]) is range:
+        return FlatArguments(whole, 1)  # A list would have an object for each number.
     steady_iterables = steady(iterables)
     if width == 1:
         found: Iterable[Any] = steady_iterables[0]
@@ -46,6 +52,36 @@ def read_arguments(iterables: Sequence[Iterable[Any]]) -> FlatArguments:
         values.clear()  # The traceback keeps this frame.
         raise too_many_calls(most)
     return FlatArguments(values, width)
+
+
+def snapshot_of(items: list[tuple[Any, ...]], *, is_pickled: bool) -> Payload | None:
+    """Return the arguments of calls in a form that later changes do not reach.
+
+    Args:
+        is_pickled: Whether the nodes are in other processes.
+
+    Returns:
+        None if the calls need rows of their own: they are large, or depend on other steps. Also if they cannot be
+        sent, because adding a row names the argument.
+    """
+    if futures_in(items) or find(items, Ref):
+        return None
+    try:
+        if is_pickled:
+            payload = Payload(items)
+            if payload.size_bytes > LARGEST_BYTES:
+                return None
+            head, buffers = payload.pack()
+            return Payload.packed(
+                head, tuple(map(bytes, buffers))
+            )  # The buffers are the memory of the caller's arrays.
+        if estimated_bytes(items) > LARGEST_BYTES:
+            return None
+        for arguments in items:
+            check_serialisable(arguments)
+    except CannotTravelError:
+        return None
+    return Payload(copied(items, SubmittedMemo()))
 
 
 def _holds_its_items(items: Iterable[Any]) -> bool:

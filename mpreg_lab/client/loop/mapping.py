@@ -1,12 +1,14 @@
-"""`map`: adds a row for each call, and yields their results in order.
+"""`map`: adds the items of a loop to a run, and yields their results in order.
 
-If the items are small data, all rows are added at once, and their steps are only created when someone asks for them.
+The items are packed into blocks, and added as one range. Their steps are only created when someone asks for them. Calls
+that need more than their arguments, because they wait for futures or have large values, are added as ordinary rows. In
+both cases, the same queue, batches and routine on the nodes make the calls.
 """
 
 from __future__ import annotations
 
 import weakref
-from collections import abc, deque
+from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError
 from contextlib import suppress
@@ -19,84 +21,49 @@ from typing import Any, Self
 from msgspec.structs import replace
 
 from mpreg_lab import runtime, terminal
+from mpreg_lab.client.advice import advise
+from mpreg_lab.client.aio import RunOwner
+from mpreg_lab.client.arguments import is_small
+from mpreg_lab.client.blocking import hide_internal_frames, their_frames
+from mpreg_lab.client.call_runs import MOST_CALLS, without_arguments
+from mpreg_lab.client.futures import futures_in
+from mpreg_lab.client.progress import Progress
+from mpreg_lab.client.rows import RowRun
+from mpreg_lab.client.submitter import Submitter, with_futures_as_references, with_keys
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.loop_thread import on_node_loop
-from mpreg_lab.protocol.messages import Each
 from mpreg_lab.types import StepName
+from mpreg_lab.values.blocks import BlockKind, Blocks, size_of
 from mpreg_lab.values.differences import warn_again
-from mpreg_lab.values.items import Brief, BriefResults, arguments_in, items_of
-from mpreg_lab.values.payload import Payload, add_note, loaded_error
+from mpreg_lab.values.items import FlatArguments
+from mpreg_lab.values.payload import add_note
 from mpreg_lab.values.unpickling import load_plain
-from mpreg_lab.workflow.batch_sizes import can_be_batched
-from mpreg_lab.workflow.chunks import CATCH, CHUNK, Caught
 from mpreg_lab.workflow.fallbacks import FEWEST_FOR_SHARE, are_too_many
 from mpreg_lab.workflow.limits import MAX_STEPS, length_of_shortest
-from mpreg_lab.workflow.model import Group, Step, Workflow
+from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION, validate
+from mpreg_lab.workflow.ranges import ItemNames
 from mpreg_lab.workflow.record import StepStatus
 from mpreg_lab.workflow.step_options import RAISE, SKIP
 from mpreg_lab.workflow.wrappers import name_of
 
-from .advice import advise
-from .aio import RunOwner
-from .arguments import is_small
-from .blocking import hide_internal_frames, their_frames
-from .call_runs import MOST_CALLS, without_arguments
-from .futures import futures_in
-from .map_items import read_arguments, steady
-from .progress import Progress
-from .rows import RowOwner, RowRun
-from .submitter import Submitter, with_futures_as_references, with_keys
+from .inputs import read_arguments, steady
+from .items import Items
+from .map_run import MapRun
 
 MAP_TIMEOUT = "the next result was not available in time, so the remaining calls were cancelled"
 
 _CANCEL_S = 1.0
-_MANY = 16
-"""Fewer calls are added as ordinary steps."""
-_MOST_ROWS = 1_000_000
-"""A larger map has several runs."""
+_REFILLS = 16
+"""A buffer is refilled in so many parts."""
+_MOST_IN_BATCH = 100_000
+"""The limit for `chunksize`."""
+_MOST_PACKED_BYTES = 32 << 20
+"""A run keeps its items. With a buffer, the next run begins when they take this much."""
 _LOADED_AT_ONCE = 1024
 _KEPT_BYTES = 1024
 """A run keeps results up to this size after they were yielded."""
-_FOR_CHUNKS = {"resources", "node", "wait_for_s", "limit", "limit_per_node", "limit_key", "cache", "always_run"}
-"""The options that mean the same for a chunk as for each of its calls. Huge maps have chunks."""
 _GO_ON = "to get the results of the other items: map(..., return_exceptions=True), or options(on_error=None).map(...)"
-
-
-Calls = Sequence[tuple[Any, ...]]
-
-
-class MapRun(RowRun):
-    """The calls of one `map`, or a part of them."""
-
-    _payloads: BriefResults[StepName]
-
-    def __init__(self, owner: RowOwner, name: str) -> None:
-        super().__init__(owner, name)
-        self._payloads = BriefResults()
-        self.briefs: dict[int, Brief] = {}
-        """The results of batches that have not been yielded."""
-
-    def __repr__(self) -> str:
-        return self._text("Run")
-
-    def cancel(self) -> None:
-        """Cancel the calls that have not ended, and make no others."""
-        with self.queue.lock:
-            self.queue.cancelled = self.queue.cancelled or not self.done
-            self.close()
-        super().cancel()
-
-    def take_briefs(self, briefs: abc.Mapping[int, Brief]) -> None:
-        if self.queue.rows or not briefs.keys() <= self.queue.unfinished.keys():
-            super().take_briefs(briefs)
-            return
-        self._payloads.update(zip(map(self.table.names.__getitem__, briefs), briefs.values(), strict=True))
-        self.briefs.update(briefs)
-        self.queue.end_many(briefs)
-
-    def _names_here(self) -> Iterable[str]:
-        return [group.name for group in self.record.groups if self._are_here(group.name)]
 
 
 class MapResults(Iterator[Any]):
@@ -149,25 +116,13 @@ class Mapping:
         self._client, self._function, self._context = client, function, CallerContext()
         self._until_s = None if timeout is None else runtime.monotonic() + timeout
         self._name = function if isinstance(function, str) else name_of(function)
-        # A server of MPREG cannot make several calls in one step.
-        is_ours = not isinstance(function, str) or self.owner.function(function) is not None  # type: ignore[arg-type]
         self._options = with_keys(options or {}, function)
-        is_for_each_call = not self._options.keys() <= _FOR_CHUNKS or (return_exceptions and self._options.get("cache"))
-        # A row takes a kilobyte, so each of millions of items cannot have one at the same time.
-        is_huge = chunksize > 1 and buffersize is None and (length_of_shortest(iterables) or 0) > _MOST_ROWS
-        has_chunks = is_ours and not is_for_each_call and is_huge
-        self._chunksize = chunksize if has_chunks else 1
-        self._batch_size = index(chunksize) if chunksize > 1 and not has_chunks else 0
-        self._can_add_items = is_ours and not has_chunks and not client.shares_values
+        self._batch_size = min(index(chunksize), _MOST_IN_BATCH) if chunksize > 1 else 0
         self._returns_exceptions = return_exceptions
         if return_exceptions:
-            # The result of a chunk can contain exceptions, and must not be cached.
-            self._options |= {
-                "on_error": SKIP,
-                **({"always_run": True} if self._chunksize > 1 and client.caches else {}),
-            }
+            self._options["on_error"] = SKIP
         self._buffered = None if buffersize is None else buffersize * chunksize
-        self._refill = max(chunksize, (self._buffered or 0) // _MANY)
+        self._refill = max(chunksize, (self._buffered or 0) // _REFILLS)
         """How many items are read at once, when there is room for them in the buffer."""
         self._room = 0
         self._max_failures: float | None = None
@@ -187,6 +142,8 @@ class Mapping:
         self.arrived: list[Any] = []
         """Results that come before the next one of `results`, the first one last."""
         self._count = 0
+        self._first_in_run = 0
+        """The position of the first item of the current run."""
         self._packed_s = 0.0
         self._unread: Iterator[tuple[Any, ...]] | None = None
         self._error: Exception | None = None
@@ -199,9 +156,9 @@ class Mapping:
         iterables, self._iterables = self._iterables, []
         try:
             if self._buffered is None:
-                calls, before_s = read_arguments(iterables), runtime.process_time()
-                for first in range(0, len(calls), _MOST_ROWS * self._chunksize):
-                    self._add(calls[first : first + _MOST_ROWS * self._chunksize])
+                calls = read_arguments(iterables)
+                before_s = runtime.process_time()
+                self._add(calls)
                 self._packed_s = runtime.process_time() - before_s
                 self.close()
             else:
@@ -222,26 +179,23 @@ class Mapping:
         try:
             while self._rows:
                 run, keys = self._rows[0]
-                key = keys.start - 1
-                while (key := key + 1) < keys.stop:
-                    if isinstance(run, MapRun) and self._unread is None and (many := self._take_many(run, key, keys)):
-                        key += len(many) - 1
-                        self.arrived.extend(reversed(many))
-                        del many
-                        yield self.arrived.pop()
-                        continue
+                key = keys.start
+                while key < keys.stop:
                     if not run.queue.has_ended(key):
                         self._wait(run, key)
                     if self._unread is not None:
                         self._read_next()
-                    if not run.table.status[key].succeeded:
-                        yield from self._instead(run, key)
-                    elif self._chunksize == 1:
+                    # With a buffer, each result that is used makes room for one more item.
+                    most = min(keys.stop - key, _LOADED_AT_ONCE if self._unread is None else 1)
+                    if isinstance(run, MapRun) and (count := self._take_range(run, key, most)):
+                        key += count
+                        yield self.arrived.pop()
+                        continue
+                    if run.table.status[key].succeeded:
                         yield self._take(run, key)
                     else:
-                        chunk = self._take(run, key)[::-1]
-                        while chunk:
-                            yield _exception_of(chunk.pop()) if type(chunk[-1]) is Caught else chunk.pop()
+                        yield from self._instead(run, key)
+                    key += 1
                 self._rows.popleft()
                 if isinstance(run, MapRun) and not self._rows:
                     advise(run.record, self._packed_s)
@@ -290,12 +244,12 @@ class Mapping:
                 raise
             self._error = error  # As in a loop, the items before it have their results.
         if calls:
-            self._add(calls)
+            self._add(FlatArguments(list(chain.from_iterable(calls)), len(calls[0])))
         if len(calls) < count:
             self.close()
 
     def _read_next(self) -> None:
-        self._room += self._chunksize
+        self._room += 1
         if self._room < self._refill:
             return
         self._room = 0
@@ -306,85 +260,85 @@ class Mapping:
             self._error = error
             self.close()
 
-    def _add(self, calls: Calls) -> None:
-        if not self._add_items(calls):
-            for first in range(0, len(calls), MAX_STEPS * self._chunksize):
-                self._add_steps(calls[first : first + MAX_STEPS * self._chunksize])
+    def _add(self, calls: FlatArguments) -> None:
+        if calls and not self._add_items(calls):
+            for first in range(0, len(calls), MAX_STEPS):
+                self._add_rows(calls[first : first + MAX_STEPS])
 
-    def _add_items(self, calls: Calls) -> bool:
-        """Add calls without a step for each. Return False if they need more."""
-        if not self._can_add_items or (len(calls) < _MANY and not self._batch_size):
-            return False
+    def _step(self, function: str | Callable[..., Any]) -> Step:
+        """Return what the next steps have in common. It has the name of the first one."""
+        name = f"{self._group}[{self._count}]"
         options = self._client.with_cache(self._options)
-        if not can_be_batched(Step("step", "function", **options)):
+        if isinstance(function, str):
+            return Step(name, function, **options)
+        return Step(name, SENT_FUNCTION, (function,), **options)
+
+    def _add_items(self, calls: FlatArguments) -> bool:
+        """Add calls as a range. Return False if they need rows of their own."""
+        if isinstance(self._function, str) and self.owner.function(self._function) is None:  # type: ignore[arg-type]
+            return False  # It may be a function of an MPREG server, which takes no blocks.
+        function = self._client.offered(self._function)
+        blocks = self._client.pack_items(self._step(function), calls)
+        if blocks is None:
             return False
-        if (items := items_of(calls, as_bytes=self._client.sends_bytes)) is None:
-            return False
-        function, run, name = self._client.offered(self._function), self._next_run(), self._group
-        if self._buffered is None and name in run.queue.keys:
-            name = run.queue.unique(name)
-        called, first = (function, ()) if isinstance(function, str) else (SENT_FUNCTION, (function,))
-        names = [f"{name}[{i}]" for i in range(self._count, self._count + len(calls))]
-        step, each = Step(names[0], called, first, **options), Each(names, items)  # type: ignore[arg-type]
-        keys = self._client.add_each(run, step, each, partial(_step_at, step, each), self._context, self._batch_size)
+        # Objects are shown and debugged as the caller has them. Their copies may be made for another process.
+        originals = calls if any(block.kind is BlockKind.OBJECTS for block in blocks) else None
+        run = self._next_run()
+        names = ItemNames(self._group, range(self._count, self._count + len(calls)))
+        items = Items(self._step(function), names, Blocks(blocks), calls.width, originals)
+        keys = self._client.add_items(run, items, self._context, self._batch_size)
         if keys is None:
             return False
-        self._rows.append((run, keys))
-        self._count += len(keys)
-        if self._buffered is None:
-            run.queue.add_groups([Group(name, each.steps)])
-        else:
-            run.queue.add_members(name, {member: {} for member in each.steps})
-        run.queue.flush()
+        if isinstance(run, MapRun):
+            run.packed_bytes += sum(map(size_of, blocks))
+        self._added(run, keys)
         return True
 
-    def _add_steps(self, calls: Calls) -> None:
-        futures = futures_in(list(chain.from_iterable(calls)))
+    def _add_rows(self, calls: FlatArguments) -> None:
+        futures = futures_in(calls.values)
         waits = not all(future.done() for future in futures)
         function = self._client.offered(self._function, waits=waits)
-        called, first = (function, ()) if isinstance(function, str) else (SENT_FUNCTION, (function,))
-        size, kwargs = self._chunksize, {} if self._chunksize == 1 else {CHUNK: len(calls[0])}
-        if size > 1 and self._returns_exceptions:
-            kwargs[CATCH] = True
-        if size > 1:
-            calls = [tuple(chain.from_iterable(calls[i : i + size])) for i in range(0, len(calls), size)]
         while True:
             run = self._next_run()
-            name, options = self._group, self._client.with_cache(self._options)
+            common = self._step(function)
+            names = ItemNames(self._group, range(self._count, self._count + len(calls)))
             steps = [
-                Step(f"{name}[{i}]", called, (*first, *args), kwargs, **options)
-                for i, args in enumerate(calls, self._count)
+                replace(common, name=name, args=(*common.args, *args)) for name, args in zip(names, calls, strict=True)
             ]
             if futures:
                 steps = list(map(with_futures_as_references, steps))
-            names = [step.name for step in steps]
-            is_whole = self._buffered is None and not self._count
-            plan = validate(Workflow(steps, None, [Group(name, names)] if is_whole else ()))
+            plan = validate(Workflow(steps))
             placed = self._client.add_plan(run, plan, self._context, "map()", batch_size=self._batch_size)
             if placed is not None:
                 break
             if run.queue.cancelled or run.refusal is not None:
                 raise run.refusal or CancelledError()
             self._run = self._open_run = None
-        self._rows.append((run, placed.own))
-        self._count += len(steps)
-        if not is_whole:
-            run.queue.add_members(name, {run.table.names[key]: {} for key in placed.own})
+        self._added(run, placed.own)
+
+    def _added(self, run: RowRun, keys: range) -> None:
+        """Let new steps begin, as members of the fan-out."""
+        self._rows.append((run, keys))
+        self._count += len(keys)
+        if isinstance(run, MapRun):
+            run.record.items = ItemNames(self._group, range(self._first_in_run, self._count))
+        else:
+            run.queue.add_members(self._group, {run.table.names[key]: {} for key in keys})
         run.queue.flush()
 
     def _next_run(self) -> RowRun:
         """Return the run for further calls. An endless map begins new ones, so that the tables stay small."""
         run = self._run
-        if run is not None and (not isinstance(run, MapRun) or len(run.table) < MOST_CALLS):
+        if run is not None and not self._is_full(run):
             return run
         if run is not None:
             run.close()
         if self._open_run is not None:
             self._run = self._open_run
-            if self._buffered is not None:
-                self._group = self._run.queue.unique(self._name)
+            self._group = self._run.queue.unique(self._name)
             return self._run
-        self._run = run = MapRun(self.owner, self._name)
+        self._run = run = MapRun(self.owner, self._name, self._context)
+        self._first_in_run = self._count
         run.continues, self._first_run = self._first_run, self._first_run or run.id
         self._client.aio.runs.add(run)
         self._client.calls.add(run)
@@ -392,6 +346,11 @@ class Mapping:
         self._client.keep_cluster_for(run)
         run.at_end(partial(self._client.calls.discard, run))
         return run
+
+    def _is_full(self, run: RowRun) -> bool:
+        if self._buffered is None or not isinstance(run, MapRun):
+            return False
+        return len(run.table) >= MOST_CALLS or run.packed_bytes >= _MOST_PACKED_BYTES
 
     # --- results ---
 
@@ -422,8 +381,7 @@ class Mapping:
         if self._returns_exceptions and (
             fallback is not None or (table.status[key] is StepStatus.SKIPPED and step.max_failures is None)
         ):
-            count = (len(step.args) - (step.function == SENT_FUNCTION)) // step.kwargs[CHUNK] if step.kwargs else 1
-            return [error] * count
+            return [error]
         if fallback is not None:
             return [] if fallback.is_left_out else [deepcopy(fallback.value)]
         if table.status[key] is StepStatus.FAILED and step.on_error == RAISE:
@@ -431,25 +389,31 @@ class Mapping:
         self.cancel_and_wait()
         raise run.with_own_traceback(error)
 
-    def _take_many(self, run: MapRun, key: int, keys: range) -> list[Any]:
-        """Return the results of a batch from this step on. The run keeps small pickles, and releases the others."""
-        found: list[Any] = []
-        if key not in run.briefs or self._chunksize > 1:  # The result of a chunk is the list of its results.
-            return found
-        with suppress(KeyError):
-            found.extend(map(run.briefs.pop, range(key, min(keys.stop, key + _LOADED_AT_ONCE))))
-        if bytes not in map(type, found):
-            return found
+    def _take_range(self, run: MapRun, key: int, most: int) -> int:
+        """Put the results of a range into `arrived`, from this step on. Return their number.
+
+        The run keeps small pickles, and releases the others.
+        """
+        found = run.briefs.range_at(key)
+        if found is None:
+            return 0
+        first, briefs = found
+        taken = briefs[key - first : key - first + most]
+        if bytes not in map(type, taken):
+            self.arrived += reversed(taken)
+            return len(taken)
         values: list[Any] = []
         with suppress(Exception):  # `_take` raises it when its turn has come.
-            values.extend(load_plain(brief) if type(brief) is bytes else brief for brief in found)
-        names, loaded = run.table.names, enumerate(found[: len(values)], key)
-        large = [names[at] for at, brief in loaded if type(brief) is bytes and len(brief) > _KEPT_BYTES]
-        if large and self._client.aio.runs.stored is None:
-            for name in large:
-                run.discard_value(name)
-            self._client.forget(run, *large)
-        return values
+            values.extend(load_plain(brief) if type(brief) is bytes else brief for brief in taken)
+        self.arrived += reversed(values)
+        if self._client.aio.runs.stored is None:
+            loaded = enumerate(taken[: len(values)], key)
+            large = [at for at, brief in loaded if type(brief) is bytes and len(brief) > _KEPT_BYTES]
+            for at in large:
+                briefs[at - first] = ...
+            if large and run.queue.sends_bytes:  # Otherwise, the entry node has the same list.
+                self._client.forget(run, *[run.table.names[at] for at in large])
+        return len(values)
 
     def _take(self, run: RowRun, key: int) -> Any:
         """Return a result, and release it if it is large. With a store, it may still have to be saved."""
@@ -458,9 +422,8 @@ class Mapping:
         if key in table.printed:
             terminal.write(terminal.without_repeats(warn_again(table.printed[key], self._notes), self._notes))
         value = run.value_of(name)
-        if isinstance(run, MapRun):
-            run.briefs.pop(key, None)
-        if self._buffered is not None and isinstance(run, MapRun) and not is_small(run.queue.steps[key].args):
+        has_step = self._buffered is not None and isinstance(run, MapRun) and key in run.queue.steps
+        if has_step and not is_small(run.queue.steps[key].args):
             run.queue.steps[key] = without_arguments(run.queue.steps[key])
         if self._client.aio.runs.stored is not None or is_small(value):
             return run.keep_value(name, value)
@@ -486,14 +449,6 @@ class _AwaitedStep:
         self._callbacks.append(callback)
         if self.ended.is_set():
             callback()
-
-
-def _step_at(step: Step, each: Each, position: int) -> Step:
-    return replace(step, name=each.steps[position], args=arguments_in(each.items[position], *step.args)[0])
-
-
-def _exception_of(caught: Caught) -> Exception:
-    return loaded_error(Payload.packed(caught.head, caught.buffers))
 
 
 def _check_size(name: str, size: object, least: int = 1) -> None:

@@ -1,0 +1,184 @@
+"""The items of a loop on their way to the nodes: consecutive ones are packed together, as a block.
+
+The caller packs each item once, when the loop begins, and keeps no object for it. The entry node gives a range of items
+to a node as the blocks that it overlaps, and does not look into them. The node takes them apart.
+"""
+
+from __future__ import annotations
+
+import pickle
+from bisect import bisect
+from collections.abc import Callable, Sequence
+from enum import StrEnum
+from itertools import accumulate, chain, repeat
+from typing import Annotated, Any
+
+import msgspec
+
+from .fingerprint import is_plain
+from .items import BRIEF_TYPES, FlatArguments, Item, ToCopy, arguments_in, as_payload
+from .payload import Payload
+from .unpickling import loads
+
+MOST_ITEMS = 1024
+BLOCK_BYTES = 32 << 10
+"""The usual size of a block. An item that is sent alone, because its call is slow, travels with its whole block."""
+LARGEST_BYTES = 256 << 10
+"""A larger item is a row of its own, whose arguments can be shared with other rows and leave memory early."""
+_NO_KEYWORDS: dict[str, Any] = {}
+
+
+class BlockKind(StrEnum):
+    """What the value of a block is."""
+
+    PLAIN = "plain"
+    """A list of Items of plain data. Loading it runs no code of the user."""
+    OBJECTS = "objects"
+    """A list of the positional arguments of each call. They can have parts in common."""
+    PARTS = "parts"
+    """A sequence that creates the positional arguments of a call when it is indexed, such as the row of a table."""
+
+
+class Block(msgspec.Struct, frozen=True, array_like=True):
+    """Consecutive items."""
+
+    count: Annotated[int, msgspec.Meta(ge=1, le=1 << 17)]
+    value: Payload
+    kind: BlockKind = BlockKind.PLAIN
+
+
+class Blocks:
+    """The items in consecutive blocks, by their positions."""
+
+    def __init__(self, blocks: Sequence[Block]) -> None:
+        self.blocks = blocks
+        self._starts = [0, *accumulate([block.count for block in blocks])]
+        self._last: tuple[int, Sequence[Item]] = -1, ()
+        """The block that was loaded last, after its index. Items are mostly read in order."""
+
+    def __len__(self) -> int:
+        return self._starts[-1]
+
+    def covering(self, positions: range) -> tuple[Sequence[Block], int]:
+        """Return the blocks that have these items, and the number of their items that come before."""
+        first = bisect(self._starts, positions.start) - 1
+        last = bisect(self._starts, positions.stop - 1) - 1
+        return self.blocks[first : last + 1], positions.start - self._starts[first]
+
+    def __getitem__(self, position: int) -> Item:
+        index = bisect(self._starts, position) - 1
+        last = self._last
+        if last[0] != index:
+            last = self._last = index, items_in(self.blocks[index])
+        return last[1][position - self._starts[index]]
+
+    def items(self, positions: range) -> Sequence[Item]:
+        """Load the blocks, and return these items."""
+        if any(block.kind is BlockKind.PARTS for block in self.blocks):
+            return _Shifted(self, positions)
+        return list(chain.from_iterable(map(items_in, self.blocks)))[positions.start : positions.stop]
+
+    def arguments(self, position: int, first: tuple[Any, ...], *, may_load: bool) -> Payload:
+        """Return the arguments of one call, after the given ones. No code of the user is unpickled here.
+
+        Args:
+            may_load: Whether plain data may be unpickled.
+        """
+        (block,), offset = self.covering(range(position, position + 1))
+        if block.value.is_loaded or (may_load and block.kind is BlockKind.PLAIN):
+            return as_payload(self[position], *first)
+        return Payload.packed(pickle.dumps(_InBlock(block, offset, first), 5))
+
+
+class _Shifted(Sequence[Item]):
+    """Some items of blocks, which are created when they are read."""
+
+    def __init__(self, blocks: Blocks, positions: range) -> None:
+        self._blocks = blocks
+        self._positions = positions
+
+    def __len__(self) -> int:
+        return len(self._positions)
+
+    def __getitem__(self, position: Any) -> Any:
+        return self._blocks[self._positions[position]]
+
+
+def items_in(block: Block) -> Sequence[Item]:
+    """Load the items of a block. Raises UnserialisableResultError if that is not possible here."""
+    payload = block.value
+    # Not the value that the payload would keep: within a process, the run has it until its end.
+    items: Sequence[Item] = payload.value() if payload.is_loaded else payload.copy()
+    return list(map(ToCopy, items)) if block.kind is BlockKind.OBJECTS else items
+
+
+class _InBlock:
+    """Is unpickled as the arguments of one item."""
+
+    def __init__(self, block: Block, position: int, first: tuple[Any, ...]) -> None:
+        head, buffers = block.value.pack()
+        self._given = bytes(head), tuple(map(bytes, buffers)), position, first
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _arguments_in_block, self._given
+
+
+def _arguments_in_block(head: bytes, buffers: tuple[bytes, ...], position: int, first: tuple[Any, ...]) -> Any:
+    return arguments_in(loads((head, buffers))[position], *first)
+
+
+# --- packing --------------------------------------------------------------------------------------------------------
+
+PackObjects = Callable[[list[tuple[Any, ...]]], Payload | None]
+"""Returns a snapshot of the arguments of some calls. None: they are too large, or need rows of their own."""
+
+
+def block_of(items: Sequence[Item]) -> Block:
+    """Return items of plain data as a block."""
+    return Block(len(items), Payload.packed(pickle.dumps(items, 5)))
+
+
+def blocks_of(calls: FlatArguments, pack_objects: PackObjects) -> list[Block] | None:
+    """Pack the arguments of calls as they are now. None: they are too large, or `pack_objects` has refused some."""
+    blocks = []
+    start = total_bytes = 0
+    count = 1  # Few at first, so that large arguments are not read in vain.
+    while start < len(calls):
+        block = _block(calls[start : start + count], pack_objects)
+        if block is None or (size_bytes := size_of(block)) > LARGEST_BYTES:
+            if count == 1:
+                return None
+            count = 1
+            continue
+        blocks.append(block)
+        start += block.count
+        total_bytes += size_bytes
+        if total_bytes > BLOCK_BYTES * start + LARGEST_BYTES:
+            return None
+        count = max(1, min(MOST_ITEMS, 8 * count, BLOCK_BYTES * block.count // max(1, size_bytes)))
+    return blocks
+
+
+def size_of(block: Block) -> int:
+    """Return the size of a block in bytes. It is an estimate if the block stays in this process."""
+    return block.value.packed_bytes or block.value.memory_bytes
+
+
+def _block(calls: FlatArguments, pack_objects: PackObjects) -> Block | None:
+    if _are_constants(calls.values):
+        return block_of(calls)
+    if is_plain(calls.values):
+        # One pickle for each item, so that items never share a list or a dict on their node.
+        return block_of(list(map(pickle.dumps, zip(calls, repeat(_NO_KEYWORDS)), repeat(5))))
+    value = pack_objects(list(calls))
+    return None if value is None else Block(len(calls), value, BlockKind.OBJECTS)
+
+
+def _are_constants(values: Sequence[Any]) -> bool:
+    """Whether all values are numbers, texts, or tuples of these."""
+    if type(values) is range:
+        return True
+    kinds = set(map(type, values))
+    if kinds == {tuple}:
+        kinds = set(map(type, chain.from_iterable(values)))
+    return kinds <= BRIEF_TYPES
