@@ -9,7 +9,7 @@ import ssl
 import subprocess
 import warnings
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING
@@ -43,6 +43,7 @@ from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.faulty import NetworkFaults
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName
+from mpreg_lab.values.mappings import place_of
 from mpreg_lab.values.module_state import Place
 from mpreg_lab.values.payload import Payload
 
@@ -148,6 +149,8 @@ class ProcessHandle(Handle):
         self._asked: deque[asyncio.Future[Answer]] = deque()
         self._log = _Tail(LOG_BYTES)
         self._registering = asyncio.Lock()
+        self._mapped: dict[FunctionName, list[bytes | memoryview]] = {}
+        """The shared arrays of its functions. While they are kept, later functions and nodes can map them too."""
         self._is_open = False
         self._journal: CrashMemory | None = None
         self._crash: journal.Crash | None = None
@@ -231,13 +234,14 @@ class ProcessHandle(Handle):
     async def register(self, sent: SentFunctions) -> None:
         failed: FunctionError | None = None
         async with self._registering:  # An earlier version must not arrive later.
-            for payload in sent.payloads():
+            for payload in sent.shared_payloads():
                 start_s = runtime.monotonic()
                 try:
                     await self._request(Register, payload, sent.resources)
                 except FunctionError as error:
                     failed = error
                     continue
+                self._keep_arrays(sent.functions, payload)
                 await self._update_member()
                 took_s, self._importing_s = runtime.monotonic() - start_s + self._importing_s, 0.0
                 if took_s > _SLOW_S:
@@ -245,6 +249,11 @@ class ProcessHandle(Handle):
                 return
         assert failed is not None
         raise failed
+
+    def _keep_arrays(self, names: Iterable[FunctionName], payload: Payload) -> None:
+        _, buffers = payload.pack()
+        for name in names:
+            self._mapped[name] = [buffer for buffer in buffers if place_of(buffer) is not None]
 
     async def load(self, values: Payload) -> None:
         await self._request(Register, values)
@@ -260,6 +269,7 @@ class ProcessHandle(Handle):
     async def unregister(self, name: FunctionName) -> None:
         async with self._registering:
             await self._request(Unregister, name)
+            self._mapped.pop(name, None)
             await self._update_member()
 
     async def introduce(self, members: Sequence[Member], left: Sequence[Member]) -> None:
@@ -323,6 +333,7 @@ class ProcessHandle(Handle):
         finally:
             # Also do this if the caller has stopped waiting, for example when a launch is interrupted.
             self._popen.close()
+            self._mapped.clear()
             self._crash = self.crash() if self.is_stuck else None
             memory, self._journal = self._journal, None
             if memory is not None:

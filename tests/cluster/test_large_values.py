@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import os
 import resource
 from collections.abc import Iterator
@@ -116,6 +117,78 @@ def test_processes_map_one_copy_of_a_shared_argument(processes):
         check_one_copy(processes, value)
 
         assert np.sum(value if type(value) is np.ndarray else value["x"]) == COUNT
+
+
+def test_processes_map_one_copy_of_the_variables_of_functions_and_do_not_see_each_others_changes():
+    values = array()
+
+    def first():
+        return memory_of(values), float(values.sum())
+
+    def second():
+        return overwrite(values)
+
+    with launch(processes=True) as cluster:
+        cluster.register(first)
+        cluster.register(second)
+        cluster.add("c")
+        cluster.restart("a")
+        steps = [Step(f"{name} {node}", name, node=node) for name in ("first", "second") for node in "abc"]
+        ((memory, total),) = set(cluster.run(Workflow(steps)).results.values())
+
+    assert memory
+    assert total == values.sum() == COUNT
+
+
+@pytest.mark.parametrize("count", [COUNT, 100_000])
+def test_equal_variables_of_a_function_are_shared_but_stay_apart(processes, count):
+    one, other = np.ones(count), np.ones(count)
+
+    def both():
+        return overwrite(one), overwrite(other)
+
+    processes.register(both)
+    ((first, second),) = set(processes.run(Workflow([Step(n, "both", node=n) for n in "ab"])).results.values())
+
+    assert first[0]
+    assert second[0]
+    assert (first[1], second[1]) == (count, count)
+
+
+def test_a_variable_that_has_changed_at_its_end_is_written_again_and_its_memory_is_released(processes):
+    values = np.ones(8 * COUNT + 3, "u1")
+
+    def end():
+        return int(values[-1]), int(values[-9])
+
+    held_bytes = shared_memory.held_bytes()
+    found = []
+    for name, at in (("unchanged", 0), ("last", -1), ("earlier", -9)):
+        values[at] += name != "unchanged"
+        processes.register(end, name=name)
+        found.append(processes.call(name))
+    for name in ("unchanged", "last", "earlier"):
+        processes.unregister(name)
+
+    assert found == [(1, 1), (2, 1), (2, 2)]
+    assert shared_memory.held_bytes() <= held_bytes
+
+
+@pytest.mark.parametrize("count", [COUNT, 10])
+def test_processes_map_one_copy_of_a_large_variable_that_was_assigned_to_a_module(
+    processes, tmp_path, monkeypatch, count
+):
+    name = f"grid_{count}"
+    (tmp_path / f"{name}.py").write_text("VALUES = None\ndef apply(function):\n    return function(VALUES)\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    module = importlib.import_module(name)
+    module.VALUES = np.ones(count)
+    processes.register(module.apply)
+
+    run = processes.run(Workflow([Step(node, "apply", (overwrite,), node=node) for node in "ab"]))
+
+    ((memory, total),) = set(run.results.values())
+    assert (bool(memory), total) == (count == COUNT, count)
 
 
 def test_threads_map_one_copy_of_a_result_and_of_an_argument():

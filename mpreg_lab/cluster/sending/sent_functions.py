@@ -12,6 +12,8 @@ from mpreg_lab.node.functions import Function
 from mpreg_lab.types import FunctionName, Resource
 from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
 
+from .shared_buffers import with_shared_buffers
+
 
 @dataclass(frozen=True)
 class Registration:
@@ -38,6 +40,7 @@ class SentFunctions:
             for name, placed in registrations.items()
         }
         self.resources = {name: tuple(sorted(placed.resources)) for name, placed in registrations.items()}
+        self._shared: dict[Payload, Payload] = {}
 
     def payloads(self) -> Iterator[Payload]:
         """Yield the packed functions, followed by other forms for nodes that cannot load them.
@@ -48,6 +51,13 @@ class SentFunctions:
         yield self._by_name
         if len(self.functions) == 1:  # Several functions are retried one by one, as only some may need this.
             yield self._as_code
+
+    def shared_payloads(self) -> Iterator[Payload]:
+        """Like `payloads`, for nodes on this machine, which all map one copy of the arrays."""
+        for payload in self.payloads():
+            if payload not in self._shared:
+                self._shared[payload] = Payload.packed(*with_shared_buffers(payload.pack()))
+            yield self._shared[payload]
 
     @functools.cached_property
     def _by_name(self) -> Payload:

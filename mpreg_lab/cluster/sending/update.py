@@ -16,6 +16,7 @@ from mpreg_lab.values.libraries import is_always_code, is_library
 from mpreg_lab.values.module_state import Content, Place, content_at, pack_variables
 from mpreg_lab.values.payload import CannotTravelError, Payload, Separate
 
+from .shared_buffers import with_shared_buffers
 from .variables import warn_of_generator
 
 _HARMLESS = ("_thread.", "mpreg_lab.")
@@ -116,7 +117,7 @@ class Update:
                         parts.append(([place], pack_variables([place], places)))
             for sent, packed in parts:
                 digests = {place: self._digests.get(place) or content_at(place).digest for place in sent}
-                found.append(Assignment(digests, packed))
+                found.append(Assignment(digests, with_shared_buffers(packed)))
                 for place in sent:
                     warn_of_generator("a step", str(place), place.value())
         return found

@@ -23,6 +23,7 @@ from mpreg_lab.values.libraries import own_modules
 from mpreg_lab.values.main_module import is_stand_in, stand_in_for
 from mpreg_lab.values.module_state import Place, content_at, places_in
 from mpreg_lab.values.parts import CODE, NAMES, parts_of
+from mpreg_lab.values.stand_in import as_buffers
 from mpreg_lab.values.unpickling import Packed, loads
 
 
@@ -94,7 +95,7 @@ class ModuleCopies:
         """Give places the values that they have in the notebook. If that fails, `compare` finds them again."""
         with self._lock:
             try:
-                values = loads(packed)
+                values = loads(packed, _writable)
                 assigned = [place for place, value in zip(digests, values, strict=True) if _assign_at(place, value)]
             except Exception:  # noqa: BLE001 - loading runs code of the user; the notebook warns of the difference
                 # The earlier value can have the same digest, such as an instance of a class that was defined again.
@@ -226,12 +227,17 @@ class Assignment(NamedTuple):
     packed: Packed
 
     def __reduce__(self) -> tuple[Any, ...]:
-        head, buffers = self.packed
-        return _assign, (self.digests, (bytes(head), tuple(map(bytes, buffers))))
+        head, *buffers = as_buffers(self.packed)
+        return _assign, (self.digests, (head, tuple(buffers)))
 
 
 def _assign(digests: dict[Place, str], packed: Packed) -> None:
     modules.assign(digests, packed)
+
+
+def _writable(buffers: Iterable[bytes | memoryview]) -> list[Any]:
+    """Loading the assignment has copied or mapped its buffers for this process, so most need no further copy."""
+    return [bytearray(buffer) if memoryview(buffer).readonly else buffer for buffer in buffers]
 
 
 def _assign_at(place: Place, value: Any) -> bool:
