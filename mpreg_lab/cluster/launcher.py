@@ -152,7 +152,8 @@ class Handle(Protocol):
         """
 
     async def introduce(self, members: Sequence[Member], left: Sequence[Member]) -> None:
-        """Send the current descriptions of all nodes to the node. See `Launcher.introduce`."""
+        """Pass the current descriptions of all nodes to a node of this process. See `Launcher.introduce`."""
+        return
 
     def record_fault(self, fault: FaultNote) -> None:
         """Record a fault, at a time of the loop, with the runs that the node coordinates for this process, if any."""
@@ -262,7 +263,12 @@ class Launcher(Protocol):
         """
         handles = [handle for handle in dict.fromkeys((*self.alive, *self.entries)) if handle.alive]
         members = [handle.member for handle in handles]
-        await self.on_each({handle: handle.introduce(members, left) for handle in handles})
+        await self.on_each(self._introductions(handles, members, left))
+
+    def _introductions(
+        self, handles: Sequence[Handle], members: Sequence[Member], left: Sequence[Member]
+    ) -> dict[Handle, Awaitable[None]]:
+        return {handle: handle.introduce(members, left) for handle in handles}
 
     async def on_each(self, todo: Mapping[Handle, Awaitable[None]]) -> None:
         """Wait for operations on several nodes. Errors of nodes that have ended are ignored.
@@ -279,6 +285,10 @@ class Launcher(Protocol):
         """Apply the current network faults to all nodes, and wait until the connections that they cut are closed."""
         faults = self.network.network_faults
         await asyncio.gather(self.network.settled(), *(handle.apply_faults(faults) for handle in self.alive))
+
+    def note_pause(self, handle: Handle) -> None:
+        """Let the cluster detect that a node was paused."""
+        return
 
     async def welcome_back(self, handle: Handle) -> None:
         """Wait up to two seconds until a resumed node, which may be considered lost, can receive steps."""

@@ -8,7 +8,7 @@ import importlib
 import json
 import os
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -22,7 +22,7 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.node.execution import journal
 from mpreg_lab.node.execution.module_copies import Differences, modules
 from mpreg_lab.node.execution.process_state import ProcessState
-from mpreg_lab.protocol.messages import Member
+from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.system import children, forks, loops
 from mpreg_lab.system.crash_memory import attach
 from mpreg_lab.system.machine import tune_memory_for_steps
@@ -82,6 +82,7 @@ async def _live(orders: int, answers: int) -> None:
     launcher.network.apply_faults(setup.network_faults)
     measure_process()
     handle = await launcher.start(setup.spec)
+    _set_quiet(handle, setup.network_faults)
     handle.node.loading_s = loading_s
     handle.node.calls.executor.caller.process_state = state
     if setup.journal:
@@ -96,6 +97,11 @@ async def _live(orders: int, answers: int) -> None:
     await handle.stop()
 
 
+def _set_quiet(handle: InProcessHandle, faults: NetworkFaults) -> None:
+    """Rely on the probes of the entry node, unless a link has a fault. Each node may then reach different ones."""
+    handle.node.peers.set_quiet(not faults.links)
+
+
 def _import(names: Iterable[str]) -> None:
     for name in names:
         with suppress(Exception):  # Some modules cannot be imported directly.
@@ -108,7 +114,7 @@ async def _done(
     try:
         match order:
             case Introduce():
-                await handle.introduce(order.members, order.left)
+                await handle.introduce(order.members(), order.left)
             case Location():
                 state.relocate(order.directory, order.import_path, order.environment, order.umask)
                 settings.apply(order.settings)
@@ -123,6 +129,7 @@ async def _done(
                 return Answer(handle.member, libraries=tuple(filter(is_library, sys.modules.copy())))
             case ApplyFaults():
                 network.apply_faults(order.network_faults)
+                _set_quiet(handle, order.network_faults)
                 await network.settled()
     except (MpregError, OSError) as error:
         return Answer(error=str(error))
@@ -190,11 +197,29 @@ class ListLibraries(msgspec.Struct, frozen=True, tag="libraries"):
 
 
 class Introduce(msgspec.Struct, frozen=True, tag="introduce"):
-    """The current descriptions of all nodes."""
+    """The current descriptions of all nodes.
 
-    members: tuple[Member, ...]
+    Most of a description is its functions, and most nodes have the same. These are therefore listed only once.
+    """
+
+    functions: tuple[tuple[FunctionInfo, ...], ...]
+    nodes: tuple[tuple[Member, int], ...]
+    """Each description without its functions, and their position in `functions`."""
     left: tuple[Member, ...] = ()
     """Nodes that were stopped."""
+
+    @classmethod
+    def of(cls, members: Sequence[Member], left: Sequence[Member]) -> Introduce:
+        positions: dict[tuple[FunctionInfo, ...], int] = {}
+        nodes = []
+        for member in members:
+            position = positions.setdefault(member.functions, len(positions))
+            nodes.append((msgspec.structs.replace(member, functions=()), position))
+        return cls(tuple(positions), tuple(nodes), tuple(left))
+
+    def members(self) -> list[Member]:
+        """Return the complete descriptions."""
+        return [msgspec.structs.replace(node, functions=self.functions[position]) for node, position in self.nodes]
 
 
 class ApplyFaults(msgspec.Struct, frozen=True, tag="rewire"):

@@ -272,21 +272,19 @@ class ProcessHandle(Handle):
             self._mapped.pop(name, None)
             await self._update_member()
 
-    async def introduce(self, members: Sequence[Member], left: Sequence[Member]) -> None:
-        await self._inform(Introduce(tuple(members), tuple(left)))
-
     async def relocate(self, location: Location) -> None:
         own = {key_of(name) for name, _ in self.spec.environment}
         changes = {name: value for name, value in location.environment.items() if name not in own}
-        await self._inform(msgspec.structs.replace(location, environment=changes))
+        await self.inform(msgspec.structs.replace(location, environment=changes))
 
     async def reload_modules(self) -> None:
         try:
-            await self._inform(ReloadModules())
+            await self.inform(ReloadModules())
         except ClusterError as exc:
             warnings.warn(str(exc), stacklevel=1)
 
-    async def _inform(self, order: Order) -> None:
+    async def inform(self, order: Order | bytes) -> None:
+        """Send an order, which can be encoded. Wait for the answer, unless the process is paused or ends."""
         if self.paused:
             self._send(order)
             return
@@ -361,14 +359,14 @@ class ProcessHandle(Handle):
 
     # --- orders over its pipes ---
 
-    def _send(self, order: Order) -> asyncio.Future[Answer]:
+    def _send(self, order: Order | bytes) -> asyncio.Future[Answer]:
         """Send an order, which a paused process receives when it resumes. The future never completes if it ends."""
         answer = self._loop.create_future()
         self._asked.append(answer)
-        self._write(encode(order))
+        self._write(order if isinstance(order, bytes) else encode(order))
         return answer
 
-    async def _execute(self, order: Order) -> Answer:
+    async def _execute(self, order: Order | bytes) -> Answer:
         """Send an order and wait for the answer. Raises ClusterError if the order fails or the process ends."""
         answer = self._send(order)
         await asyncio.wait((answer, self._ended), return_when=asyncio.FIRST_COMPLETED)
@@ -413,7 +411,7 @@ class ProcessHandle(Handle):
         return reply
 
     async def _update_member(self) -> None:
-        reply = await self._request(Describe)
+        reply = await self._request(partial(Describe, only_itself=True))
         assert isinstance(reply, Described), reply
         self._member = next(member for member in reply.members if member.name == self.spec.name)
 
@@ -519,6 +517,7 @@ class ProcessLauncher(Launcher):
         )
         self.entries, self._coordinator = (entry,), entry.node
         entry.node.sender.restart_to_cancel, entry.node.losing = self._restart_to_cancel, self._losing
+        entry.node.peers.supervise()
         entry.node.runs.crash_of = self._crash_of
         entry.node.sender.journal_of = self._journal_of
         entry.node.router.has_joined = partial(has_joined, self.handles)
@@ -663,12 +662,28 @@ class ProcessLauncher(Launcher):
 
         task.add_done_callback(ended)
 
+    def _introductions(
+        self, handles: Sequence[Handle], members: Sequence[Member], left: Sequence[Member]
+    ) -> dict[Handle, Awaitable[None]]:
+        line = encode(Introduce.of(members, left))  # once for all processes
+        todo: dict[Handle, Awaitable[None]] = {}
+        for handle in handles:
+            if isinstance(handle, ProcessHandle):
+                todo[handle] = handle.inform(line)
+            else:
+                todo[handle] = handle.introduce(members, left)
+        return todo
+
     def _learn_members(self) -> None:
         """Tell the entry node which functions the nodes have."""
         self._coordinator.peers.learn([each.member for each in (*self.alive, *self.entries)])
 
     def expect(self, handle: Handle, function: FunctionInfo) -> None:
         self._coordinator.router.expect(handle.spec.name, function)
+
+    def note_pause(self, handle: Handle) -> None:
+        # Otherwise, it would be probed when it is its turn, which takes seconds in a large cluster.
+        self._coordinator.peers.probe(handle.spec.name)
 
     async def welcome_back(self, handle: Handle) -> None:
         self._learn_members()

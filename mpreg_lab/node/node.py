@@ -352,8 +352,9 @@ class Node:
         self.peers.closed(peer)
 
     def _on_describe(self, peer: Peer, message: Describe) -> None:
+        members = (self.member,) if message.only_itself else self.members
         # After the messages about runs: clients ask for this reply to learn that a run was not refused.
-        self._lock.send(partial(peer.post, Described(message.u, self.cluster_id, self.name, self.members)))
+        self._lock.send(partial(peer.post, Described(message.u, self.cluster_id, self.name, members)))
 
     def _on_meet(self, peer: Peer, message: Meet) -> None:
         async def met() -> Done:

@@ -173,6 +173,20 @@ class ClusterPeers:
             # There is no event if the loss of their connections was noticed first.
             self.events.changed()
 
+    def supervise(self) -> None:
+        """Probe all members on behalf of the quiet ones."""
+        self._membership.supervises = True
+
+    def set_quiet(self, is_quiet: bool) -> None:
+        """Set whether this node relies on another one to probe the members. See `Membership.set_quiet`."""
+        self._membership.set_quiet(is_quiet, self._loop.time())
+        self._gossip.wake()
+        self._check_interrupted()
+
+    def probe(self, name: NodeName) -> None:
+        """Probe a node immediately, because it may have stopped answering."""
+        self._gossip.ask(name)
+
     def process_ended(self, member: Member) -> None:
         """Mark a node as lost immediately, because its process has ended."""
         self._gossip.ended(member.name, member.generation, NodeState.LOST)
@@ -318,6 +332,8 @@ class ClusterPeers:
                 self._record_fault(FaultKind.SUSPECTED, f"{self.itself.name} suspects {event.name}", event.name)
         else:
             self._router.update(event.member)
+            if isinstance(event, Back):
+                self._check_interrupted()
             # Other nodes may have found it alive. If this one cannot reach it, steps would be lost again and again.
             if self._link_monitor.reaches(event.member.name):
                 self._record_return(event.member.name, "finds {} alive")
@@ -346,6 +362,7 @@ class ClusterPeers:
         # Record the fault before the runs handle the loss, because they may end then.
         self._record_loss(name)
         self._interrupted.add(name)
+        self._check_interrupted()
         unsent = [] if link is None else [message for message in link.unsent if isinstance(message, Calls)]
         self.events.calls_lost(name, unsent, reason, is_member)
 
@@ -398,6 +415,16 @@ class ClusterPeers:
         now_s, record = self._loop.time(), self._membership.record(name)
         return now_s if record is not None and self._is_busy(record.member, now_s) else self.heard_s(name)
 
+    def _unheard(self) -> list[NodeName]:
+        """Return the members that a quiet node must probe until they answer, to learn that it reaches them again."""
+        if not self._membership.is_quiet:
+            return []  # It probes all members anyway.
+        return [name for name in self._interrupted if self.knows(name)]
+
+    def _check_interrupted(self) -> None:
+        if self._unheard():
+            self._schedule_check()
+
     def _schedule_check(self) -> None:
         self._check_requested = False
         if self._next_check is None and not self._stopped:
@@ -412,14 +439,15 @@ class ClusterPeers:
             if self.alive_s(name) > due.when() - LOOK_S:
                 self.on_spoken(name)
         found = self._link_monitor.look(owing, self._loop.time() - due.when())
-        for name in found.silent:
+        unheard = self._unheard()
+        for name in dict.fromkeys((*found.silent, *unheard)):
             self._gossip.ask(name)
         for name in found.unreached:
             # The node remains a member, because others may reach it. The router must know first, so that the lost calls
             # are not sent to the same node again.
             self._router.doubt(name)
             self._drop_node(name, "", is_member=self.knows(name))
-        if owing:
+        if owing or unheard:
             self._schedule_check()
 
     # --- links ---

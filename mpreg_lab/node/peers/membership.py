@@ -75,6 +75,9 @@ class Membership:
         itself: The description of this node.
         rng: The only source of randomness. None: a generator that is seeded with the name of the node.
         others: Other nodes that are known at the start.
+
+    Attributes:
+        supervises: Whether the other nodes are quiet, and rely on the probes of this one. See `set_quiet`.
     """
 
     def __init__(
@@ -98,6 +101,10 @@ class Membership:
         self._health = 0
         """The local health score (Lifeguard, section IV-A). 0 is good. With higher scores, the node waits longer before
         it suspects others."""
+        self.supervises = False
+        self._is_quiet = False
+        self._is_resting = False
+        """Whether this node is quiet, and has no timer for its next probe."""
         self._heard_s = 0.0
         self._alone = False
         self._number = 0
@@ -162,7 +169,7 @@ class Membership:
         """
         known = self._roster.get(member.name)
         if known is None:
-            self._put(Record(member))
+            self._describe(Record(member))
             self._events.append(Joined(member))
         elif member.generation > known.member.generation:
             if member.name == self._name:
@@ -170,7 +177,7 @@ class Membership:
             else:
                 self._replace_generation(known, member)
         elif (member.generation, member.version) > (known.member.generation, known.member.version):
-            self._put(msgspec.structs.replace(known, member=member))
+            self._describe(msgspec.structs.replace(known, member=member))
             if known.live and member.name != self._name:
                 self._events.append(Changed(member))
 
@@ -189,7 +196,23 @@ class Membership:
     def start(self, now_s: float) -> None:
         """Start probing, at a random time within the first period, because other nodes may start simultaneously."""
         self._heard_s = now_s
+        if self._is_quiet:
+            self._news.drop(self._name)  # Its launcher introduces it.
         self._timers.at(now_s + self._rng.random() * self._timing.period_s, self._probe_next)
+
+    @property
+    def is_quiet(self) -> bool:
+        """See `set_quiet`."""
+        return self._is_quiet
+
+    def set_quiet(self, is_quiet: bool, now_s: float) -> None:
+        """Set whether a launcher sends this node all descriptions, and another node probes all members.
+
+        A quiet node probes others in turn only while it suspects one, or has a rumour about the state of one.
+        """
+        self._now_s = now_s
+        self._is_quiet = is_quiet
+        self._end_rest()
 
     def tick(self, now_s: float) -> list[Send]:
         """Handle all timers that are due."""
@@ -280,6 +303,7 @@ class Membership:
             return
         if generation is None or generation >= record.member.generation:
             self._mark_lost_or_left(record, state)
+            self._end_rest()
 
     def _begin(self, now_s: float) -> bool:
         """Begin to handle an input. Return False if this node has left.
@@ -303,18 +327,39 @@ class Membership:
         return True
 
     def _take_sends(self) -> list[Send]:
+        self._end_rest()  # Each input ends here, and may have brought a rumour.
         sends, self._sends = self._sends, []
         return sends
 
     # --- probes ---
 
+    @property
+    def _may_rest(self) -> bool:
+        return self._is_quiet and not self._news and not self._suspicions
+
+    def _end_rest(self) -> None:
+        """Start probing again if there is a reason."""
+        if self._is_resting and not self._may_rest:
+            self._is_resting = False
+            # The silence during the rest was no sign of a partition.
+            self._heard_s = self._now_s
+            self._timers.at(self._now_s, self._probe_next)
+
     def _probe_next(self) -> None:
-        self._timers.at(self._now_s + self._timing.probe_every_s(self._roster.live), self._probe_next)
+        if self._may_rest:
+            self._is_resting = True
+            return
+        pause_s = self._timing.probe_every_s(self._roster.live)
+        if self.supervises:
+            pause_s = self._timing.hurried_s
+        self._timers.at(self._now_s + pause_s, self._probe_next)
         self._check_isolation()
         if not self._round:
             # Each round visits all nodes once, in a new random order (SWIM, section 4.3).
             self._round = [other.name for other in self.others]
-            self._rng.shuffle(self._round)
+            # If only one node probes, a new order could leave a member unprobed for almost two rounds.
+            if not self.supervises:
+                self._rng.shuffle(self._round)
         while self._round:
             member = self.get(self._round.pop())
             if member is not None:  # Otherwise, it was lost after the round had begun.
@@ -651,7 +696,7 @@ class Membership:
         if known.live:
             self._events.append(Lost(member.name))
         self._forget_doubts(member.name)
-        self._put(Record(member))
+        self._describe(Record(member))
         self._events.append(Back(member))
 
     def _forget_doubts(self, name: NodeName) -> None:
@@ -671,6 +716,13 @@ class Membership:
     def _put(self, record: Record) -> None:
         self._roster.put(record)
         self._news.add(record.member.name)
+
+    def _describe(self, record: Record) -> None:
+        """Store a new description. A quiet node does not spread it, because the others receive it as this one did."""
+        if self._is_quiet:
+            self._roster.put(record)
+        else:
+            self._put(record)
 
     def _advance_generation(self, generation: int) -> None:
         """Use a later generation than the one that other nodes know. An earlier process had a clock that was ahead."""

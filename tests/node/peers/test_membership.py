@@ -787,3 +787,79 @@ def test_a_goodbye_that_comes_after_the_end_of_the_connection_still_counts():
     record = table.record(B)
     assert record is not None
     assert record.state is NodeState.LEFT
+
+
+# --- quiet nodes ----------------------------------------------------------------------------------------------------
+
+SUPERVISOR = NodeName("n0")
+
+
+def supervised(count: int, seed: int = 0) -> Network:
+    network = Network(count + 1, seed)
+    for name, node in network.nodes.items():
+        node.supervises = name == SUPERVISOR
+        node.set_quiet(name != SUPERVISOR, 0.0)
+    return network
+
+
+def messages_within(network: Network, seconds: float) -> int:
+    before = sum(network.messages.values())
+    network.run(network.now_s + seconds)
+    return sum(network.messages.values()) - before
+
+
+ONE_PROBER = pytest.approx(2 * 60 / TIMING.hurried_s, abs=3)
+"""The pings and acks of a minute."""
+
+
+@pytest.mark.parametrize("count", [1, 3, 32, 100])
+def test_the_messages_of_quiet_nodes_do_not_depend_on_their_number(count):
+    network = supervised(count)
+
+    assert messages_within(network, 60) == ONE_PROBER
+    assert network.lost_s == {}
+
+
+@pytest.mark.parametrize("count", [1, 2, 4, 5, 32])
+def test_a_frozen_node_is_lost_to_all_quiet_nodes_within_a_round_and_a_suspicion(count):
+    for seed in range(20):
+        network = supervised(count, seed)
+        network.run(10 + seed / 3)
+        frozen = NodeName(f"n{1 + seed % count}")
+
+        network.kill(frozen)
+        network.run(network.now_s + count * TIMING.hurried_s + 4)
+
+        assert network.lost_s.keys() == {frozen}, seed
+        assert network.lost_s[frozen].keys() == network.nodes.keys() - {frozen}, seed
+
+
+@pytest.mark.parametrize("count", [2, 32])
+def test_a_quiet_node_returns_after_its_loss_and_all_become_quiet_again(count):
+    network, away = supervised(count), NodeName("n1")
+    network.cut = lambda a, b: away in (a, b)
+    network.run(20)
+    assert network.nodes[SUPERVISOR].get(away) is None
+
+    network.cut = None
+    network.run(60)
+
+    assert {node.size for node in network.nodes.values()} == {count + 1}
+    assert messages_within(network, 60) == ONE_PROBER
+
+
+def test_a_quiet_node_does_not_spread_descriptions_and_probes_when_it_stops_being_quiet():
+    table = knowing(B)
+    table.set_quiet(True, 0.0)
+    table.start(0.0)
+    for described in (member(A, version=2), member(B, version=2), member(B, generation=2), member(C)):
+        table.update(described)
+    table.take_events()
+
+    assert table.tick(table.due_s) == []
+    assert table.due_s is None
+
+    table.set_quiet(False, 100.0)
+
+    assert [type(send.message) for send in table.tick(100.0)] == [Ping]
+    assert table.take_events() == []
