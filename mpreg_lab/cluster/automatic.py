@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable
-from contextlib import suppress
-from typing import Any
+from contextlib import ExitStack, suppress
+from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
 from mpreg_lab.client.blocking import hide_internal_frames
@@ -13,7 +14,10 @@ from mpreg_lab.errors import NoClusterError
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.system import IN_BROWSER
 
-from .local import AUTOMATIC, Launched, LocalCluster, find_cluster
+from .node_start import early_template
+
+if TYPE_CHECKING:
+    from .local import Launched, LocalCluster
 
 _kept: list[LocalCluster] = []
 """The cluster that was started here. It would stop if nothing referred to it."""
@@ -61,11 +65,17 @@ def apply(data: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any)
 
 
 def _cluster() -> Launched:
-    with _starting:
+    has_processors = not IN_BROWSER and not is_in_step() and program.is_here  # On a node, they are in use already.
+    with _starting, ExitStack() as starting:
+        if has_processors and "mpreg_lab.cluster.base_cluster" not in sys.modules:
+            # No cluster can be running. The nodes import the package while this process does.
+            starting.enter_context(early_template())
+        from .local import AUTOMATIC, LocalCluster, find_cluster
+
         with suppress(NoClusterError):
             return find_cluster()
-        if IN_BROWSER or is_in_step() or not program.is_here:  # On a node, the processors are in use already.
-            _kept[:] = [LocalCluster(1, name=AUTOMATIC)]
-        else:
+        if has_processors:
             _kept[:] = [LocalCluster(-1, name=AUTOMATIC, processes=True)]
+        else:
+            _kept[:] = [LocalCluster(1, name=AUTOMATIC)]
         return _kept[0]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import sys
 from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -33,6 +32,7 @@ from mpreg_lab.values.module_state import Place
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.record import FaultNote
 
+from .node_start import import_path, working_directory
 from .sending.sent_functions import SentFunctions
 from .spec import NodeSpec
 
@@ -58,14 +58,10 @@ class Location(msgspec.Struct, frozen=True, tag="location"):
 
     @classmethod
     def here(cls) -> Location:
-        try:
-            directory = os.getcwd()  # noqa: PTH109  # `Path.cwd` takes five times as long
-        except FileNotFoundError:
-            directory = "/"  # It was deleted.
+        directory = working_directory()
         environment: dict[bytes, bytes | None] = {**variables()}
         environment.pop(b"MPREG_TOKEN", None)
-        import_path = tuple([entry or directory for entry in sys.path])
-        return cls(directory, import_path, environment, _read_umask(), _authkey(), process_settings.read())
+        return cls(directory, import_path(directory), environment, _read_umask(), _authkey(), process_settings.read())
 
     def since(self, before: Location) -> Location:
         """Return the location with only those environment variables that have changed."""

@@ -159,18 +159,6 @@ def _watch(orders: int, take: Callable[[bytes], object]) -> None:
     children.end_at_once()
 
 
-_READ_PATH = (
-    # The working directory comes first, and may have a file that is named like a standard module.
-    "import sys; sys.path[:] = filter(None, sys.path); import json; "
-    # Unbuffered, because other code reads the following lines.
-    "sys.path[:] = json.loads(open(0, 'rb', buffering=0, closefd=False).readline())"
-)
-BOOT = f"{_READ_PATH}; from mpreg_lab.cluster.node_process import main; main()"
-"""The code that starts the process. It first reads the import path."""
-BOOT_SEVERAL = f"{_READ_PATH}; from mpreg_lab.cluster.node_process import fork; fork(); {BOOT}"
-"""The code for `forks.start_pythons`."""
-
-
 class SetUp(msgspec.Struct, frozen=True, tag="set-up"):
     """Start the node. The answer contains its description."""
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import ssl
 import subprocess
 import warnings
@@ -17,7 +16,6 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.output import MATPLOTLIB_BACKEND
 from mpreg_lab.errors import ClusterError, ClusterSpecError, ConnectError, FunctionError
 from mpreg_lab.node.connections import Dial
 from mpreg_lab.node.execution import journal
@@ -37,7 +35,6 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.system.children import Child, describe_end, start_python
 from mpreg_lab.system.crash_memory import CrashMemory
 from mpreg_lab.system.environment import key_of
-from mpreg_lab.system.forks import start_pythons
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.faulty import NetworkFaults
@@ -51,8 +48,6 @@ from .draining import save_results
 from .inprocess import InProcessLauncher, has_joined, joined_to
 from .launcher import CLIENT, Handle, Launcher, ListenConfig, Location, all_done
 from .node_process import (
-    BOOT,
-    BOOT_SEVERAL,
     Answer,
     ApplyFaults,
     CompareModules,
@@ -66,21 +61,12 @@ from .node_process import (
     decode_answer,
     encode,
 )
+from .node_start import BOOT, Start, choose_hash_seed, environment, template_for
 from .spec import NodeSpec
 
 if TYPE_CHECKING:
     from .sending.sent_functions import SentFunctions
 
-_THREAD_LIMITS = (
-    "OMP_NUM_THREADS",
-    "OPENBLAS_NUM_THREADS",
-    "MKL_NUM_THREADS",
-    "BLIS_NUM_THREADS",
-    "NUMEXPR_NUM_THREADS",
-    "VECLIB_MAXIMUM_THREADS",
-)
-_PROCESSOR_LIMITS = ("LOKY_MAX_CPU_COUNT", "POLARS_MAX_THREADS")
-"""Variables for all functions of a node together. joblib counts processors for `n_jobs=-1`, as in scikit-learn."""
 _END_S = 0.2
 """The time limit for the system to report that the process of a lost node has ended."""
 _REPORT_S = 0.05
@@ -493,7 +479,7 @@ class ProcessLauncher(Launcher):
         self.mpreg_servers, self.run_observers = self._here.mpreg_servers, self._here.run_observers
         self._on_replace = on_replace
         self._like = like or NodeSpec(NodeName(CLIENT))
-        self._hash_seed = _hash_seed()
+        self._hash_seed = choose_hash_seed()
         self.handles: dict[str, Handle] = {}
         self.replacing: defaultdict[NodeName, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._processes: set[ProcessHandle] = set()
@@ -527,10 +513,10 @@ class ProcessLauncher(Launcher):
         specs = [spec for spec in specs if not spec.environment]  # Python itself reads some variables.
         if len(specs) < 2:
             return
-        location, environment = Location.here(), _environment(specs[0], self._hash_seed)
+        location = Location.here()
+        template = template_for(Start(len(specs), _environment(specs[0], self._hash_seed), location.import_path))
         asyncio.get_running_loop().call_soon(websocket.load)  # while the process starts
-        arguments = "-c", BOOT_SEVERAL, "mpreg node"
-        children = await start_pythons(len(specs), arguments, environment, encode(location.import_path))
+        children = await template.children()
         for spec, child in zip(specs, children, strict=False):
             self._prepared[spec.name] = self._start_process(spec, (child, location))
 
@@ -755,17 +741,7 @@ def _start_alone(spec: NodeSpec, hash_seed: str) -> tuple[Child, Location]:
 
 
 def _environment(spec: NodeSpec, hash_seed: str) -> dict[str, str]:
-    limits = dict.fromkeys(_THREAD_LIMITS, spec.threads)
-    limits |= dict.fromkeys(_PROCESSOR_LIMITS, spec.threads * spec.slots)
-    environment = {name: str(limit) for name, limit in limits.items()} | os.environ | MATPLOTLIB_BACKEND
-    environment.pop("MPREG_TOKEN", None)
-    return environment | {"PYTHONHASHSEED": hash_seed} | dict(spec.environment)
-
-
-def _hash_seed() -> str:
-    """Return the hash seed for all nodes of a cluster. Python cannot tell the seed that it has chosen itself."""
-    given = os.environ.get("PYTHONHASHSEED", "")
-    return str(int(runtime.token_hex(4), 16) or 1) if given in ("", "random") else given
+    return environment(spec.threads, spec.slots, hash_seed) | dict(spec.environment)
 
 
 def _ignore(_: Peer, message: Message) -> None:

@@ -310,10 +310,6 @@ class _Figures:
         self._here[number] = manager
 
 
-MATPLOTLIB_BACKEND = {"MPLBACKEND": "module://mpreg_lab.engine.pyplot"}
-"""The environment variable for node processes. Otherwise, `plt.show()` would use the backend of the notebook there."""
-
-
 class _Bars:
     """Replaces the open progress bars of tqdm, which has one set for all threads. Each step sees only its own.
 

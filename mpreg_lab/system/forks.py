@@ -17,61 +17,87 @@ from pathlib import Path
 
 from mpreg_lab import runtime
 
-from . import children
+from .children import Child
 
 if sys.platform != "linux":
 
-    async def start_pythons(
-        count: int, arguments: Sequence[str], environment: Mapping[str, str], first_input: bytes
-    ) -> list[children.Child]:
-        """Return no children: other systems cannot adopt a process."""
-        return []
+    class Template:
+        """Starts nothing: other systems cannot adopt a process."""
+
+        def __init__(
+            self, count: int, arguments: Sequence[str], environment: Mapping[str, str], first_input: bytes
+        ) -> None:
+            pass
+
+        async def children(self) -> list[Child]:
+            return []
+
+        def close(self) -> None:
+            pass
 
     def fork() -> None:
-        """Do nothing, because `start_pythons` starts no process."""
+        """Do nothing, because `Template` starts no process."""
 
 else:
+    from .children import PosixChild
+
     _SET_SUBREAPER, _GET_SUBREAPER = 36, 37
     _PIPES = 4
     """A child has stdin, stdout, stderr and the pipe of `children.end_with_parent`."""
     _adopting = runtime.Lock()
 
-    async def start_pythons(
-        count: int, arguments: Sequence[str], environment: Mapping[str, str], first_input: bytes
-    ) -> list[children.Child]:
-        """Start this Python, which must call `fork`, and return the forks. The caller starts any that are missing.
+    class Template:
+        """Starts this Python, which must call `fork`. That needs no event loop. Call `children` or `close` afterwards.
 
         Args:
             first_input: What it reads from stdin before it calls `fork`.
         """
-        forks: list[_Fork] = []
-        with suppress(OSError), ExitStack() as cleanup:
-            cleanup.callback(_close_unused, forks)
-            with ExitStack() as passed:
-                reports, report = os.pipe()
-                cleanup.callback(os.close, reports)
-                passed.callback(os.close, report)
-                theirs = [report]
-                for _ in range(count):
-                    forks.append(_Fork(theirs, passed))
-                template = children.PosixChild([*arguments, ",".join(map(str, theirs))], environment, theirs)
-            cleanup.callback(_discard, template)
-            assert template.stdin is not None
-            orders = os.dup(template.stdin.fileno())
-            cleanup.callback(os.close, orders)
-            os.write(orders, first_input)
-            # Its output is discarded. If it fails, so do the children that are started instead, which report it.
-            await template.connect(asyncio.Protocol(), asyncio.Protocol())
-            await _readable(reports)
-            if os.read(reports, 1):
-                # This takes milliseconds, and does not await: a cancellation would leave forks without an owner.
-                with _adoption(), os.fdopen(reports, closefd=False) as lines:
-                    os.write(orders, b"\n")
-                    for line in lines:
-                        number, pid = map(int, line.split())
-                        forks[number].pid = pid
-                    template.wait()
-        return [each for each in forks if each.pid]
+
+        def __init__(
+            self, count: int, arguments: Sequence[str], environment: Mapping[str, str], first_input: bytes
+        ) -> None:
+            self._forks: list[_Fork] = []
+            self._process: Child | None = None
+            self._cleanup = ExitStack()
+            with suppress(OSError), ExitStack() as cleanup:
+                cleanup.callback(_close_unused, self._forks)
+                with ExitStack() as passed:
+                    self._reports, report = os.pipe()
+                    cleanup.callback(os.close, self._reports)
+                    passed.callback(os.close, report)
+                    theirs = [report]
+                    for _ in range(count):
+                        self._forks.append(_Fork(theirs, passed))
+                    process = PosixChild([*arguments, ",".join(map(str, theirs))], environment, theirs)
+                cleanup.callback(_discard, process)
+                assert process.stdin is not None
+                self._orders = os.dup(process.stdin.fileno())
+                cleanup.callback(os.close, self._orders)
+                os.write(self._orders, first_input)
+                self._process = process
+                self._cleanup = cleanup.pop_all()
+
+        async def children(self) -> list[Child]:
+            """Return the forks, and close the template. The caller starts any children that are missing."""
+            if self._process is None:
+                return []
+            with suppress(OSError), self._cleanup:
+                # Its output is discarded. If it fails, so do the children that are started instead, which report it.
+                await self._process.connect(asyncio.Protocol(), asyncio.Protocol())
+                await _readable(self._reports)
+                if os.read(self._reports, 1):
+                    # This takes milliseconds, and does not await: a cancellation would leave forks without an owner.
+                    with _adoption(), os.fdopen(self._reports, closefd=False) as lines:
+                        os.write(self._orders, b"\n")
+                        for line in lines:
+                            number, pid = map(int, line.split())
+                            self._forks[number].pid = pid
+                        self._process.wait()
+            return [each for each in self._forks if each.pid]
+
+        def close(self) -> None:
+            """End the process, which has not forked."""
+            self._cleanup.close()
 
     def fork() -> None:
         """Return in each fork, which must then wait for input and call `children.end_with_parent`."""
@@ -93,7 +119,7 @@ else:
                 return
         os._exit(0)
 
-    class _Fork(children.PosixChild):
+    class _Fork(PosixChild):
         """Has the pipes of a child, and its id once it exists. `Popen` cannot wait for a process that it did not start.
 
         Args:
@@ -133,7 +159,7 @@ else:
             if not each.pid:
                 each.close()
 
-    def _discard(template: children.Child) -> None:
+    def _discard(template: Child) -> None:
         if template.poll() is None:
             template.end(by_force=True)
         template.wait()

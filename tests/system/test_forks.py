@@ -35,6 +35,47 @@ def test_python_starts_once_for_all_nodes_unless_it_has_threads(customize, start
     assert len((tmp_path / "starts").read_text()) == (starts_on_linux if sys.platform == "linux" else 2)
 
 
+COLD_CALL = """
+import os, sys
+started = []
+def note(event, arguments):
+    if event == "subprocess.Popen":
+        started.append("mpreg_lab.node.node" in sys.modules)
+    if event == "import" and arguments[0] == "mpreg_lab.cluster.local":
+        {during_import}
+sys.addaudithook(note)
+
+from mpreg_lab.system import machine
+machine.usable_processors = lambda: 2
+from mpreg_lab import parallel_map
+print(started)
+{before}
+try:
+    print(parallel_map(lambda _: os.environ.get("LATE"), [1]), started)
+except KeyboardInterrupt:
+    import psutil
+    print(psutil.Process().children(), started)
+"""
+
+
+@pytest.mark.parametrize(
+    ("before", "during_import", "printed"),
+    [
+        ("", "pass", "[None] [False]"),
+        ("", "os.environ['LATE'] = 'set'", "['set'] [False, True]"),
+        ("", "raise KeyboardInterrupt", "[] [False]"),
+        ("from mpreg_lab import LocalCluster; cluster = LocalCluster(1)", "pass", "[None] []"),
+    ],
+    ids=["used", "outdated", "interrupted", "not needed"],
+)
+def test_the_first_parallel_map_starts_the_template_before_it_imports_the_cluster(before, during_import, printed):
+    code = COLD_CALL.format(before=before, during_import=during_import)
+
+    ended = subprocess.run([sys.executable, "-W", "error", "-c", code], capture_output=True, text=True)
+
+    assert (ended.stdout.splitlines(), ended.stderr) == (["[]", printed], "")
+
+
 def test_this_process_adopts_no_other_orphans_afterwards():
     with LocalCluster(2, processes=True):
         pass
@@ -47,13 +88,14 @@ def test_this_process_adopts_no_other_orphans_afterwards():
         orphan.kill()
 
 
-async def test_a_python_that_fails_or_is_cancelled_leaves_no_children():
+async def test_a_python_that_fails_or_is_cancelled_or_closed_leaves_no_children():
     before = set(psutil.Process().children())
-    assert await forks.start_pythons(2, ["-c", "raise SystemExit(1)"], os.environ, b"") == []
+    assert await forks.Template(2, ["-c", "raise SystemExit(1)"], os.environ, b"").children() == []
 
-    starting = asyncio.ensure_future(forks.start_pythons(2, ["-c", "input()"], os.environ, b""))
+    starting = asyncio.ensure_future(forks.Template(2, ["-c", "input()"], os.environ, b"").children())
     await asyncio.sleep(0)
     starting.cancel()
     await asyncio.wait([starting])
+    forks.Template(2, ["-c", "input()"], os.environ, b"").close()
 
     assert set(psutil.Process().children()) <= before

@@ -12,8 +12,8 @@ from typing import Any
 import distributed
 
 from mpreg_lab import runtime
+from mpreg_lab.cluster.node_start import MATPLOTLIB_BACKEND
 from mpreg_lab.cluster.spec import NodeSpec
-from mpreg_lab.engine.output import MATPLOTLIB_BACKEND
 from mpreg_lab.errors import ClusterError
 from mpreg_lab.system import processes as system
 from mpreg_lab.view.cluster_status import Life
