@@ -1,4 +1,4 @@
-"""Time everyday jobs with a loop, joblib, Dask, pandarallel and mpreg_lab: `make bench ONLY=everyday`."""
+"""Time everyday jobs with a loop, Pool, joblib, Dask, pandarallel and mpreg_lab: `make bench ONLY=everyday`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from typing import Any
 
 import psutil
 
-from benchmarks.everyday.page import check, table, write
+from benchmarks.everyday.page import check, tables, write
 from benchmarks.everyday.tools import LOOP, PANDARALLEL, TOOLS
 
 ROOT = Path(__file__).parents[2]
@@ -66,7 +66,7 @@ def main() -> None:
             measured[tool] = measure(tool, options.scale)
         check(measured)
         rounds.append(measured)
-    text = f"{table(rounds)}\n\n{footer}"
+    text = f"{tables(rounds)}\n\n{footer}"
     print(text if options.scale == 1 else f"{text} Scale: {options.scale:g}.")
     if options.rounds >= 3 and options.scale == 1 and not options.only:
         write(text, ROOT)

@@ -165,8 +165,8 @@ def import_libraries(_: int) -> None:
     time.sleep(0.2)  # Otherwise, one worker could take all calls.
 
 
-def measure(tool: Tool, scale: float) -> dict[str, tuple[float, list[float]]]:
-    """Return the seconds and the results of each job that the tool can run."""
+def measure(tool: Tool, scale: float) -> dict[str, tuple[float, float, list[float]]]:
+    """Return the seconds, the processor time of this process, and the results of each job that the tool can run."""
     with suppress(NotImplementedError):
         tool.submit(import_libraries, range(3 * WORKERS))
     found = {}
@@ -175,8 +175,9 @@ def measure(tool: Tool, scale: float) -> dict[str, tuple[float, list[float]]]:
         gc.collect()
         with suppress(NotImplementedError):
             begun_s = time.perf_counter()
+            used_s = time.process_time()
             results = work()
-            found[name] = time.perf_counter() - begun_s, [*map(float, results)]
+            found[name] = time.perf_counter() - begun_s, time.process_time() - used_s, [*map(float, results)]
     return found
 
 

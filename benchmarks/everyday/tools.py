@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import multiprocessing
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from functools import reduce
+from functools import partial, reduce
 from typing import Any
 
 import joblib
 
 WORKERS = 2
 Function = Callable[[Any], Any]
+
+
+def through(functions: Sequence[Function], value: Any) -> Any:
+    for function in functions:
+        value = function(value)
+    return value
 
 
 class Tool:
@@ -28,7 +35,7 @@ class Tool:
         """Pass each item through all functions. Only mpreg_lab can keep the intermediate results."""
         if keeps:
             raise NotImplementedError
-        return self.map(lambda item: reduce(lambda value, function: function(value), functions, item), items)
+        return self.map(partial(through, functions), items)
 
     def backend(self) -> AbstractContextManager[object]:
         """Let code that uses joblib run on the workers."""
@@ -50,6 +57,19 @@ class Loop(Tool):
 
     def apply_to_rows(self, function: Function, table: Any) -> Any:
         return table.apply(function, axis=1)
+
+
+class Pool(Tool):
+    """Each job has a new pool, as in `with Pool() as pool:`. Where that forks, its workers inherit all variables."""
+
+    def map(self, function: Function, items: Sequence[Any]) -> list[Any]:
+        with multiprocessing.Pool(WORKERS) as pool:
+            return pool.map(function, items)
+
+    def submit(self, function: Function, items: Sequence[Any]) -> list[Any]:
+        with multiprocessing.Pool(WORKERS) as pool:
+            calls = [pool.apply_async(function, (item,)) for item in items]
+            return [call.get() for call in calls]
 
 
 class Joblib(Tool):
@@ -145,4 +165,11 @@ class MpregLab(Tool):
 
 
 LOOP, OURS, PANDARALLEL = "loop", "mpreg_lab", "pandarallel"
-TOOLS: dict[str, type[Tool]] = {LOOP: Loop, "joblib": Joblib, "Dask": Dask, PANDARALLEL: Pandarallel, OURS: MpregLab}
+TOOLS: dict[str, type[Tool]] = {
+    LOOP: Loop,
+    "Pool": Pool,
+    "joblib": Joblib,
+    "Dask": Dask,
+    PANDARALLEL: Pandarallel,
+    OURS: MpregLab,
+}
