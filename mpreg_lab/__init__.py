@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from mpreg_lab.client.prediction import Prediction
     from mpreg_lab.client.run import Run
     from mpreg_lab.client.sync import Client
-    from mpreg_lab.cluster.automatic import apply, parallel_map
+    from mpreg_lab.cluster.automatic import apply, options, parallel_map
     from mpreg_lab.cluster.dask import DaskCluster
     from mpreg_lab.cluster.local import LocalCluster, find_cluster, running_clusters
     from mpreg_lab.engine.inline import InlineEngine
@@ -86,6 +86,7 @@ __all__ = [
     "find_cluster",
     "levels",
     "load_ipython_extension",
+    "options",
     "parallel_map",
     "parse_workflow",
     "per_node",
@@ -105,7 +106,7 @@ _MODULES = {
     "client.prediction": ("Prediction",),
     "client.run": ("Run",),
     "client.sync": ("Client",),
-    "cluster.automatic": ("apply", "parallel_map"),
+    "cluster.automatic": ("apply", "options", "parallel_map"),
     "cluster.dask": ("DaskCluster",),
     "cluster.local": ("LocalCluster", "find_cluster", "running_clusters"),
     "engine.inline": ("InlineEngine",),

@@ -5,15 +5,20 @@ from __future__ import annotations
 import difflib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Executor
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from mpreg_lab.values.blocks import Parts
 from mpreg_lab.workflow.model import OPTION_DEFAULTS, Step, Workflow
 from mpreg_lab.workflow.step_options import SKIP, exceptions_in
 
 from .blocking import hide_internal_frames
 from .futures import CallFuture
 from .loop.mapping import Mapping as MapCalls
+from .loop.mapping import MapResults
 from .submitter import Submitting
+
+if TYPE_CHECKING:
+    from .loop.apply import PandasEngine
 
 _FIELDS = ("resources", *OPTION_DEFAULTS)
 _SHORT = {"retry": "retries", "on": "node", "per_node": "limit_per_node"} | {
@@ -60,8 +65,8 @@ class CallOptions(Executor):
     ) -> Iterator[Any]:
         """Call a function for each item, and yield the results in order. The options hold for each item.
 
-        `timeout` is that of the whole `map`: see Client.map. Calls with a limit, a rate, a timeout or the cache are
-        not sent in batches, so `chunksize` has no effect on them.
+        `timeout` is that of the whole `map`: see Client.map. Calls with a limit or a rate are not sent in
+        batches, so `chunksize` has no effect on them.
         """
         self._check()
         self._client.submitter.check_accepts_calls()
@@ -75,6 +80,26 @@ class CallOptions(Executor):
             return_exceptions=return_exceptions,
             options=self._options,
         ).start()
+
+    @hide_internal_frames
+    def apply(self, data: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Return `data.apply(function, ...)` of pandas. The options hold for each value, row, column or group.
+
+        With `on_error="skip"`, the result lacks the rows of those that have failed. See `LocalCluster.apply`.
+        """
+        return self.__pandas_udf__.like_pandas(data, function, *args, **kwargs)
+
+    @property
+    def __pandas_udf__(self) -> PandasEngine:
+        """With this attribute, pandas accepts the executor as the `engine` of `DataFrame.apply` and `Series.map`."""
+        from .loop.apply import PandasEngine  # It imports pandas.
+
+        return PandasEngine(self._start_parts)
+
+    def _start_parts(self, function: Callable[..., Any], parts: Parts) -> MapResults:
+        self._check()
+        self._client.submitter.check_accepts_calls()
+        return MapCalls(self._client.submitter, function, parts, options=self._options).start()
 
     def __repr__(self) -> str:
         return f"CallOptions({', '.join(f'{name}={value!r}' for name, value in self._options.items())})"

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from concurrent.futures import CancelledError
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import partial
+from functools import cache, partial
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
@@ -26,7 +26,7 @@ from mpreg_lab.loop_thread import LoopThread, uninterrupted
 from mpreg_lab.protocol.messages import Each, NewSteps
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.types import FunctionName, StepName
-from mpreg_lab.values.blocks import Block, blocks_of
+from mpreg_lab.values.blocks import Block, Parts, blocks_of, blocks_of_parts
 from mpreg_lab.values.copying import SubmittedMemo, copied_arguments
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.payload import CannotTravelError, Payload
@@ -364,7 +364,7 @@ class Submitter:
 
     # --- loops ---
 
-    def pack_items(self, step: Step, calls: FlatArguments) -> list[Block] | None:
+    def pack_items(self, step: Step, calls: FlatArguments | Parts) -> list[Block] | None:
         """Pack the arguments of the calls of a loop as they are now. None: each call needs a row of its own.
 
         Args:
@@ -375,18 +375,21 @@ class Submitter:
         peer = self.aio._session.peer
         if self.aio._share_values or (peer is not None and peer.text):
             return None
-        is_prepared = False
+        functions = self.aio._functions
+        is_pickled = self.aio._session.sends_bytes or (functions is not None and functions.by_code)
+
+        @cache
+        def send_classes() -> None:
+            objects = calls.source if isinstance(calls, Parts) else calls.values
+            self._prepare((replace(step, args=(*step.args, objects)),), uses_earlier=False, doing="map()")
 
         def pack_objects(items: list[tuple[Any, ...]]) -> Payload | None:
-            nonlocal is_prepared
-            if not is_prepared:  # The nodes need the latest versions of the classes of these objects.
-                is_prepared = True
-                self._prepare((replace(step, args=(*step.args, calls.values)),), uses_earlier=False, doing="map()")
-            functions = self.aio._functions
-            return snapshot_of(
-                items, is_pickled=self.aio._session.sends_bytes or (functions is not None and functions.by_code)
-            )
+            send_classes()
+            return snapshot_of(items, is_pickled=is_pickled)
 
+        if isinstance(calls, Parts):
+            send_classes()
+            return blocks_of_parts(calls, is_pickled=is_pickled)
         return blocks_of(calls, pack_objects)
 
     def add_items(self, run: RowRun, items: Items, context: CallerContext, batch_size: int) -> range | None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
 from mpreg_lab.client.blocking import hide_internal_frames
+from mpreg_lab.client.options import CallOptions
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import NoClusterError
 from mpreg_lab.step_context import is_in_step
@@ -62,6 +63,14 @@ def apply(data: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any)
     It uses the same cluster as `parallel_map`. See `LocalCluster.apply`.
     """
     return _cluster().apply(data, function, *args, **kwargs)
+
+
+def options(**options: Any) -> CallOptions:
+    """Return an executor whose calls have options: `options(retries=2).apply(table, function, axis=1)`.
+
+    It uses the same cluster as `parallel_map`. See `Client.options`.
+    """
+    return _cluster().options(**options)
 
 
 def _cluster() -> Launched:

@@ -44,10 +44,9 @@ from .sending.sent_functions import Registration
 from .spec import resource_names
 
 if TYPE_CHECKING:
+    from mpreg_lab.client.loop.apply import PandasEngine
     from mpreg_lab.client.stored_runs import StoredRuns
     from mpreg_lab.store import Store
-
-    from .pandas_apply import PandasEngine
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -161,9 +160,7 @@ class BaseCluster(Verbs):
     @property
     def __pandas_udf__(self) -> PandasEngine:
         """With this attribute, pandas accepts the cluster as the `engine` of `DataFrame.apply` and `Series.map`."""
-        from .pandas_apply import PandasEngine  # It imports pandas.
-
-        return PandasEngine(self, lambda: self._max_workers)
+        return self.options().__pandas_udf__
 
     @property
     @abstractmethod

@@ -22,6 +22,7 @@ from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.chunks import CHUNK, Caught, await_each_call, for_each_call
 from mpreg_lab.workflow.model import follow, substitute
 from mpreg_lab.workflow.record import Failure
+from mpreg_lab.workflow.wrappers import WRAPPER_CODE
 
 from .caller_context import awaited_in
 from .generators import begin_seeding, end_seeding, seeding_of
@@ -175,7 +176,10 @@ def reportable(error: BaseException, files: Collection[str]) -> tuple[Exception,
         files: The files of the engine. The traceback begins after their frames and those of this module.
     """
     frames = error.__traceback__
-    while frames is not None and ((file := frames.tb_frame.f_code.co_filename) in files or file in _INTERNAL_FILES):
+    while frames is not None:
+        code = frames.tb_frame.f_code
+        if code.co_filename not in files and code.co_filename not in _INTERNAL_FILES and code not in WRAPPER_CODE:
+            break
         frames = frames.tb_next
     # `error.__setattr__` would fail for a frozen dataclass.
     BaseException.__setattr__(error, "__traceback__", frames)

@@ -11,13 +11,13 @@ from bisect import bisect
 from collections.abc import Callable, Sequence
 from enum import StrEnum
 from itertools import accumulate, chain, repeat
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
 from .fingerprint import is_plain
 from .items import BRIEF_TYPES, FlatArguments, Item, ToCopy, arguments_in, as_payload
-from .payload import Payload
+from .payload import CannotTravelError, Payload, check_serialisable
 from .unpickling import loads
 
 MOST_ITEMS = 1024
@@ -45,6 +45,24 @@ class Block(msgspec.Struct, frozen=True, array_like=True):
     count: Annotated[int, msgspec.Meta(ge=1, le=1 << 17)]
     value: Payload
     kind: BlockKind = BlockKind.PLAIN
+
+
+class Parts(NamedTuple):
+    """Items that an entrance has cut into blocks of the kind PARTS. It leaves them unchanged until the loop has ended.
+
+    Attributes:
+        width: The number of arguments that each item has.
+        source: What they were cut from. The nodes need the classes of the objects in it.
+    """
+
+    blocks: list[Sequence[Item]]
+    width: int
+    source: Any
+
+    def arguments(self) -> FlatArguments:
+        """Return the arguments of all calls."""
+        items = (part[position] for part in self.blocks for position in range(len(part)))
+        return FlatArguments(list(chain.from_iterable(items)), self.width)
 
 
 class Blocks:
@@ -87,7 +105,7 @@ class Blocks:
         (block,), offset = self.covering(range(position, position + 1))
         if block.value.is_loaded or (may_load and block.kind is BlockKind.PLAIN):
             return as_payload(self[position], *first)
-        return Payload.packed(pickle.dumps(_InBlock(block, offset, first), 5))
+        return Payload.packed(*Payload(_InBlock(block, offset, first)).pack())
 
 
 class _Shifted(Sequence[Item]):
@@ -117,13 +135,13 @@ class _InBlock:
 
     def __init__(self, block: Block, position: int, first: tuple[Any, ...]) -> None:
         head, buffers = block.value.pack()
-        self._given = bytes(head), tuple(map(bytes, buffers)), position, first
+        self._given = bytes(head), tuple(map(pickle.PickleBuffer, buffers)), position, first
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _arguments_in_block, self._given
 
 
-def _arguments_in_block(head: bytes, buffers: tuple[bytes, ...], position: int, first: tuple[Any, ...]) -> Any:
+def _arguments_in_block(head: bytes, buffers: tuple[Any, ...], position: int, first: tuple[Any, ...]) -> Any:
     return arguments_in(loads((head, buffers))[position], *first)
 
 
@@ -157,6 +175,23 @@ def blocks_of(calls: FlatArguments, pack_objects: PackObjects) -> list[Block] | 
             return None
         count = max(1, min(MOST_ITEMS, 8 * count, BLOCK_BYTES * block.count // max(1, size_bytes)))
     return blocks
+
+
+def blocks_of_parts(parts: Parts, *, is_pickled: bool) -> list[Block] | None:
+    """Return the blocks that an entrance has cut. None: they cannot be sent.
+
+    Args:
+        is_pickled: Whether the nodes are in other processes.
+    """
+    payloads = list(map(Payload, parts.blocks))
+    try:
+        if is_pickled:
+            payloads = [Payload.packed(*payload.pack()) for payload in payloads]
+        else:
+            check_serialisable(parts.source)
+    except CannotTravelError:
+        return None
+    return [Block(len(part), payload, BlockKind.PARTS) for part, payload in zip(parts.blocks, payloads, strict=True)]
 
 
 def size_of(block: Block) -> int:

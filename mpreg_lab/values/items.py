@@ -121,7 +121,7 @@ def small_pickle(value: Any, *, any_class: bool = False) -> bytes | None:
         return pickle.dumps(value, 5)
     if any_class:
         try:
-            head, buffers = pack_value(value)
+            head, buffers = pack_value(value, inline_bytes=MOST_BYTES)
         except TypeError:  # The caller names the part that cannot be pickled.
             return None
         return None if buffers or len(head) > MOST_BYTES else bytes(head)

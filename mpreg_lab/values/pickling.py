@@ -18,23 +18,27 @@ from .reducers import reduce_exception, reducer_of
 from .unpickling import Packed
 
 
-def pack_value(value: Any) -> Packed:
-    """Pickle a value. Raises CannotTravelError if a part of it cannot be pickled."""
+def pack_value(value: Any, inline_bytes: int = 0) -> Packed:
+    """Pickle a value. Raises CannotTravelError if a part of it cannot be pickled.
+
+    Args:
+        inline_bytes: Buffers up to this size become part of the head.
+    """
     if type(value) in LEAVES:
         return pickle.dumps(value, 5), ()
     try:
-        packed = _dump(value, _ByName)
+        packed = _dump(value, _ByName, inline_bytes)
         if max(map(packed[0].find, unimportable)) < 0:
             return packed
     except Exception:  # noqa: BLE001 - runs code of the value's class; it may be possible to send it as code
         pass
-    return pack_by_value(value, code_pickler())
+    return pack_by_value(value, code_pickler(), inline_bytes)
 
 
-def pack_by_value(value: Any, pickler: Any) -> Packed:
+def pack_by_value(value: Any, pickler: Any, inline_bytes: int = 0) -> Packed:
     """Pickle functions and classes that other processes cannot import as code. This is slower."""
     try:
-        return _dump(value, _extended(_WithTracebacks, pickler))
+        return _dump(value, _extended(_WithTracebacks, pickler), inline_bytes)
     except Exception as exc:
         raise blame(value, "value") from exc
 
@@ -134,8 +138,16 @@ class _ByName(ValuePickler):
         return NotImplemented
 
 
-def _dump(value: Any, pickler: Any) -> tuple[bytes, tuple[memoryview, ...]]:
+def _dump(value: Any, pickler: Any, inline_bytes: int = 0) -> tuple[bytes, tuple[memoryview, ...]]:
     file = io.BytesIO()
     buffers: list[pickle.PickleBuffer] = []
-    pickler(file, 5, buffer_callback=buffers.append).dump(value)
+    take = functools.partial(_is_inline, buffers, inline_bytes) if inline_bytes else buffers.append
+    pickler(file, 5, buffer_callback=take).dump(value)
     return file.getvalue(), tuple([buffer.raw() for buffer in buffers]) if buffers else ()
+
+
+def _is_inline(buffers: list[pickle.PickleBuffer], inline_bytes: int, buffer: pickle.PickleBuffer) -> bool:
+    if buffer.raw().nbytes <= inline_bytes:
+        return True
+    buffers.append(buffer)
+    return False

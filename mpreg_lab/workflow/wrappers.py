@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from types import FunctionType, MethodType
+from types import CodeType, FunctionType, MethodType
 from typing import Any, TypeVar
 
 from .attributes import attribute_of
@@ -15,6 +15,8 @@ from .attributes import attribute_of
 W = TypeVar("W", bound=Callable[..., Any])
 
 _MARK = "_wraps_user_function"
+WRAPPER_CODE: set[CodeType] = set()
+"""The code of the marked functions. Tracebacks leave their frames out."""
 _OF_LIBRARIES = {
     ("joblib", "AsyncMemorizedFunc"): "func",
     ("joblib", "AsyncNotMemorizedFunc"): "func",
@@ -34,6 +36,8 @@ def wrapper(definition: W) -> W:
     a tuple of the function, and of the values that they pass to it.
     """
     setattr(definition, _MARK, True)
+    if type(definition) is FunctionType:
+        WRAPPER_CODE.add(definition.__code__)
     return definition
 
 

@@ -66,6 +66,7 @@ ALSO = {
 EVERYWHERE = {"msgspec"}
 """Libraries that everything from level 1 up may import."""
 
+_APPLY = ("client.loop.apply", "client.loop.table_parts", "cluster.pandas_apply")
 LIBRARIES = {
     "annotationlib": ("values.parts",),  # part of Python 3.14
     "anywidget": ("notebook",),
@@ -85,8 +86,8 @@ LIBRARIES = {
     "matplotlib": ("engine.pyplot", "notebook", "view.figures"),
     "msgpack": ("cluster.dask_pool.agent.pipe",),
     "nest_asyncio2": ("notebook.waiting",),
-    "numpy": ("cluster.pandas_apply", "examples.ml_inference", "testing", "view"),
-    "pandas": ("cluster.pandas_apply", "notebook", "view"),
+    "numpy": (*_APPLY, "examples.ml_inference", "testing", "view"),
+    "pandas": (*_APPLY, "notebook", "view"),
     "pickle": ("errors", "protocol", "values"),
     "pyodide": ("browser",),
     "pyodide_js": ("browser",),

@@ -95,16 +95,54 @@ def test_an_error_names_its_place(cluster, data, function, options, place):
     with pytest.raises(ZeroDivisionError) as raised:
         apply(data, function, **options)
 
-    assert [note for note in raised.value.__notes__ if "applied to" in note or "map(" in note] == [
+    assert [note for note in raised.value.__notes__ if "applied to" in note or ".map(" in note] == [
         f"while the function was applied to {place}"
     ]
 
 
-def test_rows_reach_the_nodes_in_blocks(cluster):
+def test_each_row_is_a_step(cluster):
     found = apply(TABLE, lambda row: os.getpid(), axis=1)
 
     assert os.getpid() not in set(found)
-    assert len(cluster.runs[-1].record.steps) == max(32, min(100, 8 * usable_processors()))
+    assert len(cluster.runs[-1].record.steps) == len(TABLE)
+    assert cluster.runs[-1].workflow.steps[7].args[-1].equals(TABLE.iloc[7])
+
+
+def test_failed_rows_columns_and_groups_can_be_left_out(cluster):
+    skipping = mpreg_lab.options(on_error="skip")
+    good = TABLE.drop("r70")
+    by_shop = TABLE.groupby("shop")[["sold"]]
+    only_a = TABLE[TABLE["shop"] == "a"].groupby("shop")[["sold"]]
+
+    for function in (lambda row: 1 // row["sold"], lambda row: pd.Series({"x": 1 // row["sold"], "y": "text"})):
+        assert skipping.apply(TABLE, function, axis=1).equals(good.apply(function, axis=1))
+    assert skipping.apply(TABLE["sold"], lambda sold: 1 // sold).equals(good["sold"].apply(lambda sold: 1 // sold))
+    categories = skipping.apply(TABLE["sold"].astype("category"), lambda sold: 1000 // sold)
+    assert categories.to_dict() == good["sold"].apply(lambda sold: 1000 // sold).to_dict()
+    for function in (lambda column: column.abs().sum(), lambda column: column.abs()):
+        assert skipping.apply(TABLE, function).equals(TABLE[["sold"]].apply(function))
+    for result_of in (len, lambda part: part.sum(), lambda part: part.head(2), lambda part: part["sold"].head(2)):
+
+        def of_a(part, result_of=result_of):
+            assert part.name == "a"
+            return result_of(part)
+
+        found = skipping.apply(by_shop, of_a)
+        assert found.to_dict() == only_a.apply(of_a).to_dict()
+
+
+def test_a_subclass_makes_the_result_of_its_rows(cluster):
+    class Doubling(pd.DataFrame):
+        def apply(self, func, axis=0, **kwargs):
+            return 2 * super().apply(func, axis, **kwargs)
+
+    assert apply(Doubling({"x": [1, 2]}), lambda row: row["x"], axis=1).tolist() == [2, 4]
+
+
+def test_include_groups_is_not_an_argument_of_the_function(cluster):
+    sold = TABLE.groupby("shop")["sold"]
+
+    assert apply(sold, lambda values, more: values.max() + more, include_groups=False, more=1).tolist() == [29, 30]
 
 
 def test_the_errors_that_the_manual_names_can_be_imported():

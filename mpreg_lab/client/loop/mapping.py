@@ -33,7 +33,7 @@ from mpreg_lab.client.submitter import Submitter, with_futures_as_references, wi
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.types import StepName
-from mpreg_lab.values.blocks import BlockKind, Blocks, size_of
+from mpreg_lab.values.blocks import BlockKind, Blocks, Parts, size_of
 from mpreg_lab.values.differences import warn_again
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.payload import add_note
@@ -86,6 +86,28 @@ class MapResults(Iterator[Any]):
             error.with_traceback(their_frames(error))  # as in `hide_internal_frames`, which each item would pay for
             raise
 
+    @hide_internal_frames
+    def rest(self) -> list[Any]:
+        """Return the results that have not been yielded. Faster than `list`, which asks for each of them."""
+        found: list[Any] = []
+        while True:
+            found += reversed(self._arrived)
+            self._arrived.clear()
+            try:
+                found.append(next(self._results))
+            except StopIteration:
+                return found
+
+    @property
+    def failed(self) -> int | None:
+        """The position of the item whose exception was raised. None: there is none."""
+        return self._mapping.failed
+
+    @property
+    def left_out(self) -> list[int]:
+        """The positions of the items so far that have failed with `on_error="skip"`. Empty with `buffersize`."""
+        return self._mapping.left_out
+
     def close(self) -> None:
         """Cancel the calls whose results have not been yielded."""
         self._mapping.cancel_and_wait()
@@ -100,11 +122,11 @@ class Mapping:
         self,
         client: Submitter,
         function: str | Callable[..., Any],
-        iterables: Sequence[Iterable[Any]],
+        iterables: Sequence[Iterable[Any]] | Parts,
         *,
-        timeout: float | None,
-        chunksize: int,
-        buffersize: int | None,
+        timeout: float | None = None,
+        chunksize: int = 1,
+        buffersize: int | None = None,
         return_exceptions: bool = False,
         options: dict[str, Any] | None = None,
     ) -> None:
@@ -130,6 +152,10 @@ class Mapping:
         if buffersize is not None and self._options.get("on_error", RAISE) != RAISE:
             self._max_failures = self._options.pop("max_failures", None)
         self._failures = 0
+        self.failed: int | None = None
+        self.left_out: list[int] = []
+        self._passed = 0
+        """The number of items before those in `_rows`."""
         self._notes: set[str] = set()
         self._size = length_of_shortest(iterables) if self._max_failures else None
         self._open_run = client.open_run()
@@ -155,8 +181,8 @@ class Mapping:
         """Add all calls, or as many as the buffer has room for."""
         iterables, self._iterables = self._iterables, []
         try:
-            if self._buffered is None:
-                calls = read_arguments(iterables)
+            if self._buffered is None or isinstance(iterables, Parts):
+                calls = iterables if isinstance(iterables, Parts) else read_arguments(iterables)
                 before_s = runtime.process_time()
                 self._add(calls)
                 self._packed_s = runtime.process_time() - before_s
@@ -194,9 +220,10 @@ class Mapping:
                     if run.table.status[key].succeeded:
                         yield self._take(run, key)
                     else:
-                        yield from self._instead(run, key)
+                        yield from self._instead(run, key, self._passed + key - keys.start)
                     key += 1
                 self._rows.popleft()
+                self._passed += len(keys)
                 if isinstance(run, MapRun) and not self._rows:
                     advise(run.record, self._packed_s)
             if self._error is not None:
@@ -260,10 +287,11 @@ class Mapping:
             self._error = error
             self.close()
 
-    def _add(self, calls: FlatArguments) -> None:
+    def _add(self, calls: FlatArguments | Parts) -> None:
         if calls and not self._add_items(calls):
-            for first in range(0, len(calls), MAX_STEPS):
-                self._add_rows(calls[first : first + MAX_STEPS])
+            arguments = calls.arguments() if isinstance(calls, Parts) else calls
+            for first in range(0, len(arguments), MAX_STEPS):
+                self._add_rows(arguments[first : first + MAX_STEPS])
 
     def _step(self, function: str | Callable[..., Any]) -> Step:
         """Return what the next steps have in common. It has the name of the first one."""
@@ -273,7 +301,7 @@ class Mapping:
             return Step(name, function, **options)
         return Step(name, SENT_FUNCTION, (function,), **options)
 
-    def _add_items(self, calls: FlatArguments) -> bool:
+    def _add_items(self, calls: FlatArguments | Parts) -> bool:
         """Add calls as a range. Return False if they need rows of their own."""
         if isinstance(self._function, str) and self.owner.function(self._function) is None:  # type: ignore[arg-type]
             return False  # It may be a function of an MPREG server, which takes no blocks.
@@ -282,10 +310,13 @@ class Mapping:
         if blocks is None:
             return False
         # Objects are shown and debugged as the caller has them. Their copies may be made for another process.
-        originals = calls if any(block.kind is BlockKind.OBJECTS for block in blocks) else None
+        originals = None
+        if isinstance(calls, FlatArguments) and any(block.kind is BlockKind.OBJECTS for block in blocks):
+            originals = calls
+        packed = Blocks(blocks)
         run = self._next_run()
-        names = ItemNames(self._group, range(self._count, self._count + len(calls)))
-        items = Items(self._step(function), names, Blocks(blocks), calls.width, originals)
+        names = ItemNames(self._group, range(self._count, self._count + len(packed)))
+        items = Items(self._step(function), names, packed, calls.width, originals)
         keys = self._client.add_items(run, items, self._context, self._batch_size)
         if keys is None:
             return False
@@ -363,7 +394,7 @@ class Mapping:
             self.cancel_and_wait()
             raise TimeoutError(MAP_TIMEOUT)
 
-    def _instead(self, run: RowRun, key: int) -> list[Any]:
+    def _instead(self, run: RowRun, key: int, position: int) -> list[Any]:
         """Return what is yielded for a step without a result, or raise its exception."""
         table, step = run.table, run.queue.steps[key]
         if key in table.printed:
@@ -382,8 +413,14 @@ class Mapping:
             fallback is not None or (table.status[key] is StepStatus.SKIPPED and step.max_failures is None)
         ):
             return [error]
+        if fallback is not None and not fallback.is_left_out:
+            return [deepcopy(fallback.value)]
         if fallback is not None:
-            return [] if fallback.is_left_out else [deepcopy(fallback.value)]
+            if self._buffered is None:  # An endless map would collect them forever.
+                self.left_out.append(position)
+            return []
+        if table.status[key] is StepStatus.FAILED:
+            self.failed = position
         if table.status[key] is StepStatus.FAILED and step.on_error == RAISE:
             add_note(error, _GO_ON)
         self.cancel_and_wait()

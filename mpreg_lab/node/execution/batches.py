@@ -69,6 +69,7 @@ class BatchCalls(Sequence[Call]):
         self.began_s = math.inf
         self.needs_copies = False
         self._first = first
+        self._thread: object = None
         self._blocks = Blocks(batch.blocks)
         self._calls = dict(batch.calls)
 
@@ -89,10 +90,10 @@ class BatchCalls(Sequence[Call]):
     def _new_call(self, position: int) -> Call:
         key = self.keys[position]
         first = () if self.batch.shared is None else (Ref(self.batch.shared),)
-        if self.items is not None and type(self.items) is list:
+        if self.items is not None and (type(self.items) is list or runtime.current_thread() is self._thread):
             arguments = as_payload(self.items[position], *first)
         else:
-            # Any thread can ask for a call, also the event loop. The call itself loads its item, and reports errors.
+            # The event loop asks for calls too, and must not create rows. The call loads its item, and reports errors.
             arguments = self._blocks.arguments(self.batch.skipped + position, first, may_load=True)
         return Call(
             key,
@@ -107,6 +108,7 @@ class BatchCalls(Sequence[Call]):
     def load(self) -> None:
         """Take the blocks apart, on the thread of the batch. If that fails, each call fails with the reason."""
         start = self.batch.skipped
+        self._thread = runtime.current_thread()
         with suppress(MpregError):
             self.items = self._blocks.items(range(start, start + len(self)))
 

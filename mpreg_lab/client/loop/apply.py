@@ -1,0 +1,273 @@
+"""The `apply` of pandas as a loop, whose items are values, rows, columns or groups.
+
+pandas decides what the function receives, and builds the result. It is first given a function that records its
+arguments, and then one that returns what the nodes have computed for them. Rows are not recorded: pandas creates them
+on the nodes.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+import numpy as np
+import pandas as pd
+from pandas.api.typing import DataFrameGroupBy, SeriesGroupBy
+
+from mpreg_lab.values.blocks import Parts
+from mpreg_lab.values.error_pickling import notes_of
+from mpreg_lab.values.items import Item
+from mpreg_lab.workflow.wrappers import wrapper
+
+from .mapping import MapResults
+from .table_parts import parts_of_groups, parts_of_pieces, parts_of_rows, parts_of_values
+
+Function = Callable[..., Any]
+Method = Callable[[Function], Any]
+"""A method of a pandas object, such as `apply`, with all its arguments except the function."""
+
+_GO_ON = "to get the results for the other {kind}s: options(on_error=None).apply(...)"
+
+
+class _Results(NamedTuple):
+    """The results of the function.
+
+    Attributes:
+        values: One for each item. pandas must not see a gap, so a good result stands in for those that are left out.
+        left_out: The positions of the items that have failed with `on_error="skip"`.
+    """
+
+    values: list[Any]
+    left_out: list[int]
+
+
+class PandasEngine:
+    """Runs the function of an `apply`. It is also the `__pandas_udf__` of a cluster.
+
+    Args:
+        start: Starts the loop of a function over items, with its options.
+    """
+
+    def __init__(self, start: Callable[[Function, Parts], MapResults]) -> None:
+        self._start = start
+
+    def like_pandas(self, data: Any, function: Function, /, *args: Any, **kwargs: Any) -> Any:
+        """Return `data.apply(function, *args, **kwargs)`."""
+        if not isinstance(data, pd.Series | pd.DataFrame | SeriesGroupBy | DataFrameGroupBy):
+            raise TypeError(
+                f"apply() needs a Series, a DataFrame or a groupby of pandas, not {type(data).__name__}. "
+                "For other items, use parallel_map(function, items)"
+            )
+        if not callable(function):
+            raise TypeError(f"apply() needs one function, not {function!r:.40}. For this, use the apply() of pandas")
+        given = inspect.signature(data.apply).bind(function, *args, **kwargs).arguments
+        if given.get("engine") is not None:
+            raise TypeError("apply() has no engine=, because the cluster is the engine. Leave it out")
+
+        def method(function: Function) -> Any:
+            return data.apply(function, *args, **kwargs)
+
+        if not isinstance(data, pd.Series | pd.DataFrame):
+            return self._groups(data, function, args, kwargs)
+        if data.empty or isinstance(function, np.ufunc):  # There is no loop.
+            return method(function)
+        bound = _bound(function, given.get("args", ()), given.get("kwargs", {}))
+        if isinstance(data, pd.Series):
+            return self._values(data, method, bound)
+        is_by_row = given.get("axis") in (1, "columns")
+        result_type = given.get("result_type")
+        if is_by_row and result_type in (None, "reduce", "expand"):
+            return self._rows(data, method, bound, raw=bool(given.get("raw")), expands=result_type == "expand")
+        return self._pieces(data, method, bound, is_by_row=is_by_row)
+
+    # --- the interface of pandas ---
+
+    def apply(
+        self, data: Any, func: Function, args: Sequence[Any], kwargs: Mapping[str, Any], decorator: object, axis: Any
+    ) -> Any:
+        """Implement `DataFrame.apply`. With `raw=True`, the data and the result are arrays."""
+        if isinstance(data, np.ndarray):
+            table = pd.DataFrame(data, dtype=data.dtype)
+            return self.like_pandas(table, func, axis=axis, raw=True, args=args, **kwargs).to_numpy()
+        return self.like_pandas(data, func, axis=axis, args=args, **kwargs)
+
+    def map(
+        self,
+        data: Any,
+        func: Function,
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+        decorator: object,
+        skip_na: bool,
+    ) -> Any:
+        """Implement `Series.map`."""
+        method = partial(data.map, na_action="ignore" if skip_na else None)
+        return self._values(data, method, _bound(func, args, kwargs))
+
+    # --- what the function receives ---
+
+    def _values(self, series: pd.Series[Any], method: Method, function: Function) -> Any:
+        values = _recorded(method, lambda value: value)
+        if values and isinstance(values[0], pd.Index):  # pandas tries a single call for categories that are times.
+            return method(lambda value, *_, **__: function(value))
+        # pandas may skip missing values, or pass each category once.
+        rows = np.arange(len(series)) if len(values) == len(series) else np.flatnonzero(series.notna())
+        has_rows = len(rows) == len(values) and not isinstance(series.dtype, pd.CategoricalDtype | pd.SparseDtype)
+        parts = parts_of_values(values)
+        if has_rows:
+            results = self._loop(function, parts, series, "row", lambda position: series.index[rows[position]])
+            gone = rows[results.left_out].tolist()
+        else:
+            results = self._loop(function, parts, series, "value", values.__getitem__)
+            gone = np.flatnonzero(series.isin([values[position] for position in results.left_out])).tolist()
+        return _without(_replayed(method, results.values), gone)
+
+    def _rows(self, table: pd.DataFrame, method: Method, function: Function, *, raw: bool, expands: bool) -> Any:
+        rows = table
+        if raw:  # The type of the array can depend on all values, such as a missing one.
+            values = table.to_numpy()
+            rows = pd.DataFrame(values, table.index, dtype=values.dtype)
+        results = self._loop(function, parts_of_rows(rows, raw=raw), table, "row", table.index.__getitem__)
+        # A subclass can do more with the results. geopandas makes a GeoSeries of shapes.
+        if raw or expands or isinstance(results.values[0], pd.Series) or type(table) is not pd.DataFrame:
+            return _without(_replayed(method, results.values), results.left_out)
+        # The common case. pandas would take each row apart again, to arrive at this.
+        column = pd.Series(results.values)
+        column.index = table.index
+        return _without(column.__finalize__(table, method="apply"), results.left_out)
+
+    def _pieces(self, table: pd.DataFrame, method: Method, function: Function, *, is_by_row: bool) -> Any:
+        kind, labels = ("row", table.index) if is_by_row else ("column", table.columns)
+        parts = parts_of_pieces(_recorded(method, lambda _: 0), list(labels))
+        results = self._loop(partial(_on_piece, function), parts, table, kind, labels.__getitem__, width=2)
+        found = _replayed(method, results.values)
+        return _without(found, results.left_out, axis=0 if is_by_row else found.ndim - 1)
+
+    def _groups(self, grouped: Any, function: Function, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        # pandas 2 has `include_groups=True` as its default. Its `apply` also replaces `sum`, `min` and `max`, and
+        # calls the function again without the key columns if it raises a TypeError.
+        parameter = inspect.signature(DataFrameGroupBy.apply).parameters["include_groups"]
+        if parameter.default:
+            function = pd.core.common.is_builtin_func(function)  # type: ignore[attr-defined]
+        own = {name: value for name, value in kwargs.items() if name != "include_groups"}
+        called = partial(_on_group, _bound(function, args, own))
+        try:
+            return self._all_groups(grouped, function, called, args, kwargs)
+        except TypeError:
+            if not isinstance(grouped, DataFrameGroupBy) or not kwargs.get("include_groups", parameter.default):
+                raise
+        return self._all_groups(grouped, function, called, args, {**kwargs, "include_groups": False})
+
+    def _all_groups(
+        self, grouped: Any, function: Function, called: Function, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> Any:
+        def method(function: Function) -> Any:
+            return grouped.apply(function, *args, **kwargs)
+
+        groups = _recorded(method, lambda _: None)
+        if not groups:
+            return method(function)
+        labels = [group.name for group in groups]
+        parts = parts_of_groups(groups, labels)
+        values, left_out = self._loop(called, parts, grouped.obj, "group", labels.__getitem__, width=2)
+        if left_out and not _has_row_for_each(values, grouped):
+            for position in left_out:
+                values[position] = values[position].iloc[:0]
+            left_out = []
+        return _without(_replayed(method, values), left_out)
+
+    def _loop(
+        self,
+        function: Function,
+        parts: list[Sequence[Item]],
+        data: Any,
+        kind: str,
+        label_at: Callable[[int], Any],
+        width: int = 1,
+    ) -> _Results:
+        if not parts:
+            return _Results([], [])
+        results = self._start(function, Parts(parts, width, data))
+        try:
+            values = results.rest()
+        except Exception as error:
+            notes = [_GO_ON.format(kind=kind) if "return_exceptions" in note else note for note in notes_of(error)]
+            if (position := results.failed) is not None:
+                notes.append(f"while the function was applied to the {kind} {_plain(label_at(position))!r:.80}")
+            BaseException.__setattr__(error, "__notes__", notes)
+            raise
+        if float in map(type, values):
+            # A NaN is a new object after its journey, but code asks `value is np.nan`.
+            nan = np.nan
+            values = [nan if type(value) is float and value != value else value for value in values]
+        stand_in = values[0] if values else None
+        for position in results.left_out:
+            values.insert(position, stand_in)
+        return _Results(values, results.left_out)
+
+
+def _recorded(method: Method, stand_in: Function) -> list[Any]:
+    """Return what pandas passes to the function. `stand_in` gives it a result that it accepts."""
+    values: list[Any] = []
+
+    def record(value: Any, /, *_: Any, **__: Any) -> Any:
+        values.append(value)
+        return stand_in(value)
+
+    method(record)
+    return values
+
+
+def _replayed(method: Method, results: Iterable[Any]) -> Any:
+    """Return what pandas makes of these results of the function."""
+    take = iter(results).__next__
+    return method(lambda *_, **__: take())
+
+
+def _has_row_for_each(results: list[Any], grouped: Any) -> bool:
+    """Whether pandas makes one row of the result for each group. Otherwise, it joins the rows of these results."""
+    first = results[0]
+    if isinstance(first, pd.Series) and isinstance(grouped, DataFrameGroupBy):
+        return all(isinstance(result, pd.Series) and result.index.equals(first.index) for result in results)
+    return not isinstance(first, pd.Series | pd.DataFrame)
+
+
+def _without(result: Any, positions: list[int], axis: int = 0) -> Any:
+    """Return the result of pandas without the rows or columns of the items that were left out."""
+    if not positions:
+        return result
+    return result.take(np.delete(np.arange(result.shape[axis]), positions), axis=axis)
+
+
+def _plain(label: Any) -> Any:
+    if type(label) is tuple:
+        return tuple(map(_plain, label))
+    return label.item() if isinstance(label, np.number | np.bool_) else label
+
+
+def _bound(function: Function, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Function:
+    """Return a function of the item alone. pandas passes the item before the further arguments."""
+    if args:
+        return partial(_with_arguments, function, *args, **kwargs)
+    return partial(function, **kwargs) if kwargs else function
+
+
+# --- on the nodes ---
+
+
+@wrapper
+def _with_arguments(function: Function, /, *args: Any, **kwargs: Any) -> Any:
+    return function(args[-1], *args[:-1], **kwargs)
+
+
+@wrapper
+def _on_piece(function: Function, piece: Any, _label: Hashable) -> Any:
+    return function(piece)
+
+
+@wrapper
+def _on_group(function: Function, group: Any, label: Hashable) -> Any:
+    object.__setattr__(group, "name", label)  # As pandas does. Pickles and copies leave it out.
+    return function(group)

@@ -1,0 +1,200 @@
+"""The values, rows and groups of pandas as blocks of a loop. Each travels as one piece, and a node takes it apart.
+
+Pickling a thousand small tables takes twenty times as long as pickling the same rows as one table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator, Sequence
+from itertools import accumulate
+from typing import Any
+
+import numpy as np
+import pandas as pd
+
+from mpreg_lab.values.blocks import BLOCK_BYTES
+from mpreg_lab.values.copying import are_constant
+from mpreg_lab.values.items import Item, ToCopy
+from mpreg_lab.values.sizes import estimated_bytes
+
+_PART_BYTES = 2 * BLOCK_BYTES
+"""Slicing and pickling a table takes a quarter of a millisecond, however small it is."""
+_MOST_ITEMS = 4096
+_MOST_ROWS_AHEAD = 64
+"""pandas creates so many rows together. Asking for a single one takes as long as for thirty."""
+
+
+class _WithNans:
+    """Data that has the object `np.nan` in the same places after pickling, because code asks `value is np.nan`."""
+
+    def __init__(self, data: Any) -> None:
+        self.data = data
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        nan = np.nan
+        places = {}
+        for number, values in _object_columns(self.data).items():
+            if rows := [row for row, value in enumerate(values) if value is nan]:
+                places[number] = rows
+        return _with_nans, (self.data, places)
+
+
+def _with_nans(data: Any, places: dict[int, list[int]]) -> _WithNans:
+    for column, rows in places.items():
+        if isinstance(data, pd.DataFrame):
+            data.iloc[rows, column] = np.nan
+        elif isinstance(data, pd.Series):
+            data.iloc[rows] = np.nan
+        else:
+            for row in rows:
+                data[row] = np.nan
+    return _WithNans(data)
+
+
+def _object_columns(data: Any) -> dict[int, Any]:
+    """Return the columns of a table that can hold any object, by their numbers. A Series or a list is one column."""
+    if isinstance(data, pd.DataFrame):
+        return {i: data.iloc[:, i].to_numpy() for i, dtype in enumerate(data.dtypes) if dtype == np.object_}
+    if isinstance(data, list) or data.dtype == np.object_:
+        return {0: data}
+    return {}
+
+
+def _has_only_constants(table: Any) -> bool:
+    """Whether a function cannot change a value in a table in place, such as a list in a cell."""
+    return not table.attrs and all(map(are_constant, _object_columns(table).values()))
+
+
+class Values(Sequence[Item]):
+    """Consecutive values of a Series."""
+
+    def __init__(self, values: list[Any]) -> None:
+        self._values = _WithNans(values)
+        self._are_constant = are_constant(values)
+
+    def __len__(self) -> int:
+        return len(self._values.data)
+
+    def __getitem__(self, position: Any) -> Any:
+        item = (self._values.data[position],)
+        return item if self._are_constant else ToCopy(item)
+
+
+class Rows(Sequence[Item]):
+    """Consecutive rows of a table, as pandas passes them to the function of `apply`. Each is a new object."""
+
+    def __init__(self, table: pd.DataFrame, *, raw: bool) -> None:
+        self._table = _WithNans(table)
+        self._raw = raw
+        self._ahead: dict[int, Item] = {}
+        """Rows that were created together with an earlier one."""
+        self._last = range(0)
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {**vars(self), "_ahead": {}, "_last": range(0)}
+
+    def __len__(self) -> int:
+        return len(self._table.data)
+
+    def __getitem__(self, position: Any) -> Any:
+        if (item := self._ahead.pop(position, None)) is not None:
+            return item
+        count = 1
+        if position >= self._last.stop:  # Otherwise, a row is needed again, perhaps for a retry.
+            is_next = position == self._last.stop
+            count = min(_MOST_ROWS_AHEAD, 4 * len(self._last) or 1) if is_next else 1
+            self._last = range(position, position + count)
+        first, *others = self._create(position, count)
+        self._ahead.update(enumerate(others, position + 1))
+        return first
+
+    def _create(self, start: int, count: int) -> list[Item]:
+        # A copy, because rows can be views of their table.
+        table = self._table.data.iloc[start : start + count].copy()
+        kind = tuple if _has_only_constants(table) else ToCopy
+        rows: list[Item] = []
+
+        def collect(row: Any) -> int:
+            # pandas uses one Series for all rows.
+            rows.append(kind((row if self._raw else row.copy(deep=False),)))
+            return 0
+
+        table.apply(collect, axis=1, raw=self._raw)
+        return rows
+
+
+class Pieces(Sequence[Item]):
+    """Consecutive groups or columns. The arguments of each are the piece and its label."""
+
+    def __init__(self, pieces: list[Any], labels: list[Hashable]) -> None:
+        self._labels = labels
+        self._starts: list[int] = []
+        """Where each piece begins in the only table. Empty: each is a table of its own."""
+        if len(pieces) > 1 and (joined := _joined(pieces)) is not None:
+            self._starts = [0, *accumulate(map(len, pieces))]
+            pieces = [joined]
+        self._tables = list(map(_WithNans, pieces))
+
+    def __len__(self) -> int:
+        return len(self._labels)
+
+    def __getitem__(self, position: Any) -> Any:
+        if self._starts:
+            piece = self._tables[0].data.iloc[self._starts[position] : self._starts[position + 1]]
+        else:
+            piece = self._tables[position].data
+        return ToCopy((piece, self._labels[position]))
+
+
+def _joined(pieces: list[Any]) -> Any:
+    """Return one table whose slices are exactly these pieces. None if that is not certain."""
+    first = pieces[0]
+    if type(first) not in (pd.DataFrame, pd.Series) or first.attrs or not all(map(len, pieces)):
+        return None
+    # Joining loses a frequency, and the levels of a MultiIndex that a piece does not use.
+    index = first.index
+    if type(index) not in (pd.Index, pd.DatetimeIndex) or not first.flags.allows_duplicate_labels:
+        return None
+    if any(type(piece.index) is not type(index) or getattr(piece.index, "freq", None) for piece in pieces):
+        return None
+    joined = pd.concat(pieces)
+    has_same_types = np.array_equal(joined.dtypes, first.dtypes) and joined.index.dtype == index.dtype
+    return joined if has_same_types and type(joined.index) is type(index) else None
+
+
+# --- cutting --------------------------------------------------------------------------------------------------------
+
+
+def parts_of_values(values: list[Any]) -> list[Sequence[Item]]:
+    """Return the values of a Series as blocks."""
+    return [Values(values[part]) for part in _slices(len(values), estimated_bytes(values))]
+
+
+def parts_of_rows(table: pd.DataFrame, *, raw: bool) -> list[Sequence[Item]]:
+    """Return the rows of a table as blocks."""
+    return [Rows(table.iloc[part], raw=raw) for part in _slices(len(table), estimated_bytes(table))]
+
+
+def parts_of_groups(groups: list[Any], labels: list[Hashable]) -> list[Sequence[Item]]:
+    """Return the groups of one table as blocks. A large group is a block of its own."""
+    largest = max(groups, key=len)
+    most_rows = _PART_BYTES * len(largest) // max(1, estimated_bytes(largest))
+    parts: list[Sequence[Item]] = []
+    start = rows = 0
+    for position, group in enumerate(groups):
+        rows += len(group)
+        if position > start and (rows > most_rows or position - start == _MOST_ITEMS):
+            parts.append(Pieces(groups[start:position], labels[start:position]))
+            start = position
+            rows = len(group)
+    return [*parts, Pieces(groups[start:], labels[start:])]
+
+
+def parts_of_pieces(pieces: list[Any], labels: list[Hashable]) -> list[Sequence[Item]]:
+    """Return columns or rows as blocks. They can differ in their types, so each is a block of its own."""
+    return [Pieces([piece], [label]) for piece, label in zip(pieces, labels, strict=True)]
+
+
+def _slices(length: int, size_bytes: int) -> Iterator[slice]:
+    count = max(1, min(_MOST_ITEMS, _PART_BYTES * length // max(1, size_bytes)))
+    return (slice(start, start + count) for start in range(0, length, count))
