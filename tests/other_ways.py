@@ -1,60 +1,80 @@
-"""Which variants of a test get the mark `other_way`. `make check` leaves them to `make check-slow`.
+"""Which fast tests get the mark `other_way`. `make check` leaves them to `make check-slow`.
 
-A claim that is tested on several kinds of cluster runs in `make check` on threads, and on processes that its module
-shares. Websockets, Dask and processes that start for a single test are its other ways. Of the tests that need Dask,
-only the basic ones run in `make check`.
+`make check` tests each claim on threads, and shares a few clusters of processes for what is special about those. The
+other ways are websockets, Dask, and processes that start for one test: each costs as much as fifty tests on threads.
 """
 
 from __future__ import annotations
 
+import inspect
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import cache
 
 import pytest
 
 __all__ = ["mark_other_ways"]
 
-_ABOUT_PROCESSES = tuple(
-    f"tests/cluster/{name}"
-    for name in ("sending/", "test_copies.py", "test_like_the_notebook.py", "test_tracebacks.py")
+_ABOUT_PROCESSES = (
+    "tests/cluster/sending/",
+    "tests/cluster/test_copies.py",
+    "tests/cluster/test_like_the_notebook.py",
+    "tests/promises/",
 )
-"""Here, the variant on processes is the subject, so `make check` runs it even if it starts its own."""
-_BASICS_OF_DASK = "tests/cluster/dask_pool/test_dask.py"
+"""Here, the variants on processes are the subject, so they stay in `make check`."""
+
+_START_PROGRAMS = (
+    "tests/cluster/test_file_inputs.py::test_a_process_without_cached_steps",
+    "tests/cluster/test_large_values.py::test_a_step_fails_if_its_node_has_no_memory_for_an_input",
+    "tests/cluster/test_standalone.py",
+    "tests/engine/test_separate_steps.py",
+    "tests/examples/",
+    "tests/oracle/test_programs.py",
+    "tests/scripts/",
+    "tests/simulation/test_simulation.py::test_a_hundred_seeds",
+    "tests/stored/test_several_programs.py",
+    "tests/system/test_forks.py",
+    "tests/test_cli",
+    "tests/test_javascript_client.py",
+    "tests/test_job",
+    "tests/test_patches.py",
+)
+"""The ids of tests that start a Python or a cluster of their own begin like this."""
 
 
 def mark_other_ways(items: Iterable[pytest.Item]) -> None:
-    """Mark the variants of each test that run in another way, unless the test has no others."""
+    """Mark the tests that need another way, and the variants in other ways of those that also run on threads."""
     variants = defaultdict(list)
     for item in items:
         if item.get_closest_marker("slow"):
             continue
-        if item.get_closest_marker("dask") and not item.nodeid.startswith(_BASICS_OF_DASK):
+        if _needs_another_way(item):
             item.add_marker("other_way")
         elif hasattr(item, "callspec"):
             variants[item.nodeid.partition("[")[0]].append(item)
     for all_of_a_test in variants.values():
-        others = [item for item in all_of_a_test if _runs_in_another_way(item)]
+        others = [item for item in all_of_a_test if _is_variant_in_another_way(item)]
         if len(others) < len(all_of_a_test):
             for item in others:
                 item.add_marker("other_way")
 
 
-def _runs_in_another_way(item: pytest.Item) -> bool:
-    for name, value in item.callspec.params.items():
-        way = _way_of(name, value)
-        if way in ("ws", "dask"):
-            return True
-        is_shared = item.callspec._arg2scope[name].value != "function"
-        if way == "processes" and not is_shared and not item.nodeid.startswith(_ABOUT_PROCESSES):
-            return True
-    return False
+def _needs_another_way(item: pytest.Item) -> bool:
+    if item.get_closest_marker("dask") or item.nodeid.startswith(_START_PROGRAMS):
+        return True
+    return isinstance(item, pytest.Function) and _starts_processes(item.function)
 
 
-def _way_of(name: str, value: object) -> str | None:
-    """Return the way that a parameter selects: by its name, as `processes=True`, or as options of `LocalCluster`."""
-    if type(value) is str:
-        return value
-    options = value if type(value) is dict else {name: value}
-    if options.get("processes") is True:
-        return "processes"
-    return options.get("transport")
+@cache
+def _starts_processes(test: Callable[..., object]) -> bool:
+    """Return whether the body of a test has `processes=True`. Its source is only read if it has that keyword."""
+    keywords = (constant for constant in inspect.unwrap(test).__code__.co_consts if type(constant) is tuple)
+    return any("processes" in names for names in keywords) and "processes=True" in inspect.getsource(test)
+
+
+def _is_variant_in_another_way(item: pytest.Item) -> bool:
+    words = item.callspec.id.split("-")
+    if "ws" in words or "dask" in words:
+        return True
+    on_processes = "processes" in words or item.callspec.params.get("processes") is True
+    return on_processes and not item.nodeid.startswith(_ABOUT_PROCESSES)
