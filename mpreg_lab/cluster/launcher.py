@@ -277,6 +277,10 @@ class Launcher(Protocol):
         """Make the steps that need a function wait for a node, if it is being restarted or cannot answer."""
         return
 
+    def withdraw(self, name: FunctionName) -> None:
+        """Let no steps of a removed function wait for a node that is being restarted or cannot answer."""
+        return
+
     async def apply_faults(self) -> None:
         """Apply the current network faults to all nodes, and wait until the connections that they cut are closed."""
         faults = self.network.network_faults

@@ -667,6 +667,9 @@ class ProcessLauncher(Launcher):
     def expect(self, handle: Handle, function: FunctionInfo) -> None:
         self._coordinator.router.expect(handle.spec.name, function)
 
+    def withdraw(self, name: FunctionName) -> None:
+        self._coordinator.router.withdraw(name)
+
     def note_pause(self, handle: Handle) -> None:
         # Otherwise, it would be probed when it is its turn, which takes seconds in a large cluster.
         self._coordinator.peers.probe(handle.spec.name)

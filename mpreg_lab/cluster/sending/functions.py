@@ -189,6 +189,7 @@ class FunctionRegistry:
         having = [h for h in self._launcher.alive if any(info.name == name for info in h.member.functions)]
         await self._launcher.on_each({handle: handle.unregister(name) for handle in having})
         await self._launcher.introduce()
+        self._launcher.withdraw(name)
 
     async def register_matching(
         self, handle: Handle, given: Mapping[FunctionName, Registration] | None = None
@@ -207,6 +208,9 @@ class FunctionRegistry:
             for name, placed in placed_now.items()
             if placed.belongs_on(handle.spec) and (given is None or given.get(name) is not placed)
         }
+        for name in given or ():
+            if name not in placed_now:  # It was removed while the node was starting.
+                await handle.unregister(name)
         if self._shared is not None:
             await self._shared.prepare(handle)
         if new:
