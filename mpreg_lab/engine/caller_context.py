@@ -43,7 +43,7 @@ class CallerContext:
         pandas: The options of pandas that differ from their defaults. They apply to a whole process.
     """
 
-    __slots__ = ("_has_decimal", "_per_thread", "_settings", "_variables", "pandas")
+    __slots__ = ("_has_decimal", "_old_numpy", "_per_thread", "_settings", "_variables", "pandas")
 
     def __init__(self) -> None:
         self._variables = Context()
@@ -58,6 +58,7 @@ class CallerContext:
         for name in _PER_THREAD:
             if name in sys.modules:
                 self._per_thread[name] = adapter(name).settings()
+        self._old_numpy: Mapping[str, Options] = adapter("old_numpy").settings() if _has_old_numpy() else _NONE
         self.pandas: Options = adapter("pandas").options() if "pandas" in sys.modules else _NONE
         self._settings: str | None = None
 
@@ -66,10 +67,12 @@ class CallerContext:
         for name in _PER_THREAD:
             if name in sys.modules:
                 adapter(name).use_settings(self._per_thread.get(name, _NONE), owns_process=not program.is_here)
+        if _has_old_numpy():
+            adapter("old_numpy").use_settings(self._old_numpy, owns_process=not program.is_here)
 
     def enter(self) -> Context:
         """Prepare the current thread for a step. Return context variables that only this step has."""
-        if "sklearn" in sys.modules or "torch" in sys.modules:
+        if "sklearn" in sys.modules or "torch" in sys.modules or _has_old_numpy():
             self.enter_thread()
         variables = self._variables.copy()
         if self._has_decimal:
@@ -90,6 +93,7 @@ class CallerContext:
         """The settings of libraries that differ from their defaults, as JSON. Empty: there are none."""
         if self._settings is None:
             found: dict[str, Options] = self._variables.copy().run(_read_variables) if self._variables else {}
+            found |= self._old_numpy
             found["pandas"] = self.pandas
             found |= {name: _plain(options) for name, options in self._per_thread.items()}
             changed = {name: options for name, options in found.items() if options}
@@ -141,6 +145,11 @@ def awaited_in(variables: Context, awaitable: Awaitable[Any]) -> Generator[Any, 
             resume, value = steps.throw, error
 
 
+def _has_old_numpy() -> bool:
+    """Whether NumPy is imported, in a version whose settings are not all in context variables."""
+    return "numpy" in sys.modules and getattr(imported("numpy"), "__version__", "").startswith(("1.", "2.0."))
+
+
 def _copy_decimal_context() -> None:
     decimal.setcontext(decimal.getcontext().copy())
 
@@ -169,7 +178,7 @@ _DECIMAL_DEFAULTS = _decimal_options(
 def _read_variables() -> dict[str, Options]:
     """Return the settings that the current context variables hold."""
     found = {"decimal": _changed_decimal_options(repr(decimal.getcontext()))}
-    if imported("numpy") is not None:
+    if imported("numpy") is not None and not _has_old_numpy():
         found |= adapter("numpy").settings()
     return found
 
@@ -185,6 +194,8 @@ def _received(settings: str) -> CallerContext:
     """Return the context that `CallerContext.settings` describes. Imports the libraries that have settings."""
     found: dict[str, Options] = json.loads(settings or "{}")
     context = Context().run(_with_variables, found)
+    if _has_old_numpy():
+        context._old_numpy = {name: options for name, options in found.items() if name.startswith("numpy ")}
     context.pandas = found.get("pandas", _NONE)
     context._per_thread = {name: found[name] for name in _PER_THREAD if name in found and _library(name) is not None}
     return context
@@ -195,7 +206,7 @@ def _with_variables(found: Mapping[str, Options]) -> CallerContext:
         options = {**_DECIMAL_DEFAULTS, **found["decimal"]}
         options["traps"] = [getattr(decimal, name) for name in options["traps"].split()]
         decimal.setcontext(decimal.Context(**options))
-    if any(name.startswith("numpy ") for name in found) and _library("numpy") is not None:
+    if any(name.startswith("numpy ") for name in found) and _library("numpy") is not None and not _has_old_numpy():
         adapter("numpy").use_settings(found)
     return CallerContext()
 

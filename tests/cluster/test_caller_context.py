@@ -23,6 +23,7 @@ from joblib import Parallel, delayed
 
 from mpreg_lab import AsyncClient, Client, LocalCluster, Ref, Step, Workflow
 from mpreg_lab.engine import generators
+from mpreg_lab.engine.program import program
 from mpreg_lab.protocol.messages import Submit
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.peer import Peer
@@ -32,6 +33,11 @@ from tests.cluster.launching import ON_DASK, WAYS, launched
 from tests.cluster.ledger import until
 
 tenant: ContextVar[object] = ContextVar("tenant", default="none")
+
+
+def shares_print_options():
+    """Before NumPy 2.1, all threads of a process have the same ones."""
+    return program.is_here and np.lib.NumpyVersion(np.__version__) < "2.1.0"
 
 
 def settings(_=None):
@@ -53,7 +59,8 @@ def change_settings(_=None):
     decimal.getcontext().rounding = decimal.ROUND_UP
     decimal.getcontext().traps[decimal.Underflow] = not decimal.getcontext().traps[decimal.Underflow]
     np.seterr(divide="ignore")
-    np.set_printoptions(precision=1)
+    if not shares_print_options():
+        np.set_printoptions(precision=1)
     sklearn.set_config(transform_output="polars")
 
 
@@ -141,7 +148,10 @@ def test_a_call_that_waits_has_the_settings_of_its_submission(cluster: LocalClus
         change_settings()
     (tmp_path / "go").touch()
 
-    assert second.result() == UNUSUAL
+    expected = UNUSUAL
+    if cluster.submit(shares_print_options).result():
+        expected = (*UNUSUAL[:3], *USUAL[3:4], *UNUSUAL[4:])
+    assert second.result() == expected
 
 
 def test_changes_of_a_step_reach_neither_the_next_step_nor_the_caller(cluster: LocalCluster):
