@@ -174,11 +174,19 @@ def _reduce_class(kind: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
         if "__slots__" in vars(kind) and not issubclass(kind, tuple):
             namespace["__slots__"] = vars(kind)["__slots__"]
         build, parts = empty_class, (args[2], namespace | args[3])
-        state = ordered_attributes(kind, state[0]), state[1]
+        state = _without_notebook(ordered_attributes(kind, state[0])), state[1]
     version = _class_versions.setdefault(kind, _OWN)
     version = next(_sent_classes) if version == _OWN else version
     args = args[-2], build, (type(kind), kind.__name__, *parts)
     return _made_class, args, (version, set_state, state), None, None, _set_class_state
+
+
+def _without_notebook(attributes: dict[str, Any]) -> dict[str, Any]:
+    """Leave out all variables of the notebook, which a model of pydantic 2.7 keeps for forward references."""
+    variables = attributes.get("__pydantic_parent_namespace__") or ()
+    if "__builtins__" in variables and attributes.get("__pydantic_complete__"):
+        return attributes | {"__pydantic_parent_namespace__": None}
+    return attributes
 
 
 def _made_class(identifier: str, build: Callable[..., type], args: tuple[Any, ...]) -> Any:

@@ -366,7 +366,8 @@ class _Reader:
 
     def _of_array(self, numpy: Any, array: Any) -> bytes:
         dtype = array.dtype
-        described = combined(repr(dtype), str(array.shape), self._of(dtype.metadata))
+        # NumPy 1 gives an unpickled dtype of times empty metadata in place of None.
+        described = combined(repr(dtype), str(array.shape), self._of(dtype.metadata or None))
         if dtype.names:  # Field by field, because the bytes between fields are arbitrary.
             return combined(described, *[self._of_array(numpy, array[name]) for name in dtype.names])
         if dtype.hasobject or dtype.kind not in "biufcmMSUV":

@@ -15,6 +15,7 @@ from typing import Any
 import psutil
 import pytest
 import trustme
+import websockets
 
 from mpreg_lab.errors import ClusterSpecError, ConnectError
 from mpreg_lab.transport import auth as door_module
@@ -95,8 +96,14 @@ async def test_one_long_header_is_rejected():
     async with listening() as taken:
         reader, writer = await asyncio.open_connection(*taken.address)
         writer.write(b"GET / HTTP/1.1\r\nX: " + b"x" * 9000 + b"\r\n\r\n")
-        assert (await reader.read()).startswith(b"HTTP/1.1 431 ")
+        response = await reader.read()
         writer.close()
+
+        assert taken.connections.empty()
+        if websockets.__version__ == "15.0":  # It closes the connection without a response.
+            assert response == b""
+        else:
+            assert response.startswith(b"HTTP/1.1 431 ")
 
 
 @pytest.mark.parametrize("encrypted", [False, True])

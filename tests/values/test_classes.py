@@ -162,6 +162,12 @@ def test_classes_that_are_sent_as_code_behave_like_their_originals():
     assert json.loads(other.stdout) == {name: repr(check()) for name, check in checks.items()}
 
 
+def test_a_model_does_not_take_the_variables_of_its_notebook_along():
+    names = run_notebook("unused = 'unrelated text'\nclass Order(pydantic.BaseModel):\n    id: int")
+
+    assert b"unrelated text" not in bytes(Payload(names["Order"](id=1)).pack()[0])
+
+
 def test_a_class_that_returns_to_the_notebook_is_not_defined_again():
     names = run_notebook(NOTEBOOKS["registries"])
 

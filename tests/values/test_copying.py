@@ -331,7 +331,10 @@ def test_a_result_that_nothing_else_refers_to_is_not_copied():
     assert [id(returned(make)["model"].part[0])] == addresses
 
 
-def test_large_columns_are_not_copied_until_they_are_modified():
+def test_large_columns_are_not_copied_until_they_are_modified(request):
+    if pd.__version__.startswith("2."):  # Without this option, columns must be copied.
+        pd.set_option("mode.copy_on_write", True)
+        request.addfinalizer(lambda: pd.reset_option("mode.copy_on_write"))
     table = pd.DataFrame({"a": np.arange(LARGE), "when": pd.date_range("2024", periods=LARGE, freq="s"), "tags": None})
     table.loc[0, "tags"] = "new"
     copies = [copied(copied(table, SubmittedMemo()), StepMemo()) for _ in range(3)]

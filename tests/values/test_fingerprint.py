@@ -65,7 +65,11 @@ def with_attrs(table, **attrs):
 
 DAYS = pd.date_range("2026-01-01", periods=3)
 DTYPES = ("int64", "int32", "float64", "Int64", "Float64", "object", "category", "int64[pyarrow]", "Sparse[int]")
-TEXT_DTYPES = ("str", "string[python]", "string[pyarrow]", "object", "category")
+TEXT_DTYPES = ("string[python]", "string[pyarrow]", "object", "category")
+if not pd.__version__.startswith("2."):  # There, it means "object".
+    TEXT_DTYPES += ("str",)
+
+ANY_LENGTH = "T" if hasattr(np.dtypes, "StringDType") else object  # NumPy 1 only has objects for it.
 
 
 def distinct_values():
@@ -88,7 +92,8 @@ def distinct_values():
         *(datetime.date(2026, 1, 1), pd.Timestamp("2026-01-01"), pd.Timestamp("2026-01-01", tz="UTC")),
         *(np.float32(1), np.float64(1), np.array(1.0), np.array([1.0]), np.array([[1.0]]), np.array([1.0], object)),
         *(np.arange(6).reshape(2, 3), np.arange(6).reshape(3, 2), np.arange(6).reshape(3, 2).T, np.zeros((0, 2))),
-        *(np.array(["a"]), np.array(["a"], "T"), np.array(["a" * 99], "T"), np.array(["b" * 99], "T")),
+        np.array(["a"]),
+        *(np.array([text], ANY_LENGTH) for text in ("a", "a" * 99, "b" * 99)),
         *(np.array([1], "M8[s]"), np.array([1], "M8[ms]"), np.array([(1, 2)], "i1,i8"), np.array([(1, 3)], "i1,i8")),
         *(np.ma.array([1, 2], mask=[0, 1]), np.ma.array([1, 2], mask=[1, 0])),
         np.ma.array([1, 2], mask=[0, 1], hard_mask=True),

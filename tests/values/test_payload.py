@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import gc
 import pickle
+import re
 import subprocess
 import sys
 import threading
@@ -418,7 +419,8 @@ def test_ipython_displays_an_exception_of_another_process():
 
     assert error.__traceback__
     assert error.__traceback__.tb_lasti >= 0  # Otherwise, the next line never ends.
-    assert "raise error" in VerboseTB(theme_name="nocolor").text(type(error), error, error.__traceback__)
+    shown = VerboseTB().text(type(error), error, error.__traceback__)
+    assert "raise error" in re.sub(r"\x1b\[[\d;]*m", "", shown)
     assert "^" not in "".join(traceback.format_exception(error))
 
 

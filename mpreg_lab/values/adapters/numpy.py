@@ -39,6 +39,9 @@ def rules_for(kind: type) -> Rules | None:
     is_flat = _has_no_objects if is_own else Rules().is_flat
     if any(base.__module__ == "numpy.random._generator" for base in kind.__mro__):
         return Rules(is_flat=is_flat, is_reliable=is_own, generator_state=lambda each: each.bit_generator.state)
+    if is_own and kind.__name__ == "Generator" and numpy.__version__.startswith("1."):
+        # Its pickle contains only the state of its bit generator, which is then not seen as an object.
+        return Rules(generator_state=lambda generator: generator.bit_generator.state, is_reliable=True)
     if not issubclass(kind, numpy.ndarray):
         is_constant = issubclass(kind, numpy.generic) and not issubclass(kind, numpy.void)
         copy, is_container = share if is_constant else None, hasattr(kind, "__len__")

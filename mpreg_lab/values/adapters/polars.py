@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import re
 import sys
 from typing import Any
@@ -46,7 +47,7 @@ def _reduce_polars(table: Any) -> Any:
 
 def _copy_polars(value: Any, memo: Memo) -> Any:
     """Steps can share the memory, which polars never modifies. The program can, if it is that of a NumPy array."""
-    if any(dtype.is_object() for dtype in ([value.dtype] if hasattr(value, "dtype") else value.dtypes)):
+    if sys.modules["polars"].Object in ([value.dtype] if hasattr(value, "dtype") else value.dtypes):
         return copy_object(value, memo)
     if type(memo) is StepMemo:
         return value.clone()
@@ -82,17 +83,27 @@ def sources(value: Any) -> list[str] | None:
     if type(value).__name__ != "LazyFrame":
         return []
     try:
-        plan = value.serialize()  # A header of ASCII characters, and MessagePack.
-        start = re.search(rb"[\x80-\x8f\xde]", plan)
-        todo = [(msgspec.msgpack.decode(plan[start.start() if start else 0 :]), False)] if b"Paths" in plan else []
+        todo = [(_plan_of(value), False)]
     except Exception:  # noqa: BLE001 - runs code of the user's functions in the plan
         return None
     found = []
     for item, is_path in todo:
         if type(item) is dict:
-            todo += [(inner, is_path or key == "Paths") for key, inner in item.items()]
+            todo += [(inner, is_path or key in ("Paths", "paths")) for key, inner in item.items()]
         elif type(item) is list:
             todo += [(inner, is_path) for inner in item if type(inner) is not int]
         elif is_path and type(item) is str:
             found.append(item)
     return found
+
+
+def _plan_of(frame: Any) -> Any:
+    """Return the plan of a lazy frame as dicts and lists. None may stand for one that reads no files."""
+    plan = frame.serialize()
+    if plan.startswith(b"DSL_VERSION") and b"Scan" in plan:  # A header of ASCII characters, and MessagePack.
+        start = re.search(rb"[\x80-\x8f\xde]", plan)
+        return msgspec.msgpack.decode(plan[start.start() if start else 0 :]) if b"Paths" in plan else None
+    # Early versions have other binary formats. Some of them warn in the public method for JSON.
+    text = io.BytesIO()
+    frame._ldf.serialize_json(text)
+    return msgspec.json.decode(text.getvalue())
