@@ -24,14 +24,16 @@ import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from operator import itemgetter
 from pathlib import Path
-from typing import Any
+from typing import Any, TextIO
 
 from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 from traitlets.config import Config
 
 from .describe import describe
+from .override import overridden
 from .reruns import BrokenPromiseError, check_plan
 
 _HANGS_S = 180 if sys.platform == "win32" else 30  # In Wine, the import of a library can take a minute.
@@ -176,18 +178,22 @@ def main(folder: Path) -> None:
         notebook.require("%load_ext mpreg_lab\n%mpreg config view none\nfrom mpreg_lab import *")
         results.write(json.dumps({"package": sys.modules["mpreg_lab"].__path__[0]}) + "\n")
         gc.freeze()  # Garbage collections need not examine the libraries.
-        for launch, group in itertools.groupby(programs, lambda program: program["launch"]):
-            notebook.require(f"cluster = {launch}")
-            for program in group:
-                seed, began_s = program["seed"], time.monotonic()
-                results.write(json.dumps({"seed": seed}) + "\n")
-                with notebook.program(seed):
-                    found = _first_difference(notebook, program["cells"], expected.pop(seed))
-                    _unregister(notebook.names["cluster"], seed)
-                results.write(
-                    json.dumps({"seed": seed, "difference": found, "took_s": time.monotonic() - began_s}) + "\n"
-                )
-            notebook.require("cluster.stop()")
+        for (launch, thresholds), group in itertools.groupby(programs, itemgetter("launch", "thresholds")):
+            with overridden(thresholds):
+                notebook.require(f"cluster = {launch}")
+                for program in group:
+                    _compare(notebook, program, expected.pop(program["seed"]), results)
+                notebook.require("cluster.stop()")
+
+
+def _compare(notebook: Notebook, program: dict[str, Any], expected: list[Outcome], results: TextIO) -> None:
+    seed = program["seed"]
+    began_s = time.monotonic()
+    results.write(json.dumps({"seed": seed}) + "\n")
+    with notebook.program(seed):
+        found = _first_difference(notebook, program["cells"], expected)
+        _unregister(notebook.names["cluster"], seed)
+    results.write(json.dumps({"seed": seed, "difference": found, "took_s": time.monotonic() - began_s}) + "\n")
 
 
 def _first_difference(notebook: Notebook, cells: list[dict[str, Any]], expected: list[Outcome]) -> str:

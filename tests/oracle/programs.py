@@ -15,6 +15,7 @@ All names contain the seed, so that programs can share a cluster. Imports are ad
 
 from __future__ import annotations
 
+import json
 import random
 import re
 from collections.abc import Callable
@@ -22,15 +23,15 @@ from dataclasses import dataclass, field, replace
 from itertools import groupby
 from textwrap import indent
 
-from tests.oracle import places, ways
+from tests.oracle import bulk, places, ways
 from tests.oracle.values import FAMILIES, Value
 from tests.oracle.ways import Call
 
 HOMES = (*["notebook"] * 7, "module", "module, with from-import", "module outside sys.path")
 """Where the definitions are."""
 
-_STANDARD = """abc array asyncio collections contextlib dataclasses datetime decimal enum fractions functools importlib
-operator os pathlib pickle random re sqlite3 sys threading types typing uuid importlib.util"""
+_STANDARD = """abc array asyncio collections contextlib copy dataclasses datetime decimal enum fractions functools
+importlib operator os pathlib pickle random re sqlite3 sys threading types typing uuid importlib.util"""
 _IMPORTS = {
     **{name: f"import {name}" for name in (*_STANDARD.split(), "joblib", "pydantic", "scipy.sparse")},
     **{name: f"import {module} as {name}" for name, module in {"np": "numpy", "pd": "pandas"}.items()},
@@ -74,9 +75,12 @@ class Program:
     files: dict[str, str]
     sessions: list[list[Cell]]
     """The cells before and after a restart of the kernel."""
+    thresholds: dict[str, float] = field(default_factory=dict)
+    """Other values for constants of the package."""
 
     def __str__(self) -> str:
-        parts = [f"# seed {self.seed}: {self.summary}", f"cluster = {self.launch}"]
+        parts = [f"# seed {self.seed}: {self.summary}", f"# thresholds: {json.dumps(self.thresholds)}"]
+        parts.append(f"cluster = {self.launch}")
         parts += [f"# --- file {name}\n{text}" for name, text in self.files.items()]
         for number, cells in enumerate(self.sessions):
             parts += ["# === restart of the kernel"] * number
@@ -544,6 +548,8 @@ def generate(seed: int) -> Program:
         session[0] = Cell(
             writer.with_imports(setup.source, code), writer.with_imports(setup.plain, code), setup.error_words
         )
+    last = bulk.draw(seed)
+    sessions[-1].append(Cell(*(with_imports(named(text, seed)) for text in (last.source, last.plain))))
     facts = [
         f"value: {choice.value.name}",
         f"place: {choice.place.name}",
@@ -559,6 +565,7 @@ def generate(seed: int) -> Program:
         *["restart"] * choice.restart,
         *["without pyarrow"] * (not choice.has_pyarrow),
         *[extra.name] * bool(extra.name and (choice.restart or not early)),
+        *last.facts,
     ]
     launch = choice.cluster.launch_with_store if choice.restart else choice.cluster.launch
     return Program(seed, "; ".join(facts), launch, choice.has_pyarrow, files, sessions)

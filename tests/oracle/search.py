@@ -3,6 +3,7 @@
 make oracle SEEDS=5000            tests new seeds on all processors, and prints those that failed
 make oracle SEEDS=5000 FIRST=100  tests the seeds from 100 on
 make oracle SEED=123              prints the program of one seed, and the difference
+make oracle SEED=123 SHRINK=1     keeps only the thresholds that cause the difference
 
 To test another version of mpreg_lab, put its folder on PYTHONPATH.
 """
@@ -19,16 +20,20 @@ import sys
 import tempfile
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from tests.oracle.pipelines import generate as pipeline_of
 from tests.oracle.programs import Program, on_dask
 from tests.oracle.programs import generate as program_of
+from tests.thresholds import drawing, override
 
 HERE = Path(__file__).parent
 _BATCH = 700
 """The most programs that share a kernel."""
+_SEEDS_PER_DRAW = 20
+_SEEDS_PER_DRAW_ON_PROCESSES = 60
+"""Consecutive seeds have the same thresholds on one kind of cluster, because other ones need a new cluster."""
 
 
 @dataclass
@@ -52,13 +57,24 @@ def is_pipeline(seed: int) -> bool:
 
 
 def generate(seed: int) -> Program:
-    """Return the program of a seed."""
-    return pipeline_of(seed) if is_pipeline(seed) else program_of(seed)
+    """Return the program of a seed, with its thresholds."""
+    program = pipeline_of(seed) if is_pipeline(seed) else program_of(seed)
+    sharing = _SEEDS_PER_DRAW_ON_PROCESSES if "processes" in program.launch else _SEEDS_PER_DRAW
+    return replace(program, thresholds=drawing.draw(f"{program.launch} {seed // sharing}"))
+
+
+def shrink(program: Program) -> Program:
+    """Remove thresholds as long as the program still fails."""
+
+    def fails(thresholds: drawing.Thresholds) -> bool:
+        return bool(run_batch([replace(program, thresholds=thresholds)]).failed)
+
+    return replace(program, thresholds=drawing.needed(program.thresholds, fails))
 
 
 def batches(programs: Iterable[Program], processes: int = 1) -> list[list[Program]]:
     """Group programs so that few kernels and clusters must start."""
-    programs = sorted(programs, key=lambda program: ("store" in program.launch, program.launch))
+    programs = sorted(programs, key=lambda program: ("store" in program.launch, program.launch, program.seed))
     found = []
     for has_pyarrow in (True, False):
         group = [program for program in programs if program.has_pyarrow == has_pyarrow]
@@ -95,12 +111,17 @@ def _prepare(folder: Path, programs: list[Program]) -> None:
         (folder / name).write_text(text, encoding="utf-8")
     for name in ("kernel.py", "describe.py", "reruns.py"):
         shutil.copy(HERE / name, folder / "site-packages" / "oracle")
+    for name in ("oracle/override.py", "sitecustomize.py"):  # for the kernel, and for its nodes
+        shutil.copy(override.__file__, folder / "site-packages" / name)
 
 
 def _run_kernel(folder: Path, programs: list[Program], session: int, findings: Findings) -> Iterator[tuple[int, str]]:
     """Yield the seeds that a kernel has run, each with its difference."""
     _prepare(folder, programs)
-    sent = [{"seed": p.seed, "launch": p.launch, "cells": [*map(asdict, p.sessions[session])]} for p in programs]
+    sent = [
+        {"seed": p.seed, "launch": p.launch, "thresholds": p.thresholds, "cells": [*map(asdict, p.sessions[session])]}
+        for p in programs
+    ]
     (folder / "programs.json").write_text(json.dumps(sent))
     inherited = [Path(path).resolve() for path in os.environ.get("PYTHONPATH", "").split(os.pathsep) if path]
     environment = {
@@ -134,6 +155,8 @@ def main() -> int:
     """Return 1 if a seed failed, otherwise 0."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seed", type=int, help="show the program of one seed")
+    parser.add_argument("--shrink", action="store_true", help="leave out the thresholds that make no difference")
+    parser.add_argument("--thresholds", type=json.loads, help="for one seed: these in place of the drawn ones, as JSON")
     parser.add_argument("--seeds", type=int, default=1000)
     parser.add_argument("--first", type=int, help="the first of the seeds; by default a random one")
     parser.add_argument("--processes", type=int, default=os.cpu_count() or 1)
@@ -145,6 +168,10 @@ def main() -> int:
 
     if options.seed is not None:
         program = program_of(options.seed)
+        if options.thresholds is not None:
+            program = replace(program, thresholds=options.thresholds)
+        if options.shrink:
+            program = shrink(program)
         print(program, flush=True)
         findings = run_batch([program])
         print(f"\nwith {findings.package}:")

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow
-from tests.oracle import pipelines, places, programs, reruns, ways
+from tests.oracle import bulk, pipelines, places, programs, reruns, ways
 from tests.oracle.describe import describe
 from tests.oracle.kernel import BrokenPromiseError, Outcome, difference
 from tests.oracle.programs import Cell, Program, generate, with_imports
@@ -47,6 +47,7 @@ def test_seeds_reach_all_kinds():
     ]
 
     assert {kind.name for kind in kinds} | {*programs.HOMES, "cache", "restart", "without pyarrow"} <= facts
+    assert {*bulk.ITEMS, *bulk.LOOPS, *bulk.OWNERS, *bulk.ROWS, *bulk.SHARING} <= facts
 
 
 def test_seeds_reach_all_kinds_of_pipelines():

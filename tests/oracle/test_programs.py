@@ -1,5 +1,6 @@
 """Generated programs give the same results on a cluster as in plain Python. `make oracle` tries more of them."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -26,13 +27,16 @@ def check(programs: list[Program]) -> None:
     assert not failed, "\n".join(f"make oracle SEED={seed}\n{text}" for seed, text in failed.items())
 
 
-def test_programs_give_the_results_of_plain_python():
-    check([program for program in map(generate, SEEDS) if not starts_slowly(program)])
+@pytest.mark.parametrize("half", [0, pytest.param(1, marks=pytest.mark.other_way)])
+def test_programs_give_the_results_of_plain_python(half):
+    programs = [generate(seed) for seed in SEEDS if seed // 120 == half]
+    check([program for program in programs if not starts_slowly(program)])
 
 
 @pytest.mark.slow
 def test_programs_that_have_found_rare_faults_give_the_results_of_plain_python():
-    check([generate(seed) for seed in (1222, 101449, 102583, 103248, 104991, 302320, 302700, 400338)])
+    seeds = (1222, 101449, 102583, 103248, 104991, 302320, 302700, 400338)
+    check([replace(generate(seed), thresholds={}) for seed in seeds])
 
 
 @pytest.mark.slow

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import json
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -11,16 +12,15 @@ from concurrent.futures import CancelledError
 from contextlib import ExitStack
 from functools import partial
 from typing import Any
-from unittest.mock import patch
 from zlib import crc32
 
 from mpreg_lab import Client, LocalCluster, Run, Step, Workflow, current_step
 from mpreg_lab.errors import MpregError
-from mpreg_lab.node.execution import dispatcher
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import Beat, Hello
 from mpreg_lab.testing.faults import Action, Cut, Drop, Heal, Kill, Reorder, Restart
 from tests import checked_scheduler
+from tests.thresholds.override import overridden
 
 from .computing import compute, compute_async, split
 from .leftovers import leftovers
@@ -98,7 +98,7 @@ class History:
         """Run the scenario. Call this only once."""
         checked_scheduler.install()
         try:
-            with patch.object(dispatcher, "BRIEF_S", self.scenario.brief_s):
+            with overridden(self.scenario.thresholds):
                 self._simulation.run(self._play)
         except DeadlockError as error:
             self._break(f"hangs: {error}")
@@ -122,7 +122,7 @@ class History:
         scenario = self.scenario
         head = (
             f"seed {scenario.seed}: transport={scenario.transport!r}, slots={scenario.slots}, "
-            f"brief_s={scenario.brief_s:g}"
+            f"thresholds={json.dumps(scenario.thresholds)}"
         )
         return "\n".join([head, *lines, "", *(f"BROKEN: {text}" for text in self.broken)])
 

@@ -2,13 +2,14 @@
 
 make hunt SEEDS=20000       tests new seeds on all processors, and prints those that failed
 make hunt SEED=123          prints the history of one seed
-make hunt SEED=123 SHRINK=1 keeps only the faults and instructions that cause the violation
+make hunt SEED=123 SHRINK=1 keeps only the thresholds, faults and instructions that cause the violation
 make hunt SEED=123 FRAMES=1 prints every message as well
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import multiprocessing
 import os
 import random
@@ -17,10 +18,12 @@ import sys
 import time
 from collections.abc import Iterable
 from contextlib import ExitStack
+from dataclasses import replace
 from itertools import islice
 
 from tests.simulation.history import History, simulate
 from tests.simulation.scenario import Scenario, draw_scenario
+from tests.thresholds import drawing
 
 _CHUNK = 10
 _PROGRESS_S = 10.0
@@ -53,8 +56,13 @@ def hunt(seeds: Iterable[int], processes: int) -> dict[int, list[str]]:
 
 
 def shrink(scenario: Scenario) -> Scenario:
-    """Remove faults, then other parts, as long as the same guarantee is still violated (delta debugging)."""
+    """Remove thresholds, faults and other parts, as long as the same guarantee is still violated (delta debugging)."""
     kind = _kind(simulate(scenario))
+
+    def fails(thresholds: drawing.Thresholds) -> bool:
+        return _kind(simulate(replace(scenario, thresholds=thresholds))) == kind
+
+    scenario = replace(scenario, thresholds=drawing.needed(scenario.thresholds, fails))
     pieces = 2
     while scenario.faults:
         size = max(1, len(scenario.faults) // pieces)
@@ -87,12 +95,15 @@ def main() -> int:
     parser.add_argument("--seed", type=int, help="show the history of one seed")
     parser.add_argument("--shrink", action="store_true", help="leave out the parts that make no difference")
     parser.add_argument("--frames", action="store_true", help="show every message")
+    parser.add_argument("--thresholds", type=json.loads, help="for one seed: these in place of the drawn ones, as JSON")
     parser.add_argument("--seeds", type=int, default=1000)
     parser.add_argument("--first", type=int, help="the first of the seeds; by default a random one")
     parser.add_argument("--processes", type=int, default=os.cpu_count() or 1)
     options = parser.parse_args()
     if options.seed is not None:
         scenario = draw_scenario(options.seed)
+        if options.thresholds is not None:
+            scenario = replace(scenario, thresholds=options.thresholds)
         history = simulate(shrink(scenario) if options.shrink else scenario, frames=options.frames)
         print(history)
         return bool(history.broken)

@@ -12,6 +12,7 @@ import msgspec
 from mpreg_lab import Ref, Step, Workflow
 from mpreg_lab.cluster.inprocess import TransportName
 from mpreg_lab.testing.faults import CLIENT, Action, Cut, Delay, Drop, Duplicate, Heal, Kill, Reorder, Restart
+from tests.thresholds.drawing import Thresholds, draw
 
 from .programs import Program, draw_program
 from .service import Service, draw_service
@@ -125,8 +126,8 @@ class Scenario:
     calls: tuple[SingleCall, ...]
     faults: tuple[tuple[float, Action | StopNode], ...]
     registers_s: float
-    brief_s: float = 0.0002
-    """Functions that took less than this are called without messages, if all nodes are in this process."""
+    thresholds: Thresholds
+    """Other values for constants of the package."""
     programs: tuple[Program, ...] = ()
     ambushes: tuple[Ambush, ...] = ()
     changes: tuple[tuple[float, Drain | Scale], ...] = ()
@@ -180,7 +181,7 @@ def draw_scenario(seed: int) -> Scenario:
         calls=() if lossy else tuple(_calls(chance)),
         faults=tuple(_faults(chance, every_s=0.12 if busy else 0.5, lossy=lossy)),
         registers_s=chance.uniform(0.0, FAULTS_END_S),
-        brief_s=random.Random(f"brief {seed}").choice((0.0002, 0.1, 10.0)),
+        thresholds=draw(seed),
         service=draw_service(seed, sorted(NODES), lossy=lossy),
     )
     scenario = replace(scenario, changes=tuple(_changes(random.Random(f"changes {seed}"))))

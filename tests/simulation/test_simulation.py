@@ -7,6 +7,7 @@ import subprocess
 import sys
 
 PATIENCE_S = 200.0
+ALL_ARE_BRIEF = ("--thresholds", '{"node.execution.dispatcher.BRIEF_S": 10.0}')
 
 
 def hunt(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -30,12 +31,12 @@ def test_a_seed_gives_the_same_history_in_every_process():
 
 
 def test_a_deleted_future_keeps_its_result_for_a_workflow_whose_steps_overtake_the_start_of_their_run():
-    found = hunt("--seed", "5064")
+    found = hunt("--seed", "5064", *ALL_ARE_BRIEF)
 
     assert found.returncode == 0, found.stdout + found.stderr
 
 
 def test_a_result_that_is_read_while_its_node_leaves_comes_from_the_copy():
-    found = hunt("--seed", "6612261512")
+    found = hunt("--seed", "6612261512", *ALL_ARE_BRIEF)
 
     assert found.returncode == 0, found.stdout + found.stderr
