@@ -28,7 +28,7 @@ LOCK := $(RUN) uv pip compile --quiet --universal --python-version 3.11 --all-ex
 unexport PYTHONDONTWRITEBYTECODE
 
 .DELETE_ON_ERROR:
-.PHONY: check check-all check-slow check-long format lint types javascript notebooks test other-ways coverage hunt oracle conformance kernels binder newest lock fmt execute images \
+.PHONY: check check-all check-slow check-long format lint types javascript notebooks test other-ways coverage hunt oracle conformance kernels binder newest oldest lock fmt execute images \
 	windows docs lite bench demo lab package clean
 
 # The tests come last, so that the last line of a good run is theirs.
@@ -94,13 +94,14 @@ coverage: $(READY) $(NODE_READY)
 		$(RUN) coverage report --skip-covered && exit $$status
 
 # Simulated histories with random faults, see CONTRIBUTING.md: `make hunt SEEDS=20000`, `make hunt SEED=123`.
+ONE_SEED = --seed $(SEED) $(if $(SHRINK),--shrink) $(if $(THRESHOLDS),--thresholds '$(THRESHOLDS)')
 hunt: $(READY)
-	$(RUN) tests.simulation.hunt $(if $(SEED),--seed $(SEED) $(if $(SHRINK),--shrink) $(if $(FRAMES),--frames),\
+	$(RUN) tests.simulation.hunt $(if $(SEED),$(ONE_SEED) $(if $(FRAMES),--frames),\
 		--seeds $(or $(SEEDS),1000) $(if $(FIRST),--first $(FIRST)) $(if $(PROCESSES),--processes $(PROCESSES)))
 
 # Generated programs, compared with plain Python: `make oracle SEEDS=5000`, `make oracle SEED=123`.
 oracle: $(READY)
-	$(RUN) tests.oracle.search $(if $(DASK),--dask) $(if $(SEED),--seed $(SEED),\
+	$(RUN) tests.oracle.search $(if $(DASK),--dask) $(if $(SEED),$(ONE_SEED),\
 		--seeds $(or $(SEEDS),1000) $(if $(FIRST),--first $(FIRST)) $(if $(PROCESSES),--processes $(PROCESSES)))
 
 # The tests of CPython's executors and of joblib, on clusters. CPYTHON is a Python 3.13 with its package `test`, which
@@ -143,6 +144,34 @@ newest: $(READY)
 		$(RUN) uv pip install --quiet --no-deps --target build/newest/lib --requirement build/newest/newer.txt && \
 		PYTHONPATH=build/newest/lib $(PYTEST) -m "not slow" $(USE_LIBRARIES); \
 	else echo "constraints.txt has the newest versions: there is nothing more to test"; fi
+
+# Tests the lowest versions that pyproject.toml allows, as far as they have wheels for this Python. They come first on the
+# import path, and hide those of the environment. `make oldest PARTS=quick` only tests what depends most on pandas and NumPy.
+OLDEST := build/oldest
+OLDEST_QUICK := $(addprefix tests/,values oracle/test_apply.py view/test_preview.py view/test_frames.py \
+	cluster/test_one_line.py cluster/test_values.py cluster/test_copies.py cluster/test_caller_context.py)
+OLDEST_ALL := $(filter-out tests/view/%,$(OLDEST_QUICK)) $(addprefix tests/,view notebook/widgets protocol transport \
+	engine/test_tracking.py cluster/test_file_inputs.py cluster/test_large_values.py cluster/test_joblib.py cluster/dask_pool)
+# Old libraries use what newer ones have deprecated.
+OLDEST_WARNINGS := -W ignore::pyparsing.PyparsingDeprecationWarning -W "ignore:Deprecated in traitlets 4.1"
+oldest: $(OLDEST)/installed
+	PYTHONPATH=$(abspath $(OLDEST)/site-packages) $(PYTEST) $(OLDEST_WARNINGS) -m "not slow" \
+		$(if $(filter quick,$(PARTS)),$(OLDEST_QUICK),$(OLDEST_ALL))
+
+$(OLDEST)/installed: $(READY)
+	rm -rf $(@D) && mkdir -p $(@D)
+	# The libraries that have adapters are only in the extra "dev".
+	grep -oE '\b(numpy|polars|pyarrow|pydantic)>=[0-9.]+' pyproject.toml | $(RUN) uv pip compile --quiet --no-deps \
+		--resolution lowest-direct --only-binary :all: --extra notebook --extra dask --extra examples pyproject.toml - \
+		--output-file $(@D)/lowest.txt
+	# What these libraries need keeps its version of constraints.txt, if that fits.
+	cp constraints.txt $(@D)/all.txt
+	echo "dask[dataframe]" | $(RUN) uv pip compile --quiet --no-annotate --no-header $(@D)/lowest.txt - --output-file $(@D)/all.txt
+	grep -vxFf constraints.txt $(@D)/all.txt | \
+		$(RUN) uv pip install --quiet --no-deps --target $(@D)/site-packages --requirement -
+	# IPython 7 adds its extensions to the import path, where this package would hide our tests from node processes.
+	rm -rf $(@D)/site-packages/IPython/extensions/tests
+	touch $@
 
 fmt: $(READY) $(NODE_READY)
 	$(RUN) ruff format .

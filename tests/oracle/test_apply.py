@@ -144,6 +144,28 @@ def test_apply_gives_the_results_of_pandas(processes):
     assert not failed, "\n".join(failed)
 
 
+def test_groups_have_the_special_cases_of_pandas():
+    # pandas 2 replaces some built-ins by those of NumPy, and repeats a call without the key after a TypeError.
+    table = pd.DataFrame({"city": ["x", "y", "x", "y", "x"], "rain": [2.0, 1.0, 4.0, None, 0.5], "days": range(5)})
+    groups = table.groupby("city")
+    cases = {
+        "sum": (groups["rain"], sum),
+        "min": (groups, min),
+        "max": (groups, max),
+        "len": (groups, len),
+        "a function that needs numbers": (groups, lambda group: group.median()),
+    }
+    wrong = set()
+    with LocalCluster(2) as cluster:
+        for name, (data, function) in cases.items():
+            try:
+                assert_same(outcome(partial(cluster.apply, data, function)), outcome(partial(data.apply, function)))
+            except AssertionError:
+                wrong.add(name)
+
+    assert wrong == set()
+
+
 def test_apply_can_be_awaited():
     with LocalCluster(2) as cluster:
         assert asyncio.run(cluster.apply_async(pd.Series([-1, 2]), abs)).tolist() == [1, 2]
