@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Self, overload
 
 from mpreg_lab.deprecation import warn_deprecated
+from mpreg_lab.engine import unfinished_imports
 from mpreg_lab.engine.program import program
 from mpreg_lab.workflow.model import GrowingWorkflow, Keep, Step, Workflow
 
@@ -45,7 +46,9 @@ class Verbs(Executor, ABC):
         return True
 
     def _check_running(self) -> None:
-        """Raise ClusterStoppedError if this is a cluster that was stopped."""
+        """Prepare for a use by this thread. Raise ClusterStoppedError if this is a cluster that was stopped."""
+        if unfinished_imports.running_imports:
+            unfinished_imports.note()
 
     @hide_internal_frames
     def run(

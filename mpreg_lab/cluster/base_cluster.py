@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import textwrap
 import weakref
 from abc import abstractmethod
@@ -10,7 +11,7 @@ from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from html import escape
-from itertools import zip_longest
+from itertools import count, zip_longest
 from os import PathLike
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, overload
 
@@ -22,11 +23,13 @@ from mpreg_lab.client.history import Runs, add_other_run
 from mpreg_lab.client.sync import Client
 from mpreg_lab.client.verbs import Verbs
 from mpreg_lab.client.watch import StatusWatch
+from mpreg_lab.engine import unfinished_imports
 from mpreg_lab.engine.per_node import clear_here, family_to_clear, per_node
 from mpreg_lab.errors import ClusterSpecError, ClusterStoppedError, ConnectError
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import BUILTINS, function_name
 from mpreg_lab.protocol.messages import Described, Member, is_mpreg_server
+from mpreg_lab.system import after_fork
 from mpreg_lab.transport.auth import TokenFile
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource
@@ -53,6 +56,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 _THREADS_END_S = 0.5
 _SAVE_S = 30.0
 """How long `stop()` waits until the last results are saved."""
+_launches = count()
 
 
 class BaseCluster(Verbs):
@@ -65,12 +69,14 @@ class BaseCluster(Verbs):
     """The running clusters of this type by name, the newest last."""
     _finalizer: weakref.finalize[..., Any]
     _launcher: Launcher
+    _is_inherited = False
+    """Whether this process is a fork of the one that has launched the cluster, and lacks its threads."""
 
     def __init_subclass__(cls) -> None:
         cls._clusters = weakref.WeakValueDictionary()
 
     def __init__(self, name: str, stored_runs: StoredRuns | None = None, cluster_id: str | None = None) -> None:
-        if (older := self._clusters.pop(name, None)) is not None:
+        if (older := self._clusters.pop(name, None)) is not None and not older._is_inherited:
             older.stop()
         self.name = name
         self.store = None if stored_runs is None else stored_runs.store
@@ -78,6 +84,7 @@ class BaseCluster(Verbs):
         self.cluster_id = ClusterId(cluster_id or f"{name}-{runtime.token_hex(4)}")
         """The id that nodes from elsewhere must have to join."""
         self._stored_runs = stored_runs
+        self._number = next(_launches)
         self._other_runs = Runs()
         self._stopping = runtime.Lock()
         self._loop = LoopThread(f"mpreg-{name}")
@@ -106,7 +113,7 @@ class BaseCluster(Verbs):
         parts = self._loop, self._launcher, self._token_file, watch, self._stored_runs
         self._finalizer = weakref.finalize(self, _shut_down, *parts)
         with ExitStack() as cleanup:
-            cleanup.callback(self._finalizer)
+            cleanup.callback(self._finalize)
             self._loop.call(launch)
             self._loop.call(self._connect(share_values=share_values))
             cleanup.pop_all()
@@ -120,6 +127,7 @@ class BaseCluster(Verbs):
             self._stored_runs.attach(restore_for(self.submitter, self._stored_runs.store))
             self._aio.runs = Runs(self._stored_runs)
         self._clusters[self.name] = self
+        _launched.add(self)
 
     async def _connect(self, *, share_values: bool) -> None:
         self._aio = AsyncClient.over(
@@ -300,7 +308,7 @@ class BaseCluster(Verbs):
     @property
     def url(self) -> str:
         """The address for clients in other programs on this machine: `Client(cluster.url)`."""
-        self._check_running()
+        self._check_not_stopped()  # A fork can connect too.
         return next(entry.member.url for entry in self._launcher.entries if entry.alive)
 
     @property
@@ -326,7 +334,13 @@ class BaseCluster(Verbs):
         if self._clusters.get(self.name) is self:
             del self._clusters[self.name]
         with self._stopping:
-            self._finalizer()
+            self._finalize()
+
+    def _finalize(self) -> None:
+        # Calling a finalizer has no effect after those that were left at exit have run.
+        if (pending := self._finalizer.detach()) is not None:
+            _, _, parts, _ = pending
+            _shut_down(*parts)
 
     @classmethod
     async def launch_async(cls, *args: Any, **kwargs: Any) -> Self:
@@ -377,6 +391,17 @@ class BaseCluster(Verbs):
         return self.running
 
     def _check_running(self) -> None:
+        if self._is_inherited:
+            raise ClusterStoppedError(
+                f"cluster {self.name!r} belongs to the process that has forked this one. Connect to it with "
+                "Client(cluster.url), or start a cluster in this process"
+            )
+        self._check_not_stopped()
+        super()._check_running()
+        if unfinished_imports.noted and self._registry.by_code:
+            unfinished_imports.withhold_noted()
+
+    def _check_not_stopped(self) -> None:
         if not self.running:
             again = f"{type(self).__name__}({len(self._launcher.handles) or 3})"
             raise ClusterStoppedError(f"cluster {self.name!r} was stopped. Create another one: {again}")
@@ -384,6 +409,20 @@ class BaseCluster(Verbs):
     def _displayed(self) -> tuple[Sequence[Member] | None, Collection[str]]:
         """Return the nodes, or None if the cluster was stopped, and the names of the nodes that are restarting."""
         return tuple(self.nodes.values()) if self.running else None, ()
+
+
+_launched = weakref.WeakSet[BaseCluster]()
+_inherited: list[BaseCluster] = []
+"""A fork keeps the clusters of its parent. Closing their sockets would change the selector that both share."""
+
+
+def _note_fork() -> None:
+    for cluster in _launched:
+        cluster._is_inherited = True
+        _inherited.append(cluster)
+
+
+after_fork(_note_fork)
 
 
 def open_store(store: str | PathLike[str] | Store | None) -> StoredRuns | None:
@@ -413,7 +452,8 @@ def _shut_down(
         runtime.Thread(target=_shut_down, args=arguments, daemon=True).start()
         return
     token_file.remove()
-    if loop.alive:
+    # After the handlers of `atexit`, the thread of the loop does not run any more. Node processes end with this one.
+    if loop.alive and not sys.is_finalizing():
         # Do this first, so that the views show a stopped cluster, not one with dead nodes.
         loop.call_soon(watch.close)
         # Before the nodes end, because they have the results.

@@ -20,6 +20,7 @@ from mpreg_lab.step_context import is_in_step
 from mpreg_lab.values.class_rules import adapter
 from mpreg_lab.values.libraries import imported
 
+from . import unfinished_imports
 from .assignments import assignments
 
 _UNUSED_LEVEL = -7
@@ -39,7 +40,8 @@ def read() -> str:
         [(each, each.level, each.formatter) for each in root.handlers],
         len(vars(logging).get("_handlerList", ())),
     )
-    sources = list(warnings.filters), handlers, parameters, hasattr(builtins, "display"), assignments.texts
+    imports = assignments.texts, len(unfinished_imports.withheld)
+    sources = list(warnings.filters), handlers, parameters, hasattr(builtins, "display"), imports
     if not has_same_levels or sources != _last[0]:
         root.isEnabledFor(_UNUSED_LEVEL)
         settings = {
@@ -49,6 +51,7 @@ def read() -> str:
             "matplotlib": {} if matplotlib is None else adapter("matplotlib").changed_parameters(parameters),
             "display": sources[3],
             "assignments": assignments.texts,
+            "withheld": unfinished_imports.withheld.copy(),
         }
         _last = sources, json.dumps(settings)
     return _last[1]
@@ -114,6 +117,8 @@ class Follower:
         now = self._settings
         if now["assignments"] != before["assignments"]:
             assignments.use(now["assignments"])
+        for module, folders in now["withheld"].items():
+            unfinished_imports.stand_in(module, folders)
         logging.disable(now["disabled"])
         for name in before["loggers"].keys() | now["loggers"].keys():
             old = before["loggers"].get(name, [0, True, None])

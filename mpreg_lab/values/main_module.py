@@ -8,6 +8,7 @@ Pickle requires the very object that it saves, so the name is resolved as the ru
 
 from __future__ import annotations
 
+import dis
 import sys
 from collections.abc import Iterator
 from functools import partial
@@ -27,10 +28,14 @@ def stand_in_for_main() -> None:
     vars(sys.modules["__main__"])["__replaced__"] = replaced
 
 
-def stand_in_for(name: str) -> None:
-    """Add a module that has the received definitions of one that cannot be imported."""
+def stand_in_for(name: str, advice: str = "Use that name in the function") -> None:
+    """Add a module that has the received definitions of one that cannot be imported.
+
+    Args:
+        advice: Ends the error about any other name.
+    """
     module = ModuleType(name)
-    vars(module).update(__getattr__=partial(_find, name), __stand_in__=True)
+    vars(module).update(__getattr__=partial(_find, name, advice), __stand_in__=True)
     sys.modules.setdefault(name, module)
 
 
@@ -45,7 +50,7 @@ def note_received(definition: Any) -> None:
         _received[definition.__module__, definition.__qualname__] = definition
 
 
-def _find(module: str, name: str) -> Any:
+def _find(module: str, advice: str, name: str) -> Any:
     if not name.startswith("__"):
         for value in _in_use(module, name):
             for found in (value, type(value)):
@@ -54,7 +59,13 @@ def _find(module: str, name: str) -> Any:
         if (found := _received.get((module, name))) is not None:
             return found
     origin = "the notebook" if module == "__main__" else f"{module}, which it cannot import"
-    raise AttributeError(f"this node has not received {name!r} of {origin}. Use that name in the function")
+    message = f"this node has not received {name!r} of {origin}. {advice}"
+    caller = sys._getframe().f_back
+    is_import = caller is not None and dis.opname[caller.f_code.co_code[caller.f_lasti]] == "IMPORT_FROM"
+    # `from module import name` would replace the message of an AttributeError, unless it finds a submodule.
+    if is_import and not name.startswith("__") and f"{module}.{name}" not in sys.modules:
+        raise ImportError(message, name=module)
+    raise AttributeError(message)
 
 
 def _is_definition(value: Any) -> bool:

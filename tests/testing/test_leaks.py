@@ -106,6 +106,27 @@ def test_an_unknown_level_is_rejected(tmp_path: Path):
     assert "mpreg_leaks must be 'error', 'warn' or 'off', not 'loud'" in outcome.text
 
 
+LOOPS = """
+from mpreg_lab import parallel_map, running_clusters
+
+def test_the_first_loop(no_leaks):
+    assert parallel_map(abs, [-1]) == [1]
+
+def test_a_loop_without_the_fixture():
+    assert running_clusters() == ()
+    assert parallel_map(abs, [-1]) == [1]
+
+def test_a_loop_on_the_cluster_of_an_earlier_test(no_leaks):
+    assert parallel_map(lambda x: -x, range(100))[-1] == -99
+"""
+
+
+def test_the_cluster_of_parallel_map_is_no_leak(tmp_path: Path):
+    outcome = run(tmp_path, LOOPS)
+
+    assert outcome.counts == {"passed": 3}, outcome.text
+
+
 INNOCENT = """
 import asyncio, threading
 import pytest

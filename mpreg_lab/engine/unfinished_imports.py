@@ -1,0 +1,81 @@
+"""Loops that run at the top level of a module, while it is being imported.
+
+Node processes must not import such a module, because each would repeat the loop. They receive its functions as code,
+like those of `__main__`. The threads of the cluster must not wait for the end of the import, which waits for them.
+"""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from types import FrameType, ModuleType
+
+from mpreg_lab import runtime
+from mpreg_lab.values.code_pickling import always_as_code
+from mpreg_lab.values.main_module import stand_in_for
+
+_WHY = (
+    "Its import runs parallel work, which each node would repeat. Move that work into a function, or import the module "
+    "outside of the step's function"
+)
+_PROGRAMS = ("__main__", "__mp_main__")
+
+running_imports: Mapping[str, object] = vars(importlib)["_bootstrap"]._module_locks
+"""Empty unless a thread is importing a module. This is much faster to check than a stack."""
+
+withheld: dict[str, list[str] | None] = {}
+"""The modules that nodes must not import, each with its folders if it is a package."""
+noted: list[ModuleType] = []
+"""Further such modules. They stay ordinary ones until a cluster with processes is used."""
+
+
+def note() -> None:
+    """Note that the imports of this thread use a cluster. Let its threads see their modules, as a plain loop would."""
+    for module in _being_executed():
+        spec = module.__spec__
+        if getattr(spec, "_initializing", False) is True:
+            vars(spec)["_initializing"] = _ForOtherThreads()  # Python resets it at the end of the import.
+        if module.__name__ not in withheld and module not in noted:
+            noted.append(module)
+
+
+def withhold_noted() -> None:
+    """Send the noted modules as code from now on."""
+    for module in tuple(noted):
+        always_as_code(module.__name__)
+        folders = vars(module).get("__path__")
+        withheld[module.__name__] = None if folders is None else list(folders)
+        with suppress(ValueError):  # Another thread was faster.
+            noted.remove(module)
+
+
+def stand_in(name: str, folders: list[str] | None) -> None:
+    """Prevent the import of a module in a node process. The modules of a package can still be imported."""
+    stand_in_for(name, _WHY)
+    if folders is not None:
+        vars(sys.modules[name]).setdefault("__path__", folders)
+    always_as_code(name)
+    withheld[name] = folders
+
+
+class _ForOtherThreads:
+    """The flag that tells a thread to wait for the end of an import. It is false for the threads of this package."""
+
+    def __bool__(self) -> bool:
+        return not runtime.current_thread().name.startswith("mpreg")
+
+
+def _being_executed() -> Iterator[ModuleType]:
+    """Yield the modules whose top-level code this thread is in, except the program itself."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        variables = frame.f_globals
+        code = frame.f_code
+        # The code of `eval` and `exec` has the same name, but another file.
+        if code.co_name == "<module>" and code.co_filename == variables.get("__file__"):
+            module = sys.modules.get(variables.get("__name__", ""))
+            if isinstance(module, ModuleType) and vars(module) is variables and module.__name__ not in _PROGRAMS:
+                yield module
+        frame = frame.f_back

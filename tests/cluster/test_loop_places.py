@@ -1,0 +1,152 @@
+"""A loop works, and computes each item once, wherever a plain loop would: during an import, in a fork, and at exit."""
+
+import multiprocessing
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.environments import ROOT
+
+LOG = """
+def log(text):
+    with open("log", "a") as file:
+        print(text, file=file)
+    return text
+"""
+TABLE = """
+import dataclasses
+import mpreg_lab
+from logs import log
+
+log("imported")
+
+@dataclasses.dataclass
+class Row:
+    value: int
+
+def compute(row):
+    return Row(log(row.value) * 10)
+
+def look_up(key):
+    return ROWS[key]
+
+items = [Row(i) for i in range(3)]
+"""
+LOOP = "ROWS = mpreg_lab.parallel_map(compute, items)"
+ONCE = ["0", "1", "2", "imported"]
+CAN_FORK = "fork" in multiprocessing.get_all_start_methods()
+
+
+@pytest.fixture
+def script(tmp_path):
+    """Returns a function that runs a program next to some modules."""
+
+    def run(main, modules=None):
+        files = {"main.py": f"import mpreg_lab\n{main}", "logs.py": LOG, **(modules or {})}
+        for name, text in files.items():
+            (tmp_path / name).parent.mkdir(exist_ok=True)
+            (tmp_path / name).write_text(text)
+        environment = os.environ | {"PYTHONPATH": str(ROOT), "MPREG_PROGRESS": "off"}
+        return subprocess.run(
+            [sys.executable, "main.py"], cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=100
+        )
+
+    return run
+
+
+def printed(ended):
+    assert (ended.returncode, ended.stderr) == (0, ""), ended.stderr
+    return ended.stdout.splitlines()
+
+
+def logged(folder):
+    return sorted((folder / "log").read_text().split())
+
+
+@pytest.mark.parametrize(
+    "loop",
+    [
+        LOOP,
+        f"cluster = mpreg_lab.LocalCluster(2)\n{LOOP}\ncluster.stop()",
+        "with mpreg_lab.LocalCluster(2) as cluster:\n    ROWS = list(cluster.map(compute, items))",
+        "with mpreg_lab.LocalCluster(1, processes=True) as cluster:\n"
+        "    cluster.register(compute)\n"
+        "    ROWS = [cluster.call('compute', row) for row in items]",
+        "import pandas\nROWS = list(mpreg_lab.apply(pandas.Series(items), compute))",
+    ],
+    ids=["automatic", "on threads", "map", "call", "apply"],
+)
+def test_the_loop_of_an_import_runs_once_also_if_later_loops_use_the_module(script, tmp_path, loop):
+    main = "import table\nprint(mpreg_lab.parallel_map(table.look_up, [1, 2]) == [table.Row(10), table.Row(20)])"
+
+    assert printed(script(main, {"table.py": TABLE + loop})) == ["True"]
+    assert logged(tmp_path) == ONCE
+
+
+def test_the_other_modules_of_a_package_whose_import_runs_a_loop_can_be_used(script, tmp_path):
+    modules = {
+        "shop/__init__.py": "from . import table",
+        "shop/table.py": TABLE + LOOP,
+        "shop/taxes.py": "RATE = 2",
+        "shop/prices.py": "def price(x):\n    from . import taxes\n    return x * taxes.RATE",
+    }
+    main = "from shop import prices\nprint(mpreg_lab.parallel_map(prices.price, [4]))"
+
+    assert printed(script(main, modules)) == ["[8]"]
+    assert logged(tmp_path) == ONCE
+
+
+@pytest.mark.parametrize("line", ["from table import ROWS", "import table; table.ROWS"])
+def test_a_step_that_imports_such_a_module_is_told_what_to_change(script, tmp_path, line):
+    main = f"__import__('table')\ndef step(_):\n    {line}\nmpreg_lab.parallel_map(step, [1])"
+
+    ended = script(main, {"table.py": TABLE + LOOP})
+
+    assert "'ROWS' of table" in ended.stderr
+    assert "Move that work into a function" in ended.stderr
+    assert logged(tmp_path) == ONCE
+
+
+def test_other_threads_still_wait_for_the_end_of_the_import(script):
+    module = """
+import threading, mpreg_lab
+with mpreg_lab.LocalCluster(1) as cluster:
+    seen = list(cluster.map(lambda _: bool(__spec__._initializing), [1]))
+thread = threading.Thread(target=lambda: seen.append(bool(__spec__._initializing)))
+thread.start()
+thread.join()
+"""
+
+    assert printed(script("import flags\nprint(flags.seen, flags.__spec__._initializing)", {"flags.py": module})) == [
+        "[False, True] False"
+    ]
+
+
+def test_a_program_ends_although_a_handler_at_exit_leaves_its_own_cluster_running(script):
+    main = """
+import atexit
+
+@atexit.register
+def last():
+    global cluster
+    cluster = mpreg_lab.LocalCluster(1)
+    print(cluster.call("echo", 1))
+"""
+
+    assert printed(script(main)) == ["1"]
+
+
+def test_a_thread_that_outlives_the_main_one_can_run_the_first_loop(script):
+    main = """
+import threading
+
+def late():
+    threading.main_thread().join()
+    print(mpreg_lab.parallel_map(abs, [-1]))
+
+threading.Thread(target=late).start()
+"""
+
+    assert printed(script(main)) == ["[1]"]
