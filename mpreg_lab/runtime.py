@@ -80,3 +80,8 @@ def before_exit(function: Callable[[], object]) -> None:
     """Call a function when the program ends, as `concurrent.futures` does: before the handlers of `atexit`."""
     with suppress(RuntimeError):  # The program is ending.
         threading._register_atexit(function)  # type: ignore[attr-defined]
+
+
+def is_exiting() -> bool:
+    """Whether the caller is a handler of `atexit`, or runs as late. A handler that it registers is not called."""
+    return vars(threading)["_SHUTTING_DOWN"] and threading.current_thread() is threading.main_thread()

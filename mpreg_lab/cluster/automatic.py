@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
 from mpreg_lab.client.blocking import hide_internal_frames
-from mpreg_lab.client.options import CallOptions
+from mpreg_lab.engine import unfinished_imports
 from mpreg_lab.engine.program import program
-from mpreg_lab.errors import NoClusterError
 from mpreg_lab.step_context import is_in_step
-from mpreg_lab.system import IN_BROWSER
+from mpreg_lab.system import IN_BROWSER, after_fork
 
 from .node_start import early_template
 
 if TYPE_CHECKING:
+    from mpreg_lab.client.options import CallOptions
+
     from .local import Launched, LocalCluster
 
 _kept: list[LocalCluster] = []
@@ -52,8 +53,9 @@ def parallel_map(
     if not callable(function) and not isinstance(function, str):
         raise TypeError(f"parallel_map(function, items) needs the function first, not {type(function).__name__}")
     sizes = {} if chunksize is None else {"chunksize": chunksize}
-    executor = _cluster().options(**options)
-    return list(executor.map(function, items, *more_items, return_exceptions=return_exceptions, **sizes))
+    with ExitStack() as afterwards:
+        executor = _cluster(afterwards).options(**options)
+        return list(executor.map(function, items, *more_items, return_exceptions=return_exceptions, **sizes))
 
 
 @hide_internal_frames
@@ -62,7 +64,8 @@ def apply(data: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any)
 
     It uses the same cluster as `parallel_map`. See `LocalCluster.apply`.
     """
-    return _cluster().apply(data, function, *args, **kwargs)
+    with ExitStack() as afterwards:
+        return _cluster(afterwards).apply(data, function, *args, **kwargs)
 
 
 def options(**options: Any) -> CallOptions:
@@ -70,21 +73,37 @@ def options(**options: Any) -> CallOptions:
 
     It uses the same cluster as `parallel_map`. See `Client.options`.
     """
-    return _cluster().options(**options)
+    return _cluster(ExitStack()).options(**options)
 
 
-def _cluster() -> Launched:
+def _cluster(afterwards: ExitStack) -> Launched:
+    """Return the cluster for a loop. `afterwards` ends with the loop."""
+    if program.is_here:
+        unfinished_imports.note()  # Also for the file of a job, which is executed without an import.
+    else:
+        unfinished_imports.warn_of_repetition()
     has_processors = not IN_BROWSER and not is_in_step() and program.is_here  # On a node, they are in use already.
     with _starting, ExitStack() as starting:
         if has_processors and "mpreg_lab.cluster.base_cluster" not in sys.modules:
             # No cluster can be running. The nodes import the package while this process does.
             starting.enter_context(early_template())
-        from .local import AUTOMATIC, LocalCluster, find_cluster
+        from .local import AUTOMATIC, LocalCluster, running_clusters
 
-        with suppress(NoClusterError):
-            return find_cluster()
+        for cluster in reversed(running_clusters()):
+            if not cluster._is_inherited:
+                return cluster
         if has_processors:
             _kept[:] = [LocalCluster(-1, name=AUTOMATIC, processes=True)]
         else:
             _kept[:] = [LocalCluster(1, name=AUTOMATIC)]
+        if runtime.is_exiting():  # Nothing else would stop it, and save its runs.
+            afterwards.callback(_kept[0].stop)
         return _kept[0]
+
+
+def _renew_lock() -> None:
+    global _starting  # the thread that holds it may not exist in a fork
+    _starting = runtime.Lock()
+
+
+after_fork(_renew_lock)

@@ -15,6 +15,7 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.engine import pools
+from mpreg_lab.engine.assignments import assignments
 from mpreg_lab.engine.process_settings import Follower
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.usage import measure_process
@@ -126,7 +127,7 @@ async def _done(
                 handle.node.loading_s += took_s
                 return Answer(handle.member, differences=differences)
             case ListLibraries():
-                return Answer(handle.member, libraries=tuple(filter(is_library, sys.modules.copy())))
+                return Answer(handle.member, libraries=_libraries())
             case ApplyFaults():
                 network.apply_faults(order.network_faults)
                 _set_quiet(handle, order.network_faults)
@@ -134,6 +135,13 @@ async def _done(
     except (MpregError, OSError) as error:
         return Answer(error=str(error))
     return Answer(handle.member)
+
+
+def _libraries() -> tuple[str, ...]:
+    """Return the modules that a spare process may import, which does not know the values of `--set` yet."""
+    if any(map(is_library, assignments.texts)):
+        return ()  # Any other library can import that one.
+    return tuple(filter(is_library, sys.modules.copy()))
 
 
 def _compare(order: CompareModules) -> tuple[Differences, float]:

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import importlib
 import sys
+import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from types import FrameType, ModuleType
+from types import FrameType, FunctionType, ModuleType
 
 from mpreg_lab import runtime
 from mpreg_lab.values.code_pickling import always_as_code
+from mpreg_lab.values.libraries import is_library, module_of
 from mpreg_lab.values.main_module import stand_in_for
 
 _WHY = (
@@ -51,6 +53,17 @@ def withhold_noted() -> None:
             noted.remove(module)
 
 
+def warn_of_repetition() -> None:
+    """Warn if this thread of a node process is importing a module."""
+    if (module := next(_being_executed(), None)) is not None:
+        warnings.warn(
+            f"the import of {module.__name__!r} runs a loop, which each node that imports it repeats. Move the loop "
+            "into a function, or import the module outside of the step's function",
+            RuntimeWarning,
+            stacklevel=1,
+        )
+
+
 def stand_in(name: str, folders: list[str] | None) -> None:
     """Prevent the import of a module in a node process. The modules of a package can still be imported."""
     stand_in_for(name, _WHY)
@@ -58,6 +71,19 @@ def stand_in(name: str, folders: list[str] | None) -> None:
         vars(sys.modules[name]).setdefault("__path__", folders)
     always_as_code(name)
     withheld[name] = folders
+
+
+def needs_withheld(module: ModuleType) -> bool:
+    """Whether a module of a node process uses a withheld one, also through others. It then has only its stand-in."""
+    found = [module] if withheld else []
+    for each in found:
+        if any(f"{name}.".startswith(f"{each.__name__}.") for name in withheld):
+            return True
+        for value in vars(each).copy().values():
+            used = sys.modules.get(module_of(value)) if isinstance(value, FunctionType | type) else value
+            if isinstance(used, ModuleType) and used not in found and not is_library(used.__name__):
+                found.append(used)
+    return False
 
 
 class _ForOtherThreads:

@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from mpreg_lab import DaskCluster, LocalCluster, current_step, find_cluster, parallel_map, running_clusters
 from tests.environments import ROOT
 
 LOG = """
@@ -85,6 +86,27 @@ def test_the_loop_of_an_import_runs_once_also_if_later_loops_use_the_module(scri
     assert logged(tmp_path) == ONCE
 
 
+def test_modules_that_import_such_a_module_later_do_not_repeat_its_loop_and_see_its_changes(script, tmp_path):
+    modules = {
+        "shop/__init__.py": "",
+        "shop/table.py": TABLE + LOOP,
+        "by_name.py": "from shop.table import ROWS\ndef value(key):\n    return ROWS[key].value",
+        "whole.py": "from shop import table\ndef value(key):\n    return table.ROWS[key].value",
+        "indirect.py": "import whole\ndef value(key):\n    return whole.value(key)",
+        "dotted.py": "import shop.table\ndef value(key):\n    return shop.table.ROWS[key].value",
+        "star.py": "from shop.table import *\ndef value(key):\n    return look_up(key).value",
+    }
+    main = """
+import by_name, indirect, whole, dotted, star
+for _ in range(2):
+    print([mpreg_lab.parallel_map(module.value, [2])[0] for module in (by_name, indirect, whole, dotted, star)])
+    by_name.ROWS[2].value = 7
+"""
+
+    assert printed(script(main, modules)) == [str([20] * 5), str([7] * 5)]
+    assert logged(tmp_path) == ONCE
+
+
 def test_the_other_modules_of_a_package_whose_import_runs_a_loop_can_be_used(script, tmp_path):
     modules = {
         "shop/__init__.py": "from . import table",
@@ -109,6 +131,26 @@ def test_a_step_that_imports_such_a_module_is_told_what_to_change(script, tmp_pa
     assert logged(tmp_path) == ONCE
 
 
+def test_a_loop_in_a_module_that_only_nodes_import_gets_a_warning(script):
+    main = (
+        "def step(key):\n    import table\n    return table.ROWS[key].value\nprint(mpreg_lab.parallel_map(step, [1]))"
+    )
+
+    ended = script(main, {"table.py": TABLE + LOOP})
+
+    assert ended.stdout.splitlines()[-1] == "[10]", ended.stderr
+    assert "import of 'table'" in ended.stderr
+
+
+def test_a_job_runs_the_loop_of_its_module_once(script, tmp_path):
+    main = "from mpreg_lab.cli import main\nmain('run flow --functions table.py --processes --json'.split())"
+
+    ended = script(main, {"table.py": TABLE + LOOP, "flow": "row = look_up(2)\nvalue = row.value"})
+
+    assert printed(ended) == ['{"value": 20}']
+    assert logged(tmp_path) == ONCE
+
+
 def test_other_threads_still_wait_for_the_end_of_the_import(script):
     module = """
 import threading, mpreg_lab
@@ -122,6 +164,59 @@ thread.join()
     assert printed(script("import flags\nprint(flags.seen, flags.__spec__._initializing)", {"flags.py": module})) == [
         "[False, True] False"
     ]
+
+
+IN_A_WORKER = """
+import gc, multiprocessing
+
+def work(count):
+    found = mpreg_lab.parallel_map(abs, range(-count, 0))
+    gc.collect()
+    return found
+
+def use_the_parents():
+    try:
+        cluster.map(abs, [-1])
+    except mpreg_lab.ClusterStoppedError as error:
+        with mpreg_lab.Client(cluster.url) as client:
+            return "forked" in str(error), list(client.map(abs, [-1]))
+
+if __name__ == "__main__":
+    {start}
+    print(work(1))
+    cluster = mpreg_lab.find_cluster()
+    with multiprocessing.get_context({method!r}).Pool(1) as pool:
+        print(pool.map(work, [2, 3]))
+        print(pool.apply(use_the_parents) if {method!r} == "fork" else (True, [1]))
+    print(work(2), mpreg_lab.find_cluster() is cluster)
+"""
+
+
+@pytest.mark.parametrize("start", ["pass", "own = mpreg_lab.LocalCluster(1)"], ids=["automatic", "own"])
+def test_a_worker_of_a_pool_has_a_cluster_of_its_own_and_leaves_that_of_its_parent_alone(script, start):
+    ended = script(IN_A_WORKER.format(start=start, method="fork" if CAN_FORK else "spawn"))
+
+    assert ended.stdout.splitlines() == ["[1]", "[[2, 1], [3, 2, 1]]", "(True, [1])", "[2, 1] True"], ended.stderr
+
+
+AT_EXIT = """
+import atexit
+
+def last():
+    results = mpreg_lab.parallel_map(abs, [-1]), mpreg_lab.parallel_map(abs, [-2], cache=True)
+    print(*results, mpreg_lab.running_clusters())
+
+atexit.register(last)
+"""
+
+
+@pytest.mark.parametrize(
+    "before",
+    ["", "mpreg_lab.parallel_map(abs, [0])", "import os\nos.environ['MPREG_STORE'] = 'runs'"],
+    ids=["first", "after the end of the cluster", "with a store"],
+)
+def test_a_handler_at_exit_gets_its_results_and_leaves_no_cluster(script, before):
+    assert printed(script(AT_EXIT + before)) == ["[1] [2] ()"]
 
 
 def test_a_program_ends_although_a_handler_at_exit_leaves_its_own_cluster_running(script):
@@ -150,3 +245,12 @@ threading.Thread(target=late).start()
 """
 
     assert printed(script(main)) == ["[1]"]
+
+
+def test_the_newest_cluster_can_be_of_either_kind():
+    with LocalCluster({"older": []}) as older, DaskCluster(1) as dask:
+        assert running_clusters()[-2:] == (older, dask)
+        assert parallel_map(lambda _: current_step().node, [1]) == list(dask.nodes)
+        with LocalCluster(1) as newer:
+            assert find_cluster() is newer
+        assert find_cluster() is dask

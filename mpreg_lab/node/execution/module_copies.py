@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.unfinished_imports import needs_withheld
 from mpreg_lab.errors import ClusterError
 from mpreg_lab.values.bytecode import mentions
 from mpreg_lab.values.code_pickling import always_as_code, received_caches
@@ -276,11 +277,15 @@ def _is_alias(place: Place, value: Any) -> bool:
 
 def _imports(module: str) -> bool:
     try:
-        return not is_stand_in(importlib.import_module(module))
+        found = importlib.import_module(module)
     except (Exception, SystemExit):  # noqa: BLE001 - runs code of the user; the module is then sent as code
         stand_in_for(module)
         always_as_code(module)  # Other nodes may not have received what its name leads to here.
         return False
+    if needs_withheld(found):
+        always_as_code(module)
+        return False
+    return not is_stand_in(found)
 
 
 def _functions_in(variables: dict[str, Any]) -> list[FunctionType]:
