@@ -52,6 +52,7 @@ def test_a_graph_that_grows_is_sent_with_the_states_of_its_steps(monkeypatch: py
     view = RunView(runs.fan(3))
     sent: list[dict[str, Any]] = []
     monkeypatch.setattr(view, "_send", lambda content, **_: sent.append(content["state"]))
+    monkeypatch.setattr(type(view.comm), "kernel", True, raising=False)  # Without one, ipywidgets 7 sends nothing.
 
     view.update(runs.fan(5))
 
