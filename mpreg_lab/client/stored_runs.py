@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn, cast
 
 from msgspec.structs import replace
 
@@ -403,6 +403,8 @@ class _UnsavedRun:
             for key, state in changes.rows.items()
             if state.status.succeeded and self._kept.get(key) != state.attempts
         }
+        if ranges:  # Rows with a note of the cache have their results there, like any others.
+            new = {key: attempts for key, attempts in new.items() if cast(MapRun, run).briefs.range_at(key) is None}
         values = self._new_values(record.table, new, ended=ended)
         return SavedChanges(run.id, steps, changes, values, run.timeout, ended=ended)
 

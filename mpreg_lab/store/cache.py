@@ -44,6 +44,7 @@ class CacheFolder:
     def __init__(self, folder: Path, max_bytes: int) -> None:
         self.folder, self.max_bytes = folder, max_bytes
         self._store = folder.parent
+        self._prefix = f"{folder}{os.sep}"  # Making a Path takes longer than the system call.
         self.shared = SharedFiles(self._store)
         self._unchecked_bytes = max_bytes
         """How much was written since the size was last checked."""
@@ -52,11 +53,20 @@ class CacheFolder:
     def size_bytes(self) -> int:
         return size_once(state for _, state in self.files())
 
+    def has(self, key: str, ttl_s: float | None = None) -> bool:
+        """Return whether a key has a file that is not older than `ttl_s`. The file may be damaged."""
+        if ttl_s is None:
+            return os.access(self._prefix + key, os.F_OK)
+        try:
+            return runtime.time() - (self.folder / key).stat().st_mtime <= ttl_s
+        except OSError:
+            return False
+
     def read(self, key: str, ttl_s: float | None) -> Packed | None:
         """Return a result without loading it. None if there is none, or it is older than `ttl_s`."""
-        path = self.folder / key
+        path = self._prefix + key
         try:
-            state = path.stat()
+            state = os.stat(path)  # noqa: PTH116
             check_private(self._store)
             if ttl_s is not None and runtime.time() - state.st_mtime > ttl_s:
                 return None
@@ -83,9 +93,13 @@ class CacheFolder:
             notes: The number of buffers at the end that are about the value, and not a part of it.
         """
         with suppress(OSError, StoreError):
-            make_private(self.folder.parent)
-            make_folder(self.folder)
-            replaced, digest = self._digest(key), None
+            if os.access(self._prefix, os.F_OK):
+                check_private(self._store)
+            else:
+                make_private(self._store)
+                make_folder(self.folder)
+            replaced = self._digest(key) if self.has(key) else None
+            digest = None
             try:
                 digest = self._write(key, packed, notes)
             except OSError:

@@ -97,7 +97,7 @@ class StoredFile(Region):
         return None
 
 
-def content_of(path: Path, shared: Path | None = None) -> memoryview:
+def content_of(path: str | Path, shared: Path | None = None) -> memoryview:
     """Return the content of a file, or nothing if it is missing. It remains readable if the file is removed.
 
     Args:

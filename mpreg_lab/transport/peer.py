@@ -18,6 +18,7 @@ from mpreg_lab.protocol.codec import CHUNK_BYTES, MAX_STREAMS, Assembly, Truncat
 from mpreg_lab.protocol.messages import (
     Announce,
     Claimed,
+    ClaimedMany,
     Describe,
     Described,
     Done,
@@ -47,7 +48,9 @@ _REPEATABLE = frozenset((Announce, Describe, Fetch, ListValues, ShareMemory))
 _REPEAT_S = 1.0
 _REPEAT_AT_MOST_S = 8.0
 """The delay doubles after each repetition. Only injected faults drop single frames, not real connections."""
-_REPLIES = frozenset((Fetched, Recalled, Claimed, Described, Done, ValuesListed, Welcome, Refused, InternalAnswer))
+_REPLIES = frozenset(
+    (Fetched, Recalled, Claimed, ClaimedMany, Described, Done, ValuesListed, Welcome, Refused, InternalAnswer)
+)
 _COPIED_BYTES = 512 << 10
 """Sending a smaller frame takes less time than passing the place of its buffers in shared memory."""
 _STALLED_BYTES = 64 << 20

@@ -11,8 +11,8 @@ from typing import Any
 from .bytecode import mentions
 from .fingerprint import Fingerprint, only_references
 from .libraries import is_library
-from .parts import NAMES, Parts, named_in
-from .texts import texts_in, words_in
+from .parts import CODE, NAMES, Parts, named_in
+from .texts import names_in, texts_in, words_in
 
 _ENVIRONMENT = ("environ", "getenv", "expandvars")
 _ANNOTATIONS = ("__annotations__", "get_type_hints", "get_annotations", "signature")
@@ -43,6 +43,22 @@ def add_indirect(parts: Parts, arguments: Iterable[Any]) -> None:
                 )
         _add_extensions(parts, names)
         parts.follow()
+
+
+def inspects_process(parts: Parts) -> bool:
+    """Whether `add_indirect` can find other parts later, although no variable has changed."""
+    for function in parts.references:
+        if type(function) is FunctionType and not is_library(function.__globals__.get("__name__")):
+            names = mentions(function.__code__).names
+            if not names.isdisjoint((*_ENVIRONMENT, *_ANNOTATIONS, "__subclasses__")):
+                return True
+    extensions = [part for part in parts.found if isinstance(part.owner, type) and not part.is_variable]
+    return any(part.attribute != CODE for part in extensions)
+
+
+def names_in_arguments(arguments: Iterable[Any]) -> list[str]:
+    """Return the words in arguments that `add_indirect` takes for variables, if these exist."""
+    return [name for value in arguments for text in texts_in(value) for name in names_in(text)]
 
 
 def _add_of_function(parts: Parts, function: FunctionType, texts: list[str], names: set[str]) -> None:

@@ -20,8 +20,6 @@ _options_of_batch = attrgetter("timeout_s", "max_failures")
 
 def can_be_batched(step: Step) -> bool:
     """Whether a step needs no decision of the entry node for its single call."""
-    if step.cache or step.always_run:
-        return False
     return step.limit is None and step.rate is None
 
 

@@ -67,6 +67,11 @@ class Named:
                 inner = [*islice(self._inside(value), room)]
                 todo += () if {*map(type, inner)} <= _NO_PATHS else inner
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether the values say nothing about files."""
+        return not (self.texts or self.sources or self.memoized or self.has_unknown_sources or self.attaches)
+
     def _add_text(self, text: str) -> None:
         text = str.__str__(text)
         found = []

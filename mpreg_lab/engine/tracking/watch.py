@@ -9,6 +9,7 @@ from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from mpreg_lab.patches import Patches
 from mpreg_lab.protocol.file_states import Observed
@@ -36,6 +37,31 @@ _UNSEEN = frozenset(("read_hdf", "to_hdf", "HDFStore", "open_input_file", "open_
 _patches = Patches(hooks.PATCHES | native.PATCHES | duckdb.PATCHES)
 
 
+class _OfCode:
+    """What the code and the variables of a call say about its files. The calls of a loop share it with their parts.
+
+    Attributes:
+        native_tests: The tests of paths that were imported by their names, and are therefore not replaced.
+        unseen: The inputs that are not tracked, unless the arguments name more.
+    """
+
+    def __init__(self, parts: Parts) -> None:
+        functions = [each for each in parts.references if type(each) is FunctionType]
+        codes = [each.__code__ for each in functions if not is_library(each.__globals__.get("__name__"))]
+        values = [part.value for part in parts.found if not isinstance(part.value, (CodeType, ModuleType))]
+        everything = (*map(Named, values), *map(_named_by, codes))
+        self.can_read_unseen = _can_read_unseen(parts, codes)
+        self.native_tests = [name for name, test in NATIVE_TESTS.items() if any(value is test for value in values)]
+        self.named = [each for each in everything if not each.is_empty]
+        self.words = [text for each in everything for text in each.words]
+        self.uses = library_names(parts)
+        self.unseen = unseen_inputs(parts, self.uses, self.words)
+        self.native_readers = native_readers(self.uses) + duckdb.bypasses(parts)
+
+
+_of_code: WeakKeyDictionary[Parts, _OfCode] = WeakKeyDictionary()
+
+
 class FileWatch:
     """Finds the files that a call reads and writes. Enclose the call in `start` and `stop`.
 
@@ -44,6 +70,8 @@ class FileWatch:
         declared: Files, folders, patterns and URLs that count in any case.
         run: Identifies the calls that were submitted together.
         outputs: The paths that an equal call has written.
+        are_current: Whether the variables still have the values in `parts`. Calls with the same parts then read them
+            only once.
     """
 
     def __init__(
@@ -54,6 +82,8 @@ class FileWatch:
         declared: Iterable[str] = (),
         run: Hashable = None,
         outputs: Collection[str] = (),
+        *,
+        are_current: bool = False,
     ) -> None:
         # Only texts are kept, because a further reference to an argument would cause a copy if it is returned.
         self._arguments = [Named(value) for value in (*args, *kwargs.values())]
@@ -61,6 +91,7 @@ class FileWatch:
         self._given = {os.fspath(value) for value in (*args, *kwargs.values()) if isinstance(value, (str, PurePath))}
         self._parts, self._declared = parts, declared
         self._run = run
+        self._are_current = are_current
         self._memoized: list[Memoized] = []
 
     def start(self) -> None:
@@ -68,21 +99,20 @@ class FileWatch:
         ledger, parts = self._ledger, self._parts
         for path in self._declared:
             ledger.declare(path)
-        functions = [each for each in parts.references if type(each) is FunctionType]
-        codes = [each.__code__ for each in functions if not is_library(each.__globals__.get("__name__"))]
-        if _can_read_unseen(parts, codes):
+        of_code = _of_code.get(parts)
+        if of_code is None or not self._are_current:
+            of_code = _of_code[parts] = _OfCode(parts)
+        if of_code.can_read_unseen or of_code.native_tests:
             ledger.lose_sight()
-        for name, test in NATIVE_TESTS.items():
-            if any(part.value is test for part in parts.found):  # It was imported by its name, and is not replaced.
-                ledger.lose_sight()
-                ledger.untracked[f"what it tests with {name} instead of os.path.{name}"] = None
-        variables = [Named(part.value) for part in parts.found if not isinstance(part.value, (CodeType, ModuleType))]
-        everything = (*self._arguments, *variables, *map(_named_by, codes))
-        uses, words = library_names(parts), [text for each in everything for text in each.words]
-        ledger.untracked.update(dict.fromkeys(unseen_inputs(parts, uses, words)))
+        for name in of_code.native_tests:
+            ledger.untracked[f"what it tests with {name} instead of os.path.{name}"] = None
+        unseen = of_code.unseen
+        if words := [text for each in self._arguments for text in each.words]:
+            unseen = unseen_inputs(parts, of_code.uses, words + of_code.words)
+        ledger.untracked.update(dict.fromkeys(unseen))
         if not self._declared:
-            ledger.native_readers = native_readers(uses) + duckdb.bypasses(parts)
-        for named in everything:
+            ledger.native_readers = of_code.native_readers
+        for named in (*self._arguments, *of_code.named):
             for path in named.sources:
                 ledger.read_all(path, own=True)
             if named.is_container:
@@ -94,7 +124,7 @@ class FileWatch:
                 ledger.untracked["the sources of a lazy table"] = None
             if named.attaches and "duckdb" not in parts.libraries:  # The queries of DuckDB are seen.
                 ledger.untracked["a database that its query attaches"] = None
-        for function in {each: None for named in (*self._arguments, *variables) for each in named.memoized}:
+        for function in {each: None for named in (*self._arguments, *of_code.named) for each in named.memoized}:
             self._memoized.append(Memoized(function, ledger, self._run))
         _patches.hold(ledger)
         hooks.begin(ledger)

@@ -6,9 +6,9 @@ import asyncio
 import concurrent.futures
 import contextlib
 import hashlib
-from collections import OrderedDict
-from collections.abc import Callable, Collection, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections import OrderedDict, deque
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import msgspec
 
@@ -17,7 +17,19 @@ from mpreg_lab.engine.tracking import keep_digests_in
 from mpreg_lab.errors import MpregError
 from mpreg_lab.node.background import Background
 from mpreg_lab.node.peers.cluster_peers import ClusterPeers
-from mpreg_lab.protocol.messages import Claim, Claimed, ClearCache, Done, Keep, Recall, Recalled
+from mpreg_lab.node.state_lock import StateLock
+from mpreg_lab.protocol.messages import (
+    Caching,
+    Claim,
+    Claimed,
+    ClaimedMany,
+    ClaimMany,
+    ClearCache,
+    Done,
+    Keep,
+    Recall,
+    Recalled,
+)
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName
 from mpreg_lab.values.moved_values import use_existing_files
@@ -39,6 +51,23 @@ _FOLDER_ONLY_BYTES = 1 << 20
 """A larger result is not also kept in memory if it is in the folder. Mapping its file is faster than copying it."""
 ANSWER_S = 2.0
 """If the node that stores a result does not reply within this time, the function is called."""
+_MESSAGE_BYTES = 1 << 20
+"""A message has no further results beyond this size."""
+_UNCONTESTED = Claimed("")
+
+
+class Answer(NamedTuple):
+    """What other nodes have said about a call before its turn.
+
+    Attributes:
+        cache_key: That of its draw.
+        is_known: Whether `kept` is all that their memory has. Otherwise, the call must ask again.
+    """
+
+    cache_key: str
+    claimed: Claimed
+    kept: Packed | None
+    is_known: bool
 
 
 class _Kept(msgspec.Struct, frozen=True):
@@ -65,8 +94,7 @@ class KeptResults:
 
     def put(self, key: str, packed: Packed, now_s: float) -> None:
         """Store a result. The least recently used results are removed to make room."""
-        head, buffers = packed
-        size_bytes = len(head) + sum(map(len, buffers))
+        size_bytes = _size_of(packed)
         if size_bytes > self._most_bytes // LARGEST_PART:
             return
         self._drop(key)
@@ -93,18 +121,25 @@ class KeptResults:
             self.size_bytes -= kept.size_bytes
 
 
+def _size_of(packed: Packed) -> int:
+    return len(packed[0]) + sum(map(len, packed[1]))
+
+
 def keeper(key: str, nodes: Collection[NodeName]) -> NodeName:
     """Return the node that stores a result. Nodes that know the same members agree on it.
 
     This is rendezvous hashing (Thaler and Ravishankar, 1996).
     """
+    if len(nodes) == 1:
+        return next(iter(nodes))
     return max(nodes, key=lambda node: hashlib.blake2b(f"{key}/{node}".encode(errors="surrogatepass")).digest())
 
 
 class Cache:
     """The cache of one node, with access to the caches of the others.
 
-    `find_now`, `claim_now` and `keep` are for worker threads. Everything else must be called on the loop of the node.
+    `find_now`, `claim_now`, `ask_ahead`, `keep` and `send_kept` are for worker threads. Everything else must be called
+    on the loop of the node.
 
     Args:
         folder: Keeps all results, even after the cluster has stopped. None: there is no such folder.
@@ -116,8 +151,7 @@ class Cache:
         answer_s: See ANSWER_S.
         kept_by: The node that keeps all results if there is no folder, provided that it is a member. Otherwise, their
             keys spread them over the nodes.
-        sends_at_once: Whether another node keeps all results, and worker threads can send them to it. A result then
-            arrives before the outcome of its step.
+        sends_at_once: Whether another node keeps all results, and worker threads can send them to it.
     """
 
     def __init__(
@@ -129,6 +163,7 @@ class Cache:
         self._folder = folder
         self._loop = asyncio.get_running_loop()
         self._results = KeptResults()
+        self._unsent: deque[tuple[str, Packed]] = deque()
         self.history = StepHistory(folder)
         self.serves_folder = self.sends_at_once = False
         self.limit_bytes = _LARGEST_BYTES if folder is None else max(_LARGEST_BYTES, folder.max_bytes)
@@ -141,24 +176,70 @@ class Cache:
     @property
     def handlers(self) -> Mapping[type, Callable[[Peer, Any], None]]:
         """The handler of each message type."""
-        return {Recall: self._on_recall, Keep: self._on_keep, Claim: self._on_claim, ClearCache: self._on_clear_cache}
+        return {
+            Recall: self._on_recall,
+            Keep: self._on_keep,
+            Claim: self._on_claim,
+            ClaimMany: self._on_claim_many,
+            ClearCache: self._on_clear_cache,
+        }
 
     async def find(self, key: str, ttl_s: float | None) -> Packed | None:
         """Return what is cached under a key. None if there is nothing, or its node does not reply."""
         found = None if self._folder is None else await asyncio.to_thread(self._folder.read, key, ttl_s)
         return found or await self._recall(key, ttl_s)
 
-    def find_now(self, key: str, ttl_s: float | None) -> Packed | None:
-        """Like `find`, for worker threads."""
+    def find_now(self, key: str, ttl_s: float | None, answer: Answer | None = None) -> Packed | None:
+        """Like `find`, for worker threads. With an answer about the key, other nodes need not be asked."""
         found = None if self._folder is None else self._folder.read(key, ttl_s)
+        if found is None and answer is not None and answer.is_known:
+            return answer.kept
         return found or self._on_loop(self._recall(key, ttl_s))
 
+    def ask_ahead(self, entry: NodeName | None, claims: ClaimMany, caching: Caching) -> list[Answer | None]:
+        """Ask once what each of these calls would ask. None for those that get no answer, or no draw yet."""
+        reply = self._on_loop(self._claim_many(entry, claims))
+        if reply is None or len(reply.cache_keys) != len(claims.keys):
+            return [None] * len(claims.keys)
+        # After the claims: an equal call that ends from now on is noticed, and one that has ended has left its result.
+        wanted = [key for key in reply.cache_keys if key and not caching.fresh]
+        if self._folder is not None:
+            wanted = [key for key in wanted if not self._folder.has(key, caching.ttl_s)]
+        kept = self._on_loop(self._recall_many(wanted, caching.ttl_s)) if wanted else None
+        kept = kept or {}
+        answers: list[Answer | None] = []
+        for position, key in enumerate(reply.cache_keys):
+            claimed = reply.others.get(position, _UNCONTESTED)
+            is_known = key in kept and not claimed.other
+            answers.append(Answer(key, claimed, kept.get(key), is_known) if key else None)
+        return answers
+
     async def _recall(self, key: str, ttl_s: float | None) -> Packed | None:
-        node = self._keeper(key)
-        if node == self._name:
-            return self._results.get(key, runtime.monotonic(), ttl_s)
-        reply = await self._ask(node, Recall(runtime.token_hex(8), key, ttl_s))
-        return reply.value.pack() if isinstance(reply, Recalled) and reply.value is not None else None
+        return (await self._recall_many([key], ttl_s)).get(key)
+
+    async def _recall_many(self, keys: Iterable[str], ttl_s: float | None) -> dict[str, Packed | None]:
+        """Return the results in the memory of all nodes, and None for those that are missing. Omit some large ones."""
+        self._send_unsent()  # An earlier call of the same batch may have been equal.
+        by_node: dict[NodeName, list[str]] = {}
+        nodes = self._keepers()
+        for key in keys:
+            by_node.setdefault(keeper(key, nodes), []).append(key)
+        now_s = runtime.monotonic()
+        found = {key: self._results.get(key, now_s, ttl_s) for key in by_node.pop(self._name, ())}
+        asked = [self._ask(node, Recall(runtime.token_hex(8), own[0], ttl_s, own[1:])) for node, own in by_node.items()]
+        for own, reply in zip(by_node.values(), await asyncio.gather(*asked), strict=True):
+            if isinstance(reply, Recalled):
+                for key, value in zip(own, (reply.value, *reply.more), strict=False):
+                    found[key] = None if value is None else value.pack()
+            else:
+                found.update(dict.fromkeys(own))
+        return found
+
+    async def _claim_many(self, entry: NodeName | None, claims: ClaimMany) -> ClaimedMany | None:
+        if entry is None or entry == self._name:
+            return self.history.claim_many(claims)
+        reply = await self._ask(entry, claims)
+        return reply if isinstance(reply, ClaimedMany) else None
 
     async def claim(self, entry: NodeName | None, claim: Claim) -> Claimed:
         """Ask the entry node of a call whether an equal call is running, or for its draw. No reply: none."""
@@ -175,7 +256,7 @@ class Cache:
             return drawn
         return self._on_loop(self.claim(entry, claim)) or Claimed(claim.u)
 
-    async def _ask(self, node: NodeName, message: Recall | Claim) -> object:
+    async def _ask(self, node: NodeName, message: Recall | Claim | ClaimMany) -> object:
         try:
             async with asyncio.timeout(self.answer_s):
                 return await self._peers.ask(node, message)
@@ -196,7 +277,7 @@ class Cache:
     def keep(self, key: str, packed: Packed) -> str | None:
         """Cache an encoded result, whose last buffer is a note about it. Return why that is not possible, or None."""
         head, buffers = packed
-        size_bytes, folder = len(head) + sum(map(len, buffers)), self._folder
+        size_bytes, folder = _size_of(packed), self._folder
         limit_bytes = self.limit_bytes
         if size_bytes > limit_bytes:
             advice = (
@@ -210,16 +291,17 @@ class Cache:
         if folder is not None and size_bytes > _LARGEST_BYTES:
             return "its result cannot be written to the store"
         # Copy the buffers: they can belong to arrays that are modified later.
-        packed = (bytes(head), tuple(map(bytes, buffers)))
-        if self.sends_at_once:
-            self._put(key, packed)
-            return None
-        try:
-            self._loop.call_soon_threadsafe(self._put, key, packed)
-        except RuntimeError:
-            if not self._loop.is_closed():
-                raise
+        self._unsent.append((key, (bytes(head), tuple(map(bytes, buffers)))))
         return None
+
+    def send_kept(self, lock: StateLock) -> None:
+        """Send the results that `keep` has received to their nodes, before the next messages under this lock."""
+        if not self._unsent:
+            return
+        if self.sends_at_once:
+            self._send_unsent()
+        else:
+            lock.send(self._send_unsent)
 
     async def clear(self) -> None:
         """Remove all results on all nodes."""
@@ -230,16 +312,30 @@ class Cache:
             if isinstance(reply, BaseException) and not isinstance(reply, ConnectionError):
                 raise reply
 
-    def _put(self, key: str, packed: Packed) -> None:
-        node = self._keeper(key)
-        if node == self._name:
-            self._results.put(key, packed, runtime.monotonic())
-        else:
-            self._peers.tell(node, Keep(key, Payload.packed(*packed)))
+    def _send_unsent(self) -> None:
+        while self._unsent:
+            for node, values in self._take_unsent().items():
+                key, value = values.popitem()
+                self._peers.tell(node, Keep(key, value, values))
 
-    def _keeper(self, key: str) -> NodeName:
+    def _take_unsent(self) -> dict[NodeName, dict[str, Payload]]:
+        """Return results for one message to each of the other nodes. Store those that belong to this node."""
+        by_node: dict[NodeName, dict[str, Payload]] = {}
+        nodes = self._keepers()
+        size_bytes = 0
+        with contextlib.suppress(IndexError):  # It is empty. On Dask, several threads take from it.
+            while size_bytes < _MESSAGE_BYTES:
+                key, packed = self._unsent.popleft()
+                if (node := keeper(key, nodes)) == self._name:
+                    self._results.put(key, packed, runtime.monotonic())
+                else:
+                    by_node.setdefault(node, {})[key] = Payload.packed(*packed)
+                    size_bytes += _size_of(packed)
+        return by_node
+
+    def _keepers(self) -> list[NodeName]:
         # A node that has left the cluster has no members, not even itself.
-        return keeper(key, self._only_keeper() or [member.name for member in self._peers.own_members] or [self._name])
+        return self._only_keeper() or [member.name for member in self._peers.own_members] or [self._name]
 
     def _only_keeper(self) -> list[NodeName]:
         if self.kept_by is None or self._folder is not None:
@@ -249,16 +345,26 @@ class Cache:
     # --- messages ---
 
     def _on_recall(self, peer: Peer, message: Recall) -> None:
-        packed = self._results.get(message.key, runtime.monotonic(), message.ttl_s)
+        now_s = runtime.monotonic()
+        found = [self._results.get(key, now_s, message.ttl_s) for key in (message.key, *message.more)]
         if self.serves_folder:
-            self._background.reply(peer, message.u, self._recalled_from_folder(message, packed))
+            self._background.reply(peer, message.u, asyncio.to_thread(self._recalled, message, found, self._folder))
         else:
-            peer.post(Recalled(message.u, None if packed is None else Payload.packed(*packed)))
+            peer.post(self._recalled(message, found, None))
 
-    async def _recalled_from_folder(self, message: Recall, packed: Packed | None) -> Recalled:
-        if packed is None and self._folder is not None:
-            packed = await asyncio.to_thread(self._folder.read, message.key, message.ttl_s)
-        return Recalled(message.u, None if packed is None else Payload.packed(*packed))
+    def _recalled(self, message: Recall, found: list[Packed | None], folder: CacheFolder | None) -> Recalled:
+        values: list[Payload | None] = []
+        size_bytes = 0
+        for key, in_memory in zip((message.key, *message.more), found, strict=True):
+            packed = in_memory or (None if folder is None else folder.read(key, message.ttl_s))
+            values.append(None if packed is None else Payload.packed(*packed))
+            size_bytes += 0 if packed is None else _size_of(packed)
+            if size_bytes >= _MESSAGE_BYTES:
+                break
+        return Recalled(message.u, values[0], values[1:])
+
+    def _on_claim_many(self, peer: Peer, message: ClaimMany) -> None:
+        peer.post(self.history.claim_many(message))
 
     def _on_claim(self, peer: Peer, message: Claim) -> None:
         peer.post(self.history.claim(message))
@@ -266,10 +372,11 @@ class Cache:
     def _on_keep(self, _: Peer, message: Keep) -> None:
         if self._name not in (nodes := [member.name for member in self._peers.own_members]):
             self._results.grow_to(CACHE_BYTES * len(nodes))  # It runs no steps, and keeps the shares of all nodes.
-        self._results.put(message.key, message.value.pack(), runtime.monotonic())
-        if self.serves_folder and self._folder is not None:
-            # Now, so that it is written when its step has ended.
-            self._folder.put(message.key, message.value.pack(), notes=1)
+        for key, value in (*message.more.items(), (message.key, message.value)):
+            self._results.put(key, value.pack(), runtime.monotonic())
+            if self.serves_folder and self._folder is not None:
+                # Now, so that it is written when its step has ended.
+                self._folder.put(key, value.pack(), notes=1)
 
     def _on_clear_cache(self, peer: Peer, message: ClearCache) -> None:
         self._background.reply(peer, message.u, self._cleared(message))

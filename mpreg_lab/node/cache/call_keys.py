@@ -10,11 +10,11 @@ import functools
 import inspect
 import sys
 from collections import OrderedDict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 from types import FunctionType, MappingProxyType
-from typing import Any
+from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.assignments import assignments
@@ -25,7 +25,7 @@ from mpreg_lab.protocol.messages import Caching, Call
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values import arriving_classes
 from mpreg_lab.values.fingerprint import Fingerprint, ReadOnce, combined, fingerprint
-from mpreg_lab.values.indirect_parts import add_indirect
+from mpreg_lab.values.indirect_parts import add_indirect, names_in_arguments
 from mpreg_lab.values.libraries import version_of
 from mpreg_lab.values.parts import CODE, DEFAULTS, NAMES, Part, Parts
 from mpreg_lab.values.payload import Payload
@@ -35,6 +35,7 @@ from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.text import whole
 
 from .key_parts import key_argument, key_parts, name_of, parameter_names
+from .unchanged_parts import UnchangedParts
 
 _VERSION = "keys 3"
 """Part of each key. Results under the keys of other versions are never used."""
@@ -82,6 +83,8 @@ class _Reading:
     """Whether they were read again after a step."""
     described: set[tuple[object, ...]] = field(default_factory=set)
     """The lines of the workflow and the digests of their parts that were reported to the entry node."""
+    prepared: _Prepared | None = None
+    """That of the latest call."""
     lock: runtime.RLock = field(default_factory=runtime.RLock)
 
 
@@ -94,6 +97,81 @@ _changed: dict[_Slot, Part] = {}
 """The variables that functions change themselves, of the runs for which the program is waiting."""
 
 
+class _SharedDigests:
+    """The digests of the parts of calls that differ only in the data of their arguments.
+
+    Args:
+        found: The digests of the variables, before the changes that the function has made itself.
+
+    Attributes:
+        digests: One for each part. Those of the arguments must be replaced.
+        identity: The same for equal parts, apart from the arguments.
+    """
+
+    def __init__(self, prepared: _Prepared, found: dict[_Slot, bytes]) -> None:
+        parts = prepared.parts
+        found_as = {id(prepared.changeable[slot]): digest for slot, digest in found.items()}
+        of_arguments = {place for place, _ in prepared.of_arguments}
+        self.found = found
+        self.digests = [parts.digest(part, found_as.get(id(part))) for part in parts.found]
+        self._apart = prepared.apart
+        self._own = [
+            (part, found_as.get(id(part), part.fingerprint.digest))
+            for place, part in enumerate(parts.found)
+            if place not in of_arguments
+        ]
+        self.identity = combined(*[digest for _, digest in self._own], *self._apart.values())
+
+    @functools.cached_property
+    def described(self) -> tuple[KeyPart, ...]:
+        """The parts for reasons, except the arguments."""
+        return key_parts(self._own, self._apart.items())
+
+
+class _Prepared:
+    """What the keys of a loop have in common. It is prepared for one call, and checked for each of the following.
+
+    Attributes:
+        form: See `_form_of`.
+        of_arguments: The parts that stand for arguments, with their positions. Their digests are those of one call.
+    """
+
+    def __init__(
+        self,
+        form: object,
+        parts: Parts,
+        function: Callable[..., Any],
+        arguments: Collection[str],
+        apart: Mapping[str, str],
+    ) -> None:
+        code = combined(*[part.fingerprint.digest for part in parts.found if part.attribute == CODE])
+        self.form = form
+        self.parts = parts
+        self.changeable = {_slot(code, part, function): part for part in parts.found if _can_change(part)}
+        # The variables of libraries are no parts, but `--set` can change those of an installed module.
+        versions = {name: version_of(name) + assignments.text_for(name) for name in sorted(parts.libraries)}
+        self.apart = {**apart, **{f"the version of {name}": version for name, version in versions.items()}}
+        self.of_arguments = [
+            (place, part)
+            for place, part in enumerate(parts.found)
+            if part.owner is None and part.name in arguments and part.name != _SENT
+        ]
+        self._unchanged = UnchangedParts(parts)
+        self._imports = _imports()
+        self._latest: _SharedDigests | None = None
+
+    def is_current(self, read: ReadOnce) -> bool:
+        """Return whether a call of the same form has the same parts now."""
+        return self._imports == _imports() and self._unchanged.are_current(read)
+
+    def digests_with(self, found: dict[_Slot, bytes]) -> _SharedDigests:
+        """Return the digests of the parts, with these for the variables."""
+        latest = self._latest
+        if latest is None or latest.found != found:
+            latest = self._latest = _SharedDigests(self, found)
+        return latest
+
+
 class CallKey:
     """The key of one call. After a miss, enclose the call in `begin` and `end`.
 
@@ -103,6 +181,7 @@ class CallKey:
         values: The arguments, as far as they can contain formulas and queries.
         apart: Further texts that are part of the key, by their names in reasons.
         described: The arguments for reasons, in the same order.
+        is_guess: Whether it may assume that the function is as an earlier call found it. Never use it for a result.
 
     Attributes:
         parts: The parts of the function and of its arguments.
@@ -122,57 +201,48 @@ class CallKey:
         values: Sequence[Any] = (),
         apart: Mapping[str, str] = MappingProxyType({}),
         described: tuple[KeyArgument, ...] = (),
+        *,
+        is_guess: bool = False,
     ) -> None:
         self._run, self._turn = run, program.turn()
         callees = [each for found in arguments.values() for each in found.references if type(each) is FunctionType]
         self._reading = _reading(run, (id(function), *[id(each.__code__) for each in callees]))
         with self._reading.lock:
-            for _ in range(_MOST_PASSES):
-                before = len(sys.modules), _await_classes()
-                parts = self.parts = Parts(self._reading.read, for_cache=True).add("the function", function)
-                for name, found in arguments.items():
-                    parts.add(name, None, found)
-                add_indirect(parts, values)
-                # An import adds to packages that have already been read.
-                if before == (len(sys.modules), _await_classes()):
-                    break
-            known = self._reading.read.known
-            for address in known.keys() - {id(part.value) for part in parts.found}:
-                del known[address]  # Functions that come with their calls have new copies each time.
-        if unknown := next((part for part in parts.found if part.fingerprint.unknown), None):
-            names = {name: argument.name for name, argument in zip(arguments, described, strict=False)}
-            name = names.get(unknown.name) or name_of(unknown)
-            reason = "" if unknown.attribute == NAMES else f"{name} cannot be compared"
-            raise NotComparableError(whole(_not_comparable(unknown)), reason)
-        code = combined(*[part.fingerprint.digest for part in parts.found if part.attribute == CODE])
-        self._changeable = {_slot(code, part, function): part for part in parts.found if _can_change(part)}
+            prepared = self._reading.prepared
+            form = _form_of(function, arguments, values, apart)
+            if prepared is None or prepared.form != form or not (is_guess or prepared.is_current(self._reading.read)):
+                self._reading.prepared = None  # If this call cannot be compared, a guess must not use the old parts.
+                parts = _read_parts(function, arguments, values, self._reading.read)
+                _check_comparable(parts, arguments, described)
+                prepared = self._reading.prepared = _Prepared(form, parts, function, arguments, apart)
+        self.parts = prepared.parts
+        self.references = prepared.parts.references
+        self._changeable = prepared.changeable
         with _lock:
             self._found = {slot: self._as_found(slot, part) for slot, part in self._changeable.items()}
-        found_as = {id(self._changeable[slot]): digest for slot, digest in self._found.items()}
-        digests = [parts.digest(part, found_as.get(id(part))) for part in parts.found]
-        # The variables of libraries are no parts, but `--set` can change those of an installed module.
-        versions = {name: version_of(name) + assignments.text_for(name) for name in sorted(parts.libraries)}
-        self._apart = {**apart, **{f"the version of {name}": version for name, version in versions.items()}}
-        self._own = [
-            (part, found_as.get(id(part), part.fingerprint.digest))
-            for part in parts.found
-            if part.owner is not None or part.name not in arguments or part.name == _SENT
-        ]
+        self._shared = prepared.digests_with(self._found)
+        digests = self._shared.digests.copy()
+        for place, part in prepared.of_arguments:
+            digests[place] = self.parts.digest(part, arguments[part.name].digest)
         self.arguments = tuple([each for name, each in zip(arguments, described, strict=False) if name != _SENT])
-        self.references = parts.references
         self._is_running = False
         self.filled: list[Inputs] = []
         self.reused: list[Inputs] = []
-        self.key = combined(_VERSION, *digests, *chain.from_iterable(self._apart.items())).hex()
+        self.key = combined(_VERSION, *digests, *chain.from_iterable(prepared.apart.items())).hex()
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether an argument stands for a result that is not known yet, in a dry run."""
+        return any(each.is_pending for each in self.arguments)
 
     def described(self, line: str, *, again: bool) -> tuple[KeyPart, ...]:
         """Return the parts except the arguments. Empty if they were returned for this line and run, unless `again`."""
-        same = line, *[digest for _, digest in self._own], *self._apart.values()
-        if same in self._reading.described and not again:
-            return ()
         if not again:  # The entry node keeps only the parts of calls that succeed.
+            same = line, self._shared.identity
+            if same in self._reading.described:
+                return ()
             self._reading.described.add(same)
-        return key_parts(self._own, self._apart.items())
+        return self._shared.described
 
     def begin(self) -> None:
         """Note that the function is called."""
@@ -237,6 +307,14 @@ class CallKey:
             _changed[slot] = part
 
 
+class ReadArguments(NamedTuple):
+    """The arguments of a call in the forms that `CallKey` needs."""
+
+    found: dict[str, Fingerprint]
+    values: list[Any]
+    described: tuple[KeyArgument, ...]
+
+
 def key_of(
     run: RunId,
     call: Call,
@@ -245,16 +323,34 @@ def key_of(
     settings: str,
     *,
     shared: bool,
+    arguments: ReadArguments | None = None,
+    is_guess: bool = False,
 ) -> CallKey:
-    """Return the key of a call. Results that are its arguments are not loaded if they have their fingerprints.
+    """Return the key of a call.
 
     Args:
         settings: The settings of libraries that the step gets from its caller, as JSON.
         shared: Whether steps receive results without copies, so that these can change.
+        arguments: None: they have not been read yet.
+        is_guess: See `CallKey`.
 
     Raises:
         NotComparableError: If a part of the call has no digest.
     """
+    found, values, described = arguments or read_arguments(call, function, results, shared=shared)
+    caching = call.caching or Caching()
+    apart = {
+        "the configuration of libraries": settings,
+        "the list of resources": repr(tuple(caching.resources)),
+        "the list of files": repr(tuple(caching.files)),
+    }
+    return CallKey(RunId(f"{run}/{caching.batch}"), function, found, values, apart, described, is_guess=is_guess)
+
+
+def read_arguments(
+    call: Call, function: Callable[..., Any], results: Mapping[StepName, Payload], *, shared: bool
+) -> ReadArguments:
+    """Read the arguments of a call for its key. Results among them are not loaded if they have their fingerprints."""
     args, kwargs = call.arguments.value()
     first = 0 if call.function == SENT_FUNCTION else 1
     named = {f"argument {i}" if i else _SENT: value for i, value in enumerate(args, first)}
@@ -275,18 +371,55 @@ def key_of(
             value = given
             if call.refers:
                 value = substitute(given, functools.partial(_stand_in, results, inputs, shared=shared))
-            known = fingerprint(value, gives_up=True)
-            found[name] = known._replace(libraries=known.libraries.union(*[each.libraries for _, each in inputs]))
+            known = found[name] = fingerprint(value, gives_up=True)
+            if inputs:
+                found[name] = known._replace(libraries=known.libraries.union(*[each.libraries for _, each in inputs]))
         values.append(value)
         digests = [(step, each.digest) for step, each in inputs]
         described.append(key_argument(title, given, value, found[name].digest, digests))
-    caching = call.caching or Caching()
-    apart = {
-        "the configuration of libraries": settings,
-        "the list of resources": repr(tuple(caching.resources)),
-        "the list of files": repr(tuple(caching.files)),
-    }
-    return CallKey(RunId(f"{run}/{caching.batch}"), function, found, values, apart, tuple(described))
+    return ReadArguments(found, values, tuple(described))
+
+
+def _form_of(
+    function: object, arguments: Mapping[str, Fingerprint], values: Sequence[Any], apart: Mapping[str, str]
+) -> object:
+    """Return all of a call that decides which parts it has. Addresses are valid while these parts are kept."""
+    form: list[object] = [id(function), apart, names_in_arguments(values)]
+    for name, found in arguments.items():
+        form += name, found.libraries, found.unknown, list(map(id, found.references))
+    if _SENT in arguments:
+        form.append(arguments[_SENT].digest)
+    return form
+
+
+def _read_parts(
+    function: Callable[..., Any], arguments: Mapping[str, Fingerprint], values: Sequence[Any], read: ReadOnce
+) -> Parts:
+    for _ in range(_MOST_PASSES):
+        before = _imports()
+        parts = Parts(read, for_cache=True).add("the function", function)
+        for name, found in arguments.items():
+            parts.add(name, None, found)
+        add_indirect(parts, values)
+        # An import adds to packages that have already been read.
+        if before == _imports():
+            break
+    for address in read.known.keys() - {id(part.value) for part in parts.found}:
+        del read.known[address]  # Functions that come with their calls have new copies each time.
+    return parts
+
+
+def _check_comparable(parts: Parts, arguments: Collection[str], described: Sequence[KeyArgument]) -> None:
+    if unknown := next((part for part in parts.found if part.fingerprint.unknown), None):
+        names = {name: argument.name for name, argument in zip(arguments, described, strict=False)}
+        name = names.get(unknown.name) or name_of(unknown)
+        reason = "" if unknown.attribute == NAMES else f"{name} cannot be compared"
+        raise NotComparableError(whole(_not_comparable(unknown)), reason)
+
+
+def _imports() -> object:
+    """Return a value that changes when this process imports a module or receives a class."""
+    return len(sys.modules), _await_classes()
 
 
 def _await_classes() -> object:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import OrderedDict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import count
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
@@ -12,13 +12,15 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from mpreg_lab import runtime
-from mpreg_lab.protocol.messages import CallFailed, CallReturned, Claim, Claimed
+from mpreg_lab.protocol.lookups import Lookup
+from mpreg_lab.protocol.messages import CallFailed, CallReturned, Claim, Claimed, ClaimedMany, ClaimMany
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.fingerprint import combined
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.names import line_of
 from mpreg_lab.workflow.record import RunRecord, StepStatus
+from mpreg_lab.workflow.rows import Rows
 
 from .changes import NEW, Line, reasons_for
 from .draws import Draws, Numbers, fan_out_of
@@ -83,7 +85,10 @@ class StepHistory:
 
     def numbers(self, key: str) -> Numbers:
         """Return the draws that the calls with a key had in earlier runs."""
-        found = None if self._folder is None else self._folder.read(f"draws-{key}", None)
+        found = None
+        # Few calls have such a file, and the test is much faster than the failure of `read`.
+        if self._folder is not None and self._folder.has(f"draws-{key}"):
+            found = self._folder.read(f"draws-{key}", None)
         try:
             return (
                 self._numbers.get(key, {}) if found is None else msgspec.convert(json.loads(bytes(found[0])), Numbers)
@@ -133,6 +138,21 @@ class StepHistory:
             self.claims[claim.cache_key] = claim
             notes.claimed.append(claim.cache_key)
         return Claimed(claim.u, "" if other is None else f"{other.run}/{other.key}/{other.attempt}", is_running)
+
+    def claim_many(self, claims: ClaimMany) -> ClaimedMany:
+        """Give the calls of a batch their draws, and let them compute their results unless equal calls do so."""
+        cache_keys, others = [], {}
+        calls = zip(claims.keys, claims.steps, claims.cache_keys, strict=False)
+        for position, (key, step, own_key) in enumerate(calls):
+            cache_key = own_key
+            if claims.fan_out:
+                cache_key = self.claim(Claim("", claims.run, key, 1, own_key, claims.fan_out, step)).cache_key
+            cache_keys.append(cache_key)
+            if cache_key and not claims.only_draws:
+                claimed = self.claim(Claim("", claims.run, key, 1, cache_key))
+                if claimed.other:
+                    others[position] = claimed
+        return ClaimedMany(claims.u, cache_keys, others)
 
 
 class RunNotes:
@@ -210,21 +230,45 @@ class RunNotes:
 
     def take(self, outcome: CallReturned | CallFailed, steps: Sequence[Step]) -> None:
         """Note the outcome of a call, before the scheduler receives it."""
-        lookup, step = outcome.lookup, steps[outcome.key]
-        if lookup is None or not self.is_current(outcome.key, outcome.attempt):
+        if outcome.lookup is None or not self.is_current(outcome.key, outcome.attempt):
             return
-        note, line = lookup.note, line_of(step.name)
+        step = steps[outcome.key]
+        is_hit = type(outcome) is CallReturned and outcome.cached
+        self._write(outcome.key, step.name, step, outcome.lookup, is_hit=is_hit)
+        if type(outcome) is CallReturned:
+            self._remember(step.name, step, outcome.lookup)
+
+    def take_many(self, lookups: Mapping[int, Lookup], hits: Collection[int], rows: Rows) -> None:
+        """Like `take`, for first attempts that have returned in a batch."""
+        keys = [key for key in lookups if 0 <= key < len(rows) and self.is_current(key, 1)]
+        common = rows.common_step(keys) if keys else None
+        names = self._record.table.names
+        for key in keys:
+            step = common or rows.steps[key]
+            name = names[key]
+            self._write(key, name, step, lookups[key], is_hit=key in hits)
+            self._remember(name, step, lookups[key])
+
+    def _write(self, key: int, name: StepName, options: Step, lookup: Lookup, *, is_hit: bool) -> None:
+        """Write the note of a step, with the reasons why it ran."""
+        note, line = lookup.note, line_of(name)
         if line not in self._last:
             self._last[line] = self._history.last(self._record.name, line)
-        if not note.reasons and not (type(outcome) is CallReturned and outcome.cached):
-            is_new, ttl_s = self._new.__contains__, step.cache_ttl_s
-            reasons = reasons_for(lookup, self._last[line], is_member=line != step.name, is_new=is_new, ttl_s=ttl_s)
+        if not note.reasons and not is_hit:
+            is_new, ttl_s = self._new.__contains__, options.cache_ttl_s
+            reasons = reasons_for(lookup, self._last[line], is_member=line != name, is_new=is_new, ttl_s=ttl_s)
             note = msgspec.structs.replace(note, reasons=reasons)
             if reasons == (NEW,):
-                self._new.add(step.name)
-        self._record.table.cache[outcome.key] = note
-        if type(outcome) is CallReturned and note.key and not step.cache_only:
-            self._now.setdefault(line, Line()).add(lookup)
+                self._new.add(name)
+        self._record.table.cache[key] = note
+
+    def _remember(self, name: StepName, options: Step, lookup: Lookup) -> None:
+        """Add a step that has succeeded to its line, with which the next run is compared."""
+        if lookup.note.key and not options.cache_only:
+            line = line_of(name)
+            if line not in self._now:
+                self._now[line] = Line()
+            self._now[line].add(lookup)
 
     def end(self) -> None:
         """Keep the lines of the run for later ones."""

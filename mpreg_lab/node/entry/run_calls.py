@@ -249,6 +249,8 @@ class RunCalls:
         first = self._call(item, self._add_values(message, item.key, item.node, ()))
         found = self._arguments.maker_of(keys)
         if type(keys) is range and found is not None and type(of_loop := found[1]) is ItemArguments:
+            if item.step.always_run:
+                self._scheduler.record.table.cache.update(dict.fromkeys(keys, ALWAYS_RUNS))
             batch = of_loop.batch(keys, keys.start - found[0], first)
         else:
             batch = self._batch_of_steps(message, item, keys, first)
@@ -266,12 +268,15 @@ class RunCalls:
         items: list[Item] = [b""]
         for position, key in enumerate(keys[1:], 1):
             needs, own = rows.needs[key], None
-            if list(results.shared_with(key)) == shared and not (needs and self._fallbacks):
+            step = rows.steps[key]
+            caching = self._caching(key, step) if step.cache or step.always_run else None
+            # An item has the options of the first call, and the reasons of a cached step name its inputs.
+            is_alike = caching == first.caching and not (needs and caching)
+            if is_alike and list(results.shared_with(key)) == shared and not (needs and self._fallbacks):
                 own = item_for(self._arguments[key], needs, self._value_of, name)
             items.append(own or b"")
             if own is None:
-                step = Execute(rows.steps[key], key, node)
-                calls[position] = self._call(step, self._add_values(message, key, node, ()))
+                calls[position] = self._call(Execute(step, key, node), self._add_values(message, key, node, ()))
         self._with_items.update([key for key, own in zip(keys, items, strict=True) if own])
         names = tuple(read(self._scheduler.record.table.names, keys))
         return CallBatch(spans_of(keys), (block_of(items),), names=names, calls=calls, shared=name)
@@ -448,6 +453,8 @@ class RunCalls:
     def returned_many(self, node: NodeName, outcome: BatchReturned, now_s: float) -> Sequence[Event]:
         """Return the events for results of a batch. None of them stays on the node."""
         events = returned_many(node, outcome, len(self._rows), now_s, by_range=self._scheduler.record.table.has_ranges)
+        if self._notes is not None and events:
+            self._notes.take_many(outcome.lookups, outcome.cached, self._rows)
         for event in events if self._with_items else ():
             self._with_items.difference_update(event.keys)
         return events

@@ -29,7 +29,7 @@ from mpreg_lab.node.functions import Function
 from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, CallFailed, CallReturned, Chain, spans_of
 from mpreg_lab.step_context import set_step
 from mpreg_lab.system import after_fork
-from mpreg_lab.values.blocks import Blocks
+from mpreg_lab.values.blocks import BlockKind, Blocks
 from mpreg_lab.values.copying import Memo, are_immutable, copied_arguments, copied_result
 from mpreg_lab.values.differences import check_arguments, received
 from mpreg_lab.values.items import Brief, Item, ToCopy, arguments_in, as_payload, brief_of, may_have_objects
@@ -40,6 +40,7 @@ from .caller import Caller
 from .copied_generators import watch_draws
 from .jobs import Job
 from .journal import Journal, tag_of
+from .look_ahead import LookAhead
 
 _UFUNC = "numpy", "ufunc"
 _forks: list[None] = []
@@ -51,8 +52,10 @@ class BatchCalls(Sequence[Call]):
     """The calls of a job that is a batch. A Call is only created for those that need one.
 
     Attributes:
+        caching: The cache options of the calls that are items.
         todo: The positions of the calls that have not begun. Threads take from it without a lock.
         done: The key, start, end and result of each call that has not been reported.
+        of_cache: The outcomes of those among them that have used the cache, by their keys.
         items: The arguments of the calls. None until `load` has succeeded.
         began_s: When a thread began with the batch. Infinite until then.
         needs_copies: Whether the function that is sent has turned out to be an object, of which each call has a copy.
@@ -60,11 +63,13 @@ class BatchCalls(Sequence[Call]):
 
     def __init__(self, first: Call, batch: CallBatch) -> None:
         self.function = first.function
+        self.caching = first.caching
         self.batch = batch
         self.keys = batch.keys
         self.steps = batch.steps
         self.todo = iter(range(len(self.keys)))
         self.done: deque[tuple[int, float, float, Brief]] = deque()
+        self.of_cache: dict[int, CallReturned] = {}
         self.items: Sequence[Item] | None = None
         self.began_s = math.inf
         self.needs_copies = False
@@ -101,6 +106,7 @@ class BatchCalls(Sequence[Call]):
             self.function,
             arguments,
             refers=bool(first),
+            caching=self.caching,
             fetches=self._first.fetches if first else (),
             submitted=self._first.submitted,
         )
@@ -111,6 +117,15 @@ class BatchCalls(Sequence[Call]):
         self._thread = runtime.current_thread()
         with suppress(MpregError):
             self.items = self._blocks.items(range(start, start + len(self)))
+
+    def following(self, job: Job, count: int) -> list[Call]:
+        """Return those of so many calls after the current one that are items, as far as they are safe to read."""
+        if self.items is None and all(block.kind is BlockKind.PLAIN for block in self.batch.blocks):
+            self.load()
+        if self.items is None:
+            return []
+        positions = range(len(self))[job.position + 1 :][:count]
+        return [self[position] for position in positions if position not in self.batch.calls]
 
     def take_rest(self) -> list[int]:
         """Take the calls that have not begun from this batch, and return their keys."""
@@ -126,7 +141,12 @@ class BatchCalls(Sequence[Call]):
         began = pack_offsets(began_s, origin_s)
         ended = pack_offsets(ended_s, origin_s)
         total_s = sum(map(sub, ended_s, began_s))
-        return BatchReturned(spans_of(keys), list(values), origin_s, began, ended, total_s, runtime.monotonic())
+        done = BatchReturned(spans_of(keys), list(values), origin_s, began, ended, total_s, runtime.monotonic())
+        if not self.of_cache:
+            return done
+        outcomes = [self.of_cache.pop(key) for key in keys if key in self.of_cache]
+        lookups = {outcome.key: outcome.lookup for outcome in outcomes}
+        return replace(done, lookups=lookups, cached=frozenset([outcome.key for outcome in outcomes if outcome.cached]))
 
 
 def calls_of(chain: Chain) -> Sequence[Call]:
@@ -164,6 +184,9 @@ def make_batch(
     """
     others = calls.batch.calls
     can_be_quick = function is not None and job.unfetched is None and not caller.shares_values
+    if calls.caching is not None:
+        can_be_quick = False
+        job.ahead = LookAhead(job.run, job.origin, calls.caching, partial(calls.following, job))
     calls.began_s = runtime.monotonic()
     position: int | None = next(calls.todo, None)
     while position is not None:
@@ -174,13 +197,14 @@ def make_batch(
             job.unfetched = replace(job.unfetched, key=call.key)
         make_call(job, call, function)
         job.handed = None
-        if not position:
+        if not position and calls.items is None:
             calls.load()  # After the first call, which has imported what the items need as part of a step.
         position = next(calls.todo, None)
         is_set_up = can_be_quick and job.printed.place is not None  # A call that was dropped has set up nothing.
         if position is not None and position not in others and is_set_up and not caller.memory.is_tight:
             assert function is not None
             position = _make_quick_calls(job, calls, position, function, caller, journal, put)
+    job.ahead = None
 
 
 def _make_quick_calls(

@@ -19,7 +19,7 @@ from mpreg_lab.engine.tracking import FileWatch, file_changes
 from mpreg_lab.errors import MpregError, NotCachedError
 from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.cache.cached_results import loading_for, pack_result, unpack_result
-from mpreg_lab.node.cache.call_keys import CallKey, NotComparableError, key_of
+from mpreg_lab.node.cache.call_keys import CallKey, NotComparableError, ReadArguments, key_of, read_arguments
 from mpreg_lab.node.cache.draws import key_of_draw
 from mpreg_lab.protocol.file_states import FileState, Observed, unescaped
 from mpreg_lab.protocol.lookups import Lookup
@@ -71,6 +71,7 @@ class CachedCall:
     Attributes:
         problem: Why the result is not cached. Empty: there is no reason so far, or another step of its fan-out has
             given the same one.
+        asking_s: How long `find_now` has taken for questions of this call alone. In a batch, it would not need them.
     """
 
     def __init__(
@@ -85,16 +86,26 @@ class CachedCall:
         self._began_s: float | None = None
         self._is_hit = False
         self.problem = ""
+        self.asking_s = 0.0
         self._key: CallKey | None = None
         self._cache_key = ""
         """The key of the call, or of its draw if a fan-out has several equal calls."""
-        self._key_in = functools.partial(key_of, call=call, function=function, settings=settings, shared=shared)
+        self._function, self._settings, self._shared = function, settings, shared
         self._incomparable = ""
         try:
-            self._key = self._key_in(job.run, results=job.values)
+            self._key = self._key_of(job.run, call, None if job.ahead is None else job.ahead.take_arguments(call))
             self._cache_key = self._key.key
         except NotComparableError as error:
             self._incomparable, self._reasons = str(error), (Reason(ReasonKind.INCOMPARABLE, error.reason),)
+
+    def _key_of(self, run: RunId, call: Call, read: ReadArguments | None = None, *, is_guess: bool = False) -> CallKey:
+        function, results, settings = self._function, self._job.values, self._settings
+        return key_of(run, call, function, results, settings, shared=self._shared, arguments=read, is_guess=is_guess)
+
+    def _guess(self, later: Call) -> tuple[ReadArguments, CallKey]:
+        """Return the key that a later call of the batch will probably have."""
+        read = read_arguments(later, self._function, self._job.values, shared=self._shared)
+        return read, self._key_of(self._job.run, later, read, is_guess=True)
 
     # --- before the function is called ---
 
@@ -104,23 +115,34 @@ class CachedCall:
         Raises:
             NotCachedError: If there is none, and the function must not be called.
         """
-        if self._draws():
-            claimed, pauses = self._cache.claim_now(self._job.origin, self._claim_draw()), _pauses()
+        answer = None
+        if self._job.ahead is not None and self._key is not None:
+            answer = self._job.ahead.take_answer(self._cache, self._call, self._key, self._guess)
+        if answer is not None:
+            self._cache_key = answer.cache_key
+        elif self._draws():
+            claimed, pauses = self._claim_now(self._claim_draw()), _pauses()
             while claimed.running:
                 with release_slot():
                     runtime.sleep(next(pauses))
-                claimed = self._cache.claim_now(self._job.origin, self._claim_draw())
+                claimed = self._claim_now(self._claim_draw())
             self._take_draw(claimed)
         if self._key is None or self._caching.fresh:
             return self._missing()
         key, cache, ttl_s = self._cache_key, self._cache, self._caching.ttl_s
-        found = self._current(cache.find_now(key, ttl_s))
+        began_s = runtime.monotonic()
+        packed = cache.find_now(key, ttl_s, answer)
+        if answer is None:
+            self.asking_s += runtime.monotonic() - began_s
+        found = self._current(packed)
         if found is None and (earlier := self._earlier_key()):
             found = self._current(cache.find_now(earlier, ttl_s))
             self._cache_key = key if found is None else earlier
         if found is not None or self._caching.only:
             return found or self._missing()
-        first = claimed = cache.claim_now(self._job.origin, self._claim(key))
+        first = claimed = self._claim_now(self._claim(key)) if answer is None else answer.claimed
+        if not first.other:
+            return self._missing()
         with ExitStack() as waiting:
             if claimed.running:
                 waiting.enter_context(release_slot())  # The other call may need it for calls of its own.
@@ -128,11 +150,17 @@ class CachedCall:
                 if not self._waits(first, claimed):
                     break
                 runtime.sleep(pause_s)
-                claimed = cache.claim_now(self._job.origin, self._claim(key))
-        if first.other and (found := self._current(cache.find_now(key, ttl_s))) is None:
+                claimed = self._claim_now(self._claim(key))
+        if (found := self._current(cache.find_now(key, ttl_s))) is None:
             runtime.sleep(_KEEP_S)
             found = self._current(cache.find_now(key, ttl_s))
         return found or self._missing()
+
+    def _claim_now(self, claim: Claim) -> Claimed:
+        began_s = runtime.monotonic()
+        claimed = self._cache.claim_now(self._job.origin, claim)
+        self.asking_s += runtime.monotonic() - began_s
+        return claimed
 
     async def find(self) -> Payload | None:
         """Like `find_now`, on the loop."""
@@ -166,13 +194,12 @@ class CachedCall:
         if not were_left_out() or self._key is None or self._key.key != self._cache_key:
             return ""
         with keeping_lazy_attributes(), suppress(NotComparableError):
-            key = self._key_in(RunId(f"{self._job.run}/0.2.0"), results=self._job.values).key
+            key = self._key_of(RunId(f"{self._job.run}/0.2.0"), self._call).key
             return "" if key == self._cache_key else key
         return ""
 
     def _draws(self) -> bool:
-        key = self._key
-        return bool(self._caching.fan_out) and key is not None and not any(each.is_pending for each in key.arguments)
+        return bool(self._caching.fan_out) and self._key is not None and not self._key.is_pending
 
     def _claim_draw(self) -> Claim:
         call = self._call
@@ -238,7 +265,8 @@ class CachedCall:
             if self._call.function == SENT_FUNCTION:
                 args = () if _only_lists(args[0]) else args[type(args[0]) is FunctionType :]
             run = self._job.run, self._caching.batch
-            self._watch = FileWatch(self._key.parts, args, kwargs, self._caching.files, run, self._outputs)
+            files = self._caching.files
+            self._watch = FileWatch(self._key.parts, args, kwargs, files, run, self._outputs, are_current=True)
             self._key.begin()
             variables.run(self._watch.start)
         self._began_s = runtime.monotonic()

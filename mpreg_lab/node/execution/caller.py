@@ -125,8 +125,12 @@ class Caller:
             if call.fallbacks or call.shortened:
                 function, call = _with_fallbacks(function, call, printed)
             cached = None if call.caching is None else self._cached_call(job, call, function)
-            if cached is not None and (found := cached.find_now()) is not None:
-                return self._cached(job, call, found, began_s, cached, printed)
+            if cached is not None:
+                found = cached.find_now()
+                # Otherwise, brief calls would seem slow while the entry node is busy, and never relieve it by batches.
+                began_s += cached.asking_s
+                if found is not None:
+                    return self._cached(job, call, found, began_s, cached, printed)
             value = invoke(
                 function,
                 self._arguments(job, call, printed)

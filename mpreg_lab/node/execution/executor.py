@@ -113,6 +113,7 @@ class Executor:
         self.ended = 0
         self.late = 0
         self._busy = busy
+        self._cache = cache
         self._node = node
         self.find = find
         self.journal: Journal | None = None
@@ -536,12 +537,18 @@ class Executor:
         """Report a plain success together with the others of its batch. Return False if it is none."""
         if type(outcome) is not CallReturned or outcome.printed or outcome.value is None or job.since_s is None:
             return False
+        if outcome.cached:
+            return False  # The scheduler takes these only singly.
         if (outcome.usage is not None and outcome.usage.set_ups) or self.caller.shares_values:
             return False
         if (brief := brief_in(outcome.value)) is ...:
             return False
         job.values.pop(calls.steps[job.position], None)
-        if self.journal is not None:
+        if outcome.lookup is not None:
+            calls.of_cache[outcome.key] = outcome
+            if self.journal is not None and job.pack:
+                self.journal.ended(job.run, outcome)
+        elif self.journal is not None:
             self.journal.returned(tag_of(job.run), outcome.key, outcome.ran_s, brief)
         began_s, job.since_s, job.told = job.since_s, None, False
         calls.done.append((outcome.key, began_s, began_s + outcome.ran_s, brief))
@@ -576,6 +583,8 @@ class Executor:
                     force_setattr(outcome, "idle_s", now_s - since_s)  # It has not been sent yet.
             if outcome.key not in job.dropped or type(outcome) is BatchHandedBack:
                 found.setdefault((job.run, job.report), []).append(outcome)
+        if self._cache is not None:
+            self._cache.send_kept(self._lock)  # Before the outcomes, so that the next run finds their results.
         for (run, report), outcomes in found.items():
             (report or self._report)(run, outcomes)
 
@@ -606,7 +615,7 @@ def _keys_of(job: Job) -> Sequence[int]:
 
 def _with_calls(job: Job, calls: Sequence[Call]) -> Job:
     """Return a job for some calls of a batch that have not begun."""
-    return replace(job, calls=calls, position=0, since_s=None, told=False, meter=None, handed=None)
+    return replace(job, calls=calls, position=0, since_s=None, told=False, meter=None, handed=None, ahead=None)
 
 
 def _started(job: Job, call: Call, at_s: float) -> CallStarted:

@@ -18,6 +18,8 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.payload import Payload
 
+from .look_ahead import LookAhead
+
 _SET_LATER: Any = None
 
 Report = Callable[[RunId, list[Outcome]], None]
@@ -76,6 +78,7 @@ class Job(msgspec.Struct, eq=False):
     handed: Payload | None = None  # the result of the previous call, if the current one gets the object itself
     task: asyncio.Task[None] | None = None
     meter: Meter | None = None
+    ahead: LookAhead | None = None  # while a thread makes the calls of a batch that uses the cache
     arrived_s: float = _SET_LATER
     executor: Slots = _SET_LATER
     batch: SlotUser = _SET_LATER
