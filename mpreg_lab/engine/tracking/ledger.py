@@ -48,7 +48,8 @@ _EXISTS = ("kind", "log")
 _MOST_FILES, _MOST_BYTES = 10_000, 4 << 30
 """The limits for a folder or pattern that a step names, but is not seen to read."""
 _NO_NAME = ".~*? " + SEPARATORS
-_URL = re.compile(r"[a-zA-Z][\w+.-]+://")
+_URL = re.compile(r"(?:[a-zA-Z][\w+.-]+::)*[a-zA-Z][\w+.-]+://")
+"""It can be a chain of fsspec, such as `simplecache::s3://bucket`."""
 
 _MOST_OUTPUTS = 100_000
 _written: set[str] = set()
