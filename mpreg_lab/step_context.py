@@ -96,6 +96,15 @@ def enter_step(run: RunId, step: StepName, attempt: int, node: NodeName, reports
     _now.set((run, step, attempt, node, reports))
 
 
+def call_as_step(step: tuple[RunId, StepName, int, NodeName], function: Callable[[], Any]) -> Any:
+    """Call a function for a step on a thread that belongs to no node."""
+    token = _now.set((*step, None))
+    try:
+        return function()
+    finally:
+        _now.reset(token)
+
+
 set_step = _now.set
 """Same as `enter_step`, with its five arguments as a tuple. It runs no Python code."""
 

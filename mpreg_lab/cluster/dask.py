@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from os import PathLike
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
 
@@ -57,6 +57,11 @@ class DaskCluster(BaseCluster):
         store: The folder in which runs are saved, as for LocalCluster. Workers need no access to it.
         cache: Whether only outdated steps and calls run, as for LocalCluster. Their files are those of the workers.
         memory_limit: The memory of each launched worker, in bytes or as text such as "600MB". None: Dask chooses it.
+        directory: Where steps begin. "here": in the working directory of this program, and only on workers that have
+            it. "worker": in that of their worker, until this program changes its own. None: the same, with a warning
+            if the two are different folders.
+        in_worker: Whether all steps run in the process of their worker, as plain tasks do, and not in a child. They
+            then see what `client.run` or a plugin has set up there.
 
     Raises:
         ConnectError: If nothing answers at the address.
@@ -80,6 +85,8 @@ class DaskCluster(BaseCluster):
         store: str | PathLike[str] | Store | None = None,
         cache: bool = False,
         memory_limit: int | float | str | None = None,
+        directory: Literal["here", "worker"] | None = None,
+        in_worker: bool = False,
     ) -> None:
         require("dask", "distributed", what="a DaskCluster")
         from .dask_pool.connection import scheduler_of
@@ -87,6 +94,10 @@ class DaskCluster(BaseCluster):
         from .dask_pool.local_workers import LocalWorkers
         from .dask_pool.watch import PoolWatch
 
+        if directory not in ("here", "worker", None):
+            raise ClusterSpecError(
+                f'directory must be "here" or "worker", not {directory!r:.60}. For another one, call os.chdir first'
+            )
         address, own_security = scheduler_of(where)
         limit_bytes = None if memory_limit is None else memory_limit_bytes(memory_limit)
         if address is not None and limit_bytes is not None:
@@ -111,6 +122,8 @@ class DaskCluster(BaseCluster):
             entry,
             listen=listen,
             security=own_security if security is None else security,
+            directory=directory,
+            in_worker=in_worker,
         )
         self._fault_log = FaultLog(launcher)
         self._scaling = asyncio.Lock()

@@ -34,11 +34,12 @@ def loads(packed: Packed, copy: Callable[[Any], Any] = writable) -> Any:
 
 
 def load_with(data: bytes, objects: Sequence[Any]) -> Any:
-    """Unpickle a value whose persistent ids are the positions of these objects."""
+    """Unpickle a value whose persistent ids are the positions of these objects, or names such as "module:Class"."""
+    from pkgutil import resolve_name  # Only steps in the workers of Dask need it.
 
     class Unpickler(pickle.Unpickler):
-        def persistent_load(self, position: int) -> Any:
-            return objects[position]
+        def persistent_load(self, place: int | str) -> Any:
+            return resolve_name(place) if isinstance(place, str) else objects[place]
 
     return Unpickler(io.BytesIO(data)).load()
 

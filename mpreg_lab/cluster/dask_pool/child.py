@@ -28,7 +28,7 @@ from mpreg_lab.engine import pools
 from mpreg_lab.engine.process_settings import Follower
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.usage import measure_process
-from mpreg_lab.errors import MpregError
+from mpreg_lab.errors import ClusterError, MpregError
 from mpreg_lab.node.execution import journal
 from mpreg_lab.node.execution.module_copies import modules
 from mpreg_lab.node.execution.process_state import ProcessState
@@ -41,8 +41,9 @@ from mpreg_lab.values.module_state import Place
 
 from . import in_worker
 from .agent.pipe import STARTED, Pipe
+from .directories import ANYWHERE, is_same, mark_of
 from .own_modules import ProgramFinder, Source
-from .session import Post, Session
+from .session import Post, Session, _Task
 
 _LOOK_S = 0.5
 _CLEAN_UP_S = 2.5
@@ -93,6 +94,12 @@ class ChildSession(Session):
         """That of the worker."""
         self._own: tuple[str | None, Sequence[str], dict[bytes, bytes | None], int | None] = None, (), {}, None
         """What the program has changed: the directory, the import path, variables and the umask."""
+        self._mark: Sequence[Any] = ()
+        """That of the program's directory."""
+        self._stays_here = False
+        self._other_directory = ""
+        """Where steps begin, if that is not the program's directory and the program has not been told."""
+        self._is_worker_there = True
         self._state = ProcessState()
         self._settings = Follower()
         self._asked: dict[int, Future[Source | str | None]] = {}
@@ -111,6 +118,20 @@ class ChildSession(Session):
         self.stop()
         if hasattr(self, "executor"):
             self.loop.spawn(self.executor.node_values.cleaned(_CLEAN_UP_S)).result()
+
+    def _on_start(self, number: int, dropped: Sequence[int] | None) -> None:
+        if self._other_directory and dropped is not None:
+            self.send(("elsewhere", self._other_directory))
+            self._other_directory = ""
+        super()._on_start(number, dropped)
+
+    def _call_in_worker(self, task: _Task, call: Any, package: tuple[str, str] = ("", "")) -> Any:
+        if self._stays_here and not self._is_worker_there:
+            raise ClusterError(
+                f"this step runs in its Dask worker, which has another working directory: {self._start.directory}. "
+                f"Start the workers in {self._own[0]}. {ANYWHERE}"
+            )
+        return super()._call_in_worker(task, call, package)
 
     def _on_follow(self, number: int, before: Sequence[Any], now: Sequence[Any]) -> None:
         """Take what `client.run`, a plugin or `upload_file` has changed in the worker. See `host._surroundings`."""
@@ -140,6 +161,10 @@ class ChildSession(Session):
         environment = {name: start.environment.get(name) for name in names} | variables
         path = *[entry for entry in added if entry not in start.import_path], *start.import_path
         self._state.relocate(directory or start.directory, path, environment, start.umask if umask is None else umask)
+        self._is_worker_there = is_same(self._mark, mark_of(start.directory))
+        is_there = self._is_worker_there if directory is None else is_same(self._mark, mark_of(directory))
+        self._refuses = self._stays_here and not is_there
+        self._other_directory = "" if is_there else directory or start.directory
 
     def _ask(self, name: str) -> Source | None:
         number = next(self._questions)
@@ -182,13 +207,16 @@ class ChildSession(Session):
             return str(error)
         return ""
 
-    def _order_relocate(
-        self, directory: str | None, added: Sequence[str], variables: Sequence[Any], umask: int | None, settings: str
-    ) -> bool:
+    def _order_relocate(self, *changes: Any) -> tuple[bool, bool]:
+        directory, added, variables, umask, settings, self._mark, self._stays_here = changes
         before, self._own = self._own[2], (directory, added, dict(variables), umask)
         self._relocate(before)
         self._settings.apply(_for_this_machine(settings))
-        return directory is None or Path(directory).is_dir()
+        is_there = not self._other_directory
+        exists = directory is None or Path(directory).is_dir()
+        if not exists:
+            self._other_directory = ""  # The program has a message of its own for this.
+        return exists, is_there
 
 
 def _journal_in(path: str) -> journal.Journal:

@@ -210,14 +210,14 @@ class Connection:
         """Send a message to the relay, after the tasks that have been submitted."""
         internals.tell(self.client, operation, **arguments)
 
-    async def open_session(self, worker: str) -> tuple[str, str]:
-        """Begin the session on a worker. Return the name of its machine, and why it cannot run steps."""
+    async def open_session(self, worker: str) -> tuple[str, str, bool]:
+        """Begin the session on a worker. See `host.open_session`, whose packages this sends."""
         function, archives = _InAgent("host.open_session"), dict[str, bytes]()
         needs = await asyncio.to_thread(_needs)
         while True:
-            machine, missing, problem = await self._run(worker, function, self.session, needs, archives)
+            machine, missing, problem, is_unguarded = await self._run(worker, function, self.session, needs, archives)
             if not missing:
-                return machine, problem
+                return machine, problem, is_unguarded
             archives |= {name: await asyncio.to_thread(_archive_of, name) for name in missing}
 
     async def call(self, worker: str, verb: str, *args: Any) -> Any:

@@ -3,29 +3,34 @@
 from __future__ import annotations
 
 import asyncio
+import functools
+import importlib
 import inspect
 import io
+import pkgutil
+import sys
 import traceback
 import warnings
-from collections import ChainMap
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import ExitStack
 from contextvars import copy_context
 from dataclasses import astuple
 from functools import partial
-from types import CodeType, FunctionType
-from typing import Any, ClassVar
+from pathlib import Path
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, NamedTuple
 
 import cloudpickle
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.tracking import runs_elsewhere
 from mpreg_lab.node.execution.caller import INTERNAL
-from mpreg_lab.step_context import current_step, enter_step
+from mpreg_lab.step_context import call_as_step, current_step
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.bytecode import mentions
 from mpreg_lab.values.code_pickling import module_as_code, reduce_code
-from mpreg_lab.values.libraries import is_of_library, module_of, own_modules
+from mpreg_lab.values.hashing import digest_of
+from mpreg_lab.values.libraries import is_importable, is_of_library, module_of, own_modules
 from mpreg_lab.values.parts import Parts
 from mpreg_lab.values.payload import add_note
 from mpreg_lab.values.unpickling import load_with
@@ -40,8 +45,25 @@ _NAMES = frozenset(
     )
 )
 
-ways: dict[tuple[RunId, StepName, int], tuple[Callable[[Any], Any], bool]] = {}
-"""For each such attempt, what passes a call to its task and returns the outcome, and whether these must be bytes."""
+_PACKAGE = __name__.partition(".")[0]
+_FOLDER = Path(__file__).parents[2]
+
+
+class Way(NamedTuple):
+    """How an attempt reaches its worker.
+
+    Attributes:
+        send: Passes a call to the task, and returns the outcome. See `Guest._copy_package` for its second argument.
+        as_bytes: Whether calls and outcomes must be packed.
+        keeps_modules: Whether the user's modules that the worker has imported are used, with the state they have there.
+    """
+
+    send: Callable[..., Any]
+    as_bytes: bool
+    keeps_modules: bool
+
+
+ways: dict[tuple[RunId, StepName, int], Way] = {}
 _packing = runtime.Lock()
 
 
@@ -65,6 +87,8 @@ def uses_worker(parts: Parts) -> bool:
 
 def explain(error: BaseException) -> None:
     """Name the likely cause if Dask has raised an exception in a child."""
+    if isinstance(error, ImportError):
+        importlib.invalidate_caches()  # The next step must find the library if it is installed meanwhile.
     modules = [str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_tb(error.__traceback__)]
     is_of_dask = any(name.startswith("distributed.") for name in modules) or "".join(modules[-1:]).startswith("dask.")
     if is_of_dask and __name__ not in modules:
@@ -84,19 +108,27 @@ def call_in_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -
     def call() -> Any:  # Pickle sends a local function as code, so the worker need not import this package.
         return asyncio.run(result) if inspect.iscoroutine(result := given()) else result
 
-    way, as_bytes = ways[step.run, step.step, step.attempt]
-    if as_bytes:
+    way = ways[step.run, step.step, step.attempt]
+    if way.as_bytes:
         runs_elsewhere("the files that it reads in its Dask worker")
-        packed, classes = _packed(call)
-        if b"current_step" in packed:  # Other functions must not make the worker import this package.
-            now = astuple(step)
-            packed, classes = _packed(lambda: enter_step(*now) or call())  # type: ignore[func-returns-value]
-        has_raised, outcome = load_with(way(packed), classes)
+        modules = own_modules().keys() - _imported_in_worker(way)
+        pickler = _packed(call, modules)
+        if pickler.package:  # Other functions must not make the worker import it.
+            pickler = _packed(partial(call_as_step, astuple(step), call), modules)
+        has_raised, outcome = pickler.sent(way)
     else:
-        has_raised, outcome = way(partial(_with_variables, [*copy_context().items()], call))
+        has_raised, outcome = way.send(partial(_with_variables, [*copy_context().items()], call))
     if has_raised:
         raise outcome
     return outcome
+
+
+def _imported_in_worker(way: Way) -> list[str]:
+    """Return the modules of the user that are not sent, because `client.run` or a plugin may have set them up."""
+    if not way.keeps_modules or not (names := [*own_modules()]):
+        return []
+    _, found = _packed(lambda: [name for name in names if name in sys.modules], ()).sent(way)
+    return list(found)
 
 
 def _with_variables(variables: list[Any], call: Callable[[], Any]) -> Any:
@@ -107,12 +139,12 @@ def _with_variables(variables: list[Any], call: Callable[[], Any]) -> Any:
     return context.run(call)
 
 
-def _packed(call: Callable[[], Any]) -> tuple[bytes, list[type]]:
+def _packed(call: Callable[[], Any], modules: Collection[str]) -> _Pickler:
     """Return a call with the code of the user's modules, of which a worker would keep the first version."""
     with _packing:
         try:
             with ExitStack() as as_code:
-                for name in own_modules():
+                for name in modules:
                     as_code.enter_context(module_as_code(name))
                 return _Pickler().packed(call)
         except Exception as error:  # noqa: BLE001  # runs code of the user's classes
@@ -126,20 +158,56 @@ def _packed(call: Callable[[], Any]) -> tuple[bytes, list[type]]:
             return found
 
 
-class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no hints
-    """Lists the user's classes after a call. The outcome refers to them by position, as copies would replace them."""
+@functools.cache
+def _name_in_worker() -> str:
+    """Return the name under which the worker imports this version of the package. It begins with `host.COPY`."""
+    source = b"".join([file.read_bytes() for file in sorted(_FOLDER.rglob("*.py"))])
+    return f"{_PACKAGE}_copy_{digest_of(source).hex()[:12]}"
 
-    dispatch_table: ClassVar = ChainMap({CodeType: reduce_code}, cloudpickle.Pickler.dispatch_table)
+
+class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no hints
+    """Lists the user's classes after a call. The outcome refers to them by position, as copies would replace them.
+
+    The worker may lack this package, or have another version. So the call refers to a copy with a name of its own.
+
+    Attributes:
+        package: That name. Empty: the call uses nothing of the package.
+    """
 
     def __init__(self) -> None:
         self._file, self._classes = io.BytesIO(), list[type]()
+        self.package = ""
         super().__init__(self._file)
 
-    def packed(self, call: Callable[[], Any]) -> tuple[bytes, list[type]]:
+    def packed(self, call: Callable[[], Any]) -> _Pickler:
         self.dump((call, self._classes))
-        return self._file.getvalue(), self._classes
+        return self
+
+    def sent(self, way: Way) -> Any:
+        """Make the call in the worker. Return whether it has raised, and its outcome."""
+        return load_with(way.send(self._file.getvalue(), (self.package, str(_FOLDER))), self._classes)
 
     def reducer_override(self, obj: Any) -> Any:
+        if type(obj) is CodeType:
+            # For imports inside a function. The name of a global variable must stay.
+            variables = mentions(obj).variables
+            names = [name if name in variables else self._renamed(name) for name in obj.co_names]
+            return reduce_code(obj.replace(co_names=tuple(names)))
+        if isinstance(obj, ModuleType) and _is_ours(obj.__name__):
+            return importlib.import_module, (self._renamed(obj.__name__),)
+        is_definition = isinstance(obj, type | FunctionType | functools._lru_cache_wrapper)
+        if is_definition and _is_ours(module_of(obj)) and is_importable(obj):
+            return pkgutil.resolve_name, (f"{self._renamed(obj.__module__)}:{obj.__qualname__}",)
         if isinstance(obj, type) and not is_of_library(obj):
             self._classes.append(obj)
         return super().reducer_override(obj)
+
+    def _renamed(self, module: str) -> str:
+        if not _is_ours(module):
+            return module
+        self.package = _name_in_worker()
+        return self.package + module.removeprefix(_PACKAGE)
+
+
+def _is_ours(module: str) -> bool:
+    return module.partition(".")[0] == _PACKAGE

@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from msgspec.structs import replace
 
+from mpreg_lab import runtime
 from mpreg_lab.cluster.inprocess import InProcessLauncher
 from mpreg_lab.cluster.launcher import Handle, Launcher, ListenConfig, Location, all_done
 from mpreg_lab.cluster.sending.functions import FunctionRegistry
@@ -57,6 +58,7 @@ class DaskLauncher(Launcher):
     Args:
         where: The address of the scheduler, or the workers to launch.
         entry: The specification of the entry node.
+        directory, in_worker: See `DaskCluster`.
 
     Attributes:
         registry: Must be set before `open`.
@@ -76,7 +78,11 @@ class DaskLauncher(Launcher):
         *,
         listen: ListenConfig,
         security: Any,
+        directory: str | None = None,
+        in_worker: bool = False,
     ) -> None:
+        self._directory = directory
+        self.in_worker = in_worker
         self._where, self._entry_spec, self._security = where, entry, security
         self.by_reference = is_in_process(where) if isinstance(where, str) else not where.processes
         self._here = InProcessLauncher(cluster_id, listen=listen, transport="memory", others_in_processes=True)
@@ -92,6 +98,7 @@ class DaskLauncher(Launcher):
         self._start = Location.here()
         self._left: dict[frozenset[str], Member] = {}
         """The last worker that has left with each set of resources."""
+        self._retiring: dict[str, WorkerHandle] = {}
         self._preparing: set[asyncio.Future[None]] = set()
         self._infos: dict[FunctionName, tuple[Registration, FunctionInfo]] = {}
         self._libraries: set[str] = set()
@@ -276,6 +283,15 @@ class DaskLauncher(Launcher):
         if address in self.all_workers:
             self._node.background.spawn(answer(self.all_workers[address]))
 
+    def _on_elsewhere(self, _: Connection, address: str, directory: str) -> None:
+        if self._directory is None and (worker := self.all_workers.get(address)) is not None:
+            self._warn_once(
+                "directory",
+                f"{worker} begins steps in its directory {directory}, which is not the notebook's. Relative paths mean "
+                'other files there. To use the notebook\'s, pass directory="here" to DaskCluster. To keep that of the '
+                'worker without this warning, pass directory="worker"',
+            )
+
     def _on_recalled(self, _: Connection, number: int) -> None:
         self.pool.recalled(number)
 
@@ -303,7 +319,8 @@ class DaskLauncher(Launcher):
     ) -> asyncio.Future[None]:
         address, name, threads, resources = described
         spec = NodeSpec(NodeName(name), frozenset(resources), threads)
-        worker = self.all_workers[address] = WorkerHandle(spec, address, connection, self._start, self._warn)
+        worker = WorkerHandle(spec, address, connection, self._start, self._directory, self._warn)
+        self.all_workers[address] = worker
         self._update_router()
         preparing = self._node.background.spawn(self._prepare(worker))
         self._preparing.add(preparing)
@@ -327,6 +344,26 @@ class DaskLauncher(Launcher):
         if not old.is_ready and old.restarts:
             self._give_up(old, reason)
             return
+        self._begin_again(connection, old)
+
+    def try_again(self, worker: WorkerHandle) -> None:
+        """Repeat what has failed on a worker, because it may have been repaired. Its steps wait meanwhile."""
+
+        async def send(names: set[FunctionName]) -> None:
+            if not self.by_reference:
+                await worker.relocate(Location.here())
+            others = {name: placed for name, placed in self.functions.items() if name not in names}
+            await self.registry.register_matching(worker, others)
+
+        worker.tried_s = runtime.monotonic()
+        if not worker.problem:
+            self._avoid_until(self._node.background.spawn(send(worker.forget_problems())), worker)
+        elif not worker.running and self.connection is not None:
+            self._begin_again(self.connection, worker)
+
+    def _begin_again(self, connection: Connection, old: WorkerHandle) -> None:
+        """Treat a worker as one that has just joined."""
+        address = old.address
         self._on_left(connection, address)
         preparing = self._on_joined(connection, (address, old.spec.name, old.spec.slots, old.spec.resources))
         new = self.all_workers[address]
@@ -334,10 +371,15 @@ class DaskLauncher(Launcher):
         if any(other.is_ready for other in self.all_workers.values()):
             self._avoid_until(preparing, new)
 
-    def _on_left(self, connection: Connection, address: str) -> None:
+    def _on_left(self, connection: Connection, address: str, is_retired: bool = False) -> None:
         connection.takers.discard(address)
         worker = self.all_workers.pop(address, None)
         if worker is not None:
+            if is_retired and worker.running:
+                worker.is_retiring = True
+                self._retiring[address] = worker
+                # It may be killed before it says so itself.
+                asyncio.get_running_loop().call_later(2 * host.RETIRE_S, self._on_retired, connection, address)
             worker.leave()
             if self.handles.get(worker.spec.name) is worker:
                 del self.handles[worker.spec.name]
@@ -345,10 +387,21 @@ class DaskLauncher(Launcher):
             self._update_router()
             self.pool.worker_left(worker)
 
+    def _on_retired(self, _: Connection, address: str) -> None:
+        if (worker := self._retiring.pop(address, None)) is not None:
+            worker.is_retiring = False
+            self.pool.worker_left(worker)
+
     async def _prepare(self, worker: WorkerHandle) -> None:
         """Give a worker all functions. Its tasks wait until then."""
         try:
             await worker.open()
+            if worker.is_unguarded:
+                self._warn_once(
+                    "memory",
+                    f"{worker} has no nanny that ends it at its memory limit, so steps can exceed that limit too. "
+                    "Start workers without --no-nanny, and with distributed.worker.memory.terminate",
+                )
             if not worker.problem:
                 await self._send_functions(worker)
                 worker.is_ready = True
@@ -382,7 +435,13 @@ class DaskLauncher(Launcher):
 
     async def _say_ready(self, worker: WorkerHandle) -> None:
         if not worker.problem:
-            await worker.call("ready", len(unimportable), 0 if (cache := self._entry_spec.cache) is None else cache[1])
+            store_bytes = 0 if (cache := self._entry_spec.cache) is None else cache[1]
+            await worker.call("ready", len(unimportable), store_bytes, self.in_worker)
+
+    def _warn_once(self, kind: str, text: str) -> None:
+        if ("", kind) not in self._warned:
+            self._warned.add(("", kind))
+            _warn_soon(text)
 
     def _warn(self, worker: WorkerHandle, text: str) -> None:
         if (worker.machine, text) not in self._warned:  # A machine can have many workers.
@@ -441,15 +500,14 @@ class DaskLauncher(Launcher):
 
     def warn_of_worker(self, step: StepName) -> None:
         """Say once that a step runs in the worker."""
-        if not self.by_reference and ("", "") not in self._warned:
-            self._warned.add(("", ""))
+        if not self.by_reference and not self.in_worker:
             text = (
                 f"step {step!r} needs its Dask worker or a client. Such steps run in the worker's process, as plain "
                 "tasks do: with its directory, environment variables and library settings, and not the notebook's. "
                 "The modules that they import when they are called are also the worker's. The cache only checks "
                 "the files that they name, or those of cache(files=...)"
             )
-            _warn_soon(text)
+            self._warn_once("in worker", text)
 
     async def compare_libraries_of(self, values: Iterable[Any]) -> None:
         """Compare the libraries that define the classes of arguments."""

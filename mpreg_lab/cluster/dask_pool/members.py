@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
+from mpreg_lab import runtime
 from mpreg_lab.cluster.launcher import Handle, Location
 from mpreg_lab.cluster.sending.sent_functions import SentFunctions
 from mpreg_lab.cluster.spec import NodeSpec
@@ -23,6 +24,7 @@ from mpreg_lab.values.module_state import Place
 from mpreg_lab.values.payload import Payload
 
 from .connection import Connection
+from .directories import ANYWHERE, mark_of
 
 T = TypeVar("T")
 
@@ -46,12 +48,17 @@ class WorkerHandle(Handle):
 
     Args:
         start: The location of the program when it created the cluster.
+        directory: See `DaskCluster`.
         warn: Called with this worker and a text about it that follows its name.
 
     Attributes:
         machine: The name of its machine. Empty: not known yet.
         problem: Why it cannot run any step. Empty: it can, or will soon.
         problems: Why it cannot run some functions.
+        wrong_directory: Why it cannot run steps in the program's directory, if it must.
+        tried_s: When it last began to load its session or functions again. See `DaskLauncher.try_again`.
+        is_retiring: Whether it has left, but may still report the outcomes of its running steps.
+        is_unguarded: Whether it has a memory limit that nothing enforces for its child.
         running: The number of chains that it has started and not ended.
         ended: The number of calls that have ended.
         is_ready: Whether it has received all functions after joining.
@@ -68,13 +75,16 @@ class WorkerHandle(Handle):
         address: str,
         connection: Connection,
         start: Location,
+        directory: str | None,
         warn: Callable[[WorkerHandle, str], None],
     ) -> None:
         self.spec, self.address = spec, address
-        self.machine = self.problem = ""
+        self.machine = self.problem = self.wrong_directory = ""
+        self.tried_s = runtime.monotonic()
         self.problems: dict[FunctionName, str] = {}
         self.running = self.ended = self.restarts = 0
-        self.is_ready = False
+        self.is_ready = self.is_retiring = self.is_unguarded = False
+        self._stays_here = directory == "here"
         self.backlog: asyncio.Future[None] | None = None
         self.usage: Usage | None = None
         self.gauge = Gauge()
@@ -96,7 +106,16 @@ class WorkerHandle(Handle):
 
     def problem_with(self, functions: Iterable[FunctionName]) -> str:
         """Return why it cannot run these functions. Empty: it can."""
-        return self.problem or next(filter(None, map(self.problems.get, functions)), "")
+        return self.problem or self.wrong_directory or next(filter(None, map(self.problems.get, functions)), "")
+
+    def forget_problems(self) -> set[FunctionName]:
+        """Return the functions that it could not load, so that they can be sent again."""
+        names = {*self.problems}
+        self.problems.clear()
+        self._infos = {name: info for name, info in self._infos.items() if name not in names}
+        self._changes = ()
+        self.wrong_directory = ""
+        return names
 
     async def introduce(self, members: Sequence[Member], left: Sequence[Member]) -> None:
         """Do nothing, because Dask connects its workers."""
@@ -117,7 +136,8 @@ class WorkerHandle(Handle):
 
     async def open(self) -> None:
         """Begin the session, and set `machine` and `problem`. Raises ConnectionLostError if the worker leaves."""
-        self.machine, self.problem = await self._unless_left(self._connection.open_session(self.address))
+        opened = await self._unless_left(self._connection.open_session(self.address))
+        self.machine, self.problem, self.is_unguarded = opened
 
     async def call(self, verb: str, *args: Any) -> Any:
         """Give an order to the `Session`.
@@ -201,7 +221,7 @@ class WorkerHandle(Handle):
     async def relocate(self, location: Location) -> None:
         """Send what the program has changed since it created its cluster. Workers have their own values of the rest."""
         start, now = self._start, Location.here()
-        directory = None if now.directory == start.directory else now.directory
+        directory = now.directory if self._stays_here or now.directory != start.directory else None
         changes = (
             directory,
             [entry for entry in now.import_path if entry not in start.import_path],
@@ -209,10 +229,15 @@ class WorkerHandle(Handle):
             None if now.umask == start.umask else now.umask,
             now.settings,
         )
-        if changes != self._changes:
-            self._changes = changes
-            if not await self.call("relocate", *changes):
-                self._warn(self, f"lacks the notebook's working directory {directory}, so steps begin in /")
+        if changes == self._changes:
+            return
+        self._changes = changes
+        exists, is_ours = await self.call("relocate", *changes, mark_of(now.directory), self._stays_here)
+        self.wrong_directory = ""
+        if self._stays_here and not is_ours:
+            self.wrong_directory = f"it lacks the working directory {directory}, or has another one there. {ANYWHERE}"
+        elif not exists:
+            self._warn(self, f"lacks the notebook's working directory {directory}, so steps begin in /")
 
     async def reload_modules(self) -> None:
         if problem := await self.call("reload"):

@@ -93,6 +93,7 @@ class Members(Protocol):
     """What the pool needs of `DaskLauncher`, which implements and documents it."""
 
     all_workers: dict[str, WorkerHandle]
+    in_worker: bool
     on_load: Callable[[], object]
 
     @property
@@ -104,6 +105,7 @@ class Members(Protocol):
     async def inspect_registered(self, name: FunctionName) -> bool: ...
     def need_worker(self, classes: Iterable[type]) -> bool: ...
     def warn_of_worker(self, step: StepName) -> None: ...
+    def try_again(self, worker: WorkerHandle) -> None: ...
     async def compare_libraries_of(self, values: Iterable[Any]) -> None: ...
 
 
@@ -121,6 +123,8 @@ class DaskPool:
         self._held: list[Task] = []
         """Those that only workers with a backlog can run."""
         self._handed_back: dict[RunId, set[tuple[int, int, NodeName, bool]]] = {}
+        self._tried: dict[RunId, set[str]] = {}
+        """The addresses of the workers with problems that have been tried again for each run."""
         self._keep_workers = False
         """Whether the results were too large when an adaptive cluster last wanted to shrink."""
         self._is_saving = False
@@ -228,6 +232,7 @@ class DaskPool:
     def discard(self, run: RunId) -> None:
         self._values.pop(run, None)
         self._handed_back.pop(run, None)
+        self._tried.pop(run, None)
 
     # --- adaptive clusters ---
 
@@ -323,7 +328,8 @@ class DaskPool:
             # task with any preference runs where its inputs are instead. Resources would become a preference too.
             is_local = has_backlog and task.has_large_inputs and not task.chain.items and not any(where)
             near = tuple(connection.takers) if is_local else ()
-            # Steps that use large results come first, so that these results can be released.
+            # Steps that use large results come first, so that these results can be released. The relay keeps them
+            # behind the tasks of other clients.
             graphs.setdefault((*where, near, task.has_large_inputs), {})[task] = arguments
         for (resources, workers, near, priority), graph in graphs.items():
             keys = [(_group(task), connection.session, next(self._numbers)) for task in graph]
@@ -389,7 +395,7 @@ class DaskPool:
             found = await self._members.inspect_registered(call.function)
         else:
             found = (function := values.pop(0)) is not None and await self._members.inspect(function)
-        return found or self._members.need_worker(map(type, values))
+        return found or self._members.in_worker or self._members.need_worker(map(type, values))
 
     async def _prepare(self, connection: Connection, task: Task) -> None:
         """Give Dask the large values that a chain needs from this process."""
@@ -451,10 +457,12 @@ class DaskPool:
                 return None
         workers = self._members.all_workers.values()
         task.avoids = False
-        if names is None and not any(w.problem or w.problems or w.backlog for w in workers):
+        if names is None and not any(w.problem_with(functions) or w.backlog for w in workers):
             return resources, ()
         suitable = [w for w in workers if resources <= w.spec.resources and (names is None or w.spec.name in names)]
         problems = {worker: why for worker in suitable if (why := worker.problem_with(functions))}
+        if self._try_again(task, problems, is_needed=len(problems) == len(suitable)):
+            return self._where(task)
         able = tuple([worker.address for worker in suitable if worker not in problems and not worker.backlog])
         if names is None and len(able) == len(suitable):
             return resources, ()
@@ -481,6 +489,20 @@ class DaskPool:
             self._fail(task, error)
         return None
 
+    def _try_again(self, task: Task, workers: Iterable[WorkerHandle], *, is_needed: bool) -> bool:
+        """Look whether workers have been repaired: once for each run, and before a step fails for their problems.
+
+        Returns:
+            Whether any is tried.
+        """
+        tried = self._tried.setdefault(task.run, set())
+        due = [w for w in workers if w.tried_s < task.arrived_s and not w.backlog]
+        due = [w for w in due if is_needed or w.address not in tried]
+        for worker in due:
+            tried.add(worker.address)
+            self._members.try_again(worker)
+        return bool(due)
+
     def _hand_back(self, task: Task, *, is_absent: bool) -> bool:
         """Let the entry node place a step again whose worker cannot run it. Return False if it has done so before.
 
@@ -506,7 +528,8 @@ class DaskPool:
             return
         why = f"{type(error).__name__}: {error}" if error is not None else "Dask has cancelled its task"
         if task.worker is not None:
-            self._lose(task, why if future.status != "finished" else "")
+            if not task.worker.is_retiring:
+                self._lose(task, why if future.status != "finished" else "")
             return
         # Dask also blames a task for the deaths of workers on which it only waited.
         task.errors += error is not None and type(error).__name__ != "KilledWorker"
@@ -617,7 +640,7 @@ class DaskPool:
         self._release_held()
         self._report_lost_results()
         for task in list(self._submitted.values()):
-            if task.worker is worker:
+            if task.worker is worker and not worker.is_retiring:
                 self._lose(task, "")
             elif task.worker is None and worker.address in task.addresses and self._connection is not None:
                 # It needs other addresses. Only the scheduler knows whether it has started in the meantime.

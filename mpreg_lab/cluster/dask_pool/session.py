@@ -7,6 +7,7 @@ end of its messages.
 from __future__ import annotations
 
 import asyncio
+import importlib
 import importlib.util
 import inspect
 import sys
@@ -150,6 +151,9 @@ class Session:
         self._tasks: dict[int, _Task] = {}
         self._as_code = 0
         """The number of modules that tasks must contain as code."""
+        self._all_in_worker = False
+        self._refuses = False
+        """Whether it lacks the directory in which steps must begin."""
         self._async_steps = 0
         self._lists: deque[tuple[int, Payload]] = deque(maxlen=2)
         """The inputs that were loaded last. Otherwise, each item of a list would cost the whole of it."""
@@ -188,7 +192,7 @@ class Session:
         """Return None if a task cannot run here. Its inputs are lists, other results, and repeated parts."""
         calls: Calls | None = self._wire.load(frame, again=True)
         found = [] if calls is None else [self._find(call.function) for call in calls.chains[0].calls]
-        if calls is None or calls.number < self._as_code or None in found or self.is_closed:
+        if calls is None or calls.number < self._as_code or None in found or self.is_closed or self._refuses:
             return None
         chain, names = calls.chains[0], [*calls.held]
         inputs = {each[0]: self._payload(each) for each in lent[: len(names)]}
@@ -216,7 +220,8 @@ class Session:
                 self._end(task)
                 return
             for step in task.in_worker:
-                in_worker.ways[step] = partial(self._call_in_worker, task), self._owns_process
+                way = partial(self._call_in_worker, task)
+                in_worker.ways[step] = in_worker.Way(way, self._owns_process, self._all_in_worker)
             if task.is_async:
                 self._leave_slot(task)
             task.job.report = partial(self._report, task)
@@ -236,8 +241,8 @@ class Session:
         for key in task.job.dropped:
             task.left.pop(key, None)
 
-    def _call_in_worker(self, task: _Task, call: Any) -> Any:
-        self._post(task.key[2], "call", call)
+    def _call_in_worker(self, task: _Task, call: Any, package: tuple[str, str] = ("", "")) -> Any:
+        self._post(task.key[2], "call", call, *package)
         return task.called.get()
 
     def _on_called(self, number: int, outcome: Any) -> None:
@@ -297,6 +302,14 @@ class Session:
         task.job.report = None  # It refers to the job, which must not keep its values until the next collection.
         self._keep_lists(task.inputs.items())
         self._post(task.key[2], "end")
+
+    def _on_retire(self, number: int) -> None:
+        """Return the calls of batches that have not begun."""
+        with self._lock:
+            for task in self._tasks.values():
+                if task.has_started and isinstance(task.job.calls, BatchCalls):
+                    self.executor._split(task.job, task.job.calls)
+            self.executor.report_ended()
 
     def _on_close(self, number: int) -> None:
         self.stop()
@@ -369,12 +382,15 @@ class Session:
         caller.variables = self._variables
         return self._files.has_disk, True
 
-    def _order_ready(self, as_code: int, store_bytes: int) -> None:
+    def _order_ready(self, as_code: int, store_bytes: int, all_in_worker: bool) -> None:
+        self._all_in_worker = all_in_worker
         self._as_code = as_code
         self._cache.limit_bytes = max(self._cache.limit_bytes, min(store_bytes, _LARGEST_CACHED_BYTES))
 
     async def _order_register(self, frame: Frame) -> str:
         """Load functions, classes or variables. Return why that is not possible."""
+        if self._owns_process:
+            importlib.invalidate_caches()  # A library may have been installed since the last try.
         try:
             functions, _ = await load_functions(self._wire.load(frame))
         except MpregError as error:
@@ -414,8 +430,6 @@ class Session:
     async def _order_reload(self) -> str:
         return ""
 
-    def _order_relocate(
-        self, directory: str | None, added: Sequence[str], variables: Sequence[Any], umask: int | None, settings: str
-    ) -> bool:
-        """See `members.WorkerHandle.relocate`. Return whether the working directory exists here."""
-        return True
+    def _order_relocate(self, *changes: Any) -> tuple[bool, bool]:
+        """See `WorkerHandle.relocate`. Return whether the working directory exists here, and is the program's."""
+        return True, True

@@ -8,6 +8,8 @@ import importlib.util
 import multiprocessing
 import operator
 import os
+import shutil
+import subprocess
 import sys
 import time
 import traceback
@@ -25,11 +27,12 @@ import psutil
 import pytest
 from joblib import Parallel, delayed, parallel_config
 
-from mpreg_lab import DaskCluster, Step, Workflow, current_step
+from mpreg_lab import DaskCluster, Step, Workflow, current_step, per_node
 from mpreg_lab.cluster.dask_pool import launcher
 from mpreg_lab.cluster.dask_pool.pool import DaskPool
-from mpreg_lab.errors import NodeLostError
+from mpreg_lab.errors import NodeLostError, RoutingError
 from mpreg_lab.view.reasons import untracked_line
+from mpreg_lab.workflow.notation import parse_workflow
 from tests.cluster.ledger import PATIENCE_S, Ledger, until
 
 pytestmark = pytest.mark.dask
@@ -212,6 +215,25 @@ def test_a_library_that_the_worker_has_just_got_can_be_used_to_load_a_function(c
     cluster.register(library.rate)
 
     assert cluster.call("rate") == 7
+
+
+@pytest.mark.filterwarnings("ignore:worker .* (cannot load|lacks)")
+def test_a_library_that_is_installed_after_an_error_is_used(cluster, client, tmp_path, monkeypatch):
+    here, there = (tmp_path / name / "site-packages" for name in ("here", "there"))
+    here.mkdir(parents=True)
+    (here / "tax_library.py").write_text("def rate():\n    return 7\n")
+    spec = importlib.util.spec_from_file_location("tax_library", here / "tax_library.py")
+    library = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(library)
+    monkeypatch.setitem(sys.modules, "tax_library", library)
+    client.run(lambda path: sys.path.append(path), str(there))  # It does not exist yet, which Python remembers.
+    cluster.register(library.rate, name="tax")
+    with pytest.raises(RoutingError, match="tax_library"):
+        cluster.call("tax")
+
+    shutil.copytree(here, there)
+
+    assert cluster.call("tax") == 7
 
 
 def test_more_steps_than_dask_gets_at_first_can_wait_for_their_own_function(cluster):
@@ -425,6 +447,29 @@ def test_the_worker_runs_the_present_code_of_a_module_and_does_not_keep_it(clust
 
 
 @pytest.mark.slow
+def test_all_steps_can_run_in_the_worker_and_see_what_was_set_up_there(cluster, client, tmp_path, monkeypatch):
+    (tmp_path / "set_up_there.py").write_text("RATE = 1\ndef scaled(value):\n    return RATE * value\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    module = importlib.import_module("set_up_there")
+    client.upload_file(module.__file__)
+    client.run(lambda: setattr(__import__("set_up_there"), "RATE", 10))
+
+    @per_node
+    def model():
+        return os.getpid()
+
+    variables = {"scaled": module.scaled, "xs": [1, None, 3]}
+    text = 'ys = [scaled(x) | on_error("skip") for x in xs]\ntotal = sum(ys) + 1'
+    with DaskCluster(client, in_worker=True) as inside:
+        inside.register(module.scaled)
+        assert inside.submit(lambda: model()).result() == cluster.submit(os.getppid).result()
+        assert list(inside.map(module.scaled, range(4), chunksize=2)) == [0, 10, 20, 30]
+        assert inside.apply(pd.Series([1, 2]), module.scaled).tolist() == [10, 20]
+        assert inside.run(parse_workflow(text, variables).workflow)["total"] == 41
+    assert cluster.submit(module.scaled, 1).result() == 1
+
+
+@pytest.mark.slow
 def test_a_function_in_the_worker_knows_its_step_and_is_named_once(recwarn):
     with DaskCluster(1, processes=True) as cluster:
         cluster.register(lambda: (distributed.get_worker().name, current_step().step), name="where")
@@ -443,3 +488,27 @@ def test_a_child_that_exceeds_the_memory_limit_of_its_worker_is_ended():
         with pytest.raises(NodeLostError, match="memory limit of the worker, 380 MB"):
             cluster.submit(lambda size: (b"x" * size, time.sleep(600)), 400_000_000).result()
         assert cluster.submit(os.getppid).result() == worker
+
+
+@pytest.mark.slow
+def test_the_memory_limit_covers_the_children_of_all_programs_and_their_subprocesses(tmp_path):
+    ledger = Ledger(tmp_path / "ledger")
+    start, gate = ledger.start, ledger.gate
+
+    def hold(size):
+        table = b"x" * size
+        start()
+        while not gate.exists():
+            time.sleep(0.01)
+        return len(table)
+
+    def hold_in_subprocess(size):
+        subprocess.run([sys.executable, "-c", f"import time; table = b'x' * {size}; time.sleep(600)"], check=False)
+
+    with DaskCluster(1, processes=True, memory_limit="600MB") as first, DaskCluster(first._launcher._address) as second:
+        small = first.submit(hold, 150_000_000)
+        until(lambda: ledger.starts)
+        with pytest.raises(NodeLostError, match="memory limit of the worker, 570 MB"):
+            second.submit(hold_in_subprocess, 350_000_000).result()
+        gate.touch()
+        assert small.result() == 150_000_000

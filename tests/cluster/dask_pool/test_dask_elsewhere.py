@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 import sysconfig
+import time
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Any
 
 import distributed
@@ -13,9 +15,10 @@ import pytest
 import trustme
 
 from mpreg_lab import DaskCluster, Ref, Step, Workflow, current_step
-from mpreg_lab.cluster.dask_pool import connection, pool
+from mpreg_lab.cluster.dask_pool import connection, directories, pool
 from mpreg_lab.errors import (
     ClusterError,
+    ClusterSpecError,
     ConnectError,
     NodeLostError,
     RoutingError,
@@ -350,3 +353,108 @@ def test_a_step_for_a_named_worker_waits_until_it_is_back(tmp_path):
         assert second.wait()["y"] == "a"
         with pytest.raises(NodeLostError):
             first.wait()
+
+
+@pytest.mark.parametrize("has_backlog", [False, True])
+def test_steps_with_large_inputs_pass_our_own_tasks_but_not_earlier_ones_of_others(tmp_path, has_backlog):
+    blocker, start = Ledger(tmp_path / "blocker"), Ledger(tmp_path / "ledger").start
+    with (
+        dask_cluster(1) as dask,
+        DaskCluster(dask) as cluster,
+        distributed.Client(dask, set_as_default=False) as colleague,
+    ):
+
+        def submitted(submit):
+            before = len(tasks(dask))
+            futures = [submit(number) for number in range(8)]
+            until(lambda: len(tasks(dask)) == before + 8)
+            return futures
+
+        data = cluster.submit(np.ones, LARGE)
+        assert cluster.submit(len, data).result() == LARGE
+        cluster.register(lambda *_: start(), name="note")
+        cluster.submit(first_hangs(blocker))
+        until(lambda: blocker.starts and len(tasks(dask)) == 2)
+        theirs = submitted(lambda number: colleague.submit(lambda _: start(), number))
+        plain = submitted(lambda number: cluster.submit("note", number)) if has_backlog else []
+        urgent = submitted(lambda number: cluster.submit("note", data, number))
+        later = submitted(lambda number: colleague.submit(lambda _: start(), -number - 1))
+        blocker.gate.touch()
+
+        order = [sorted(future.result() for future in group) for group in (theirs, urgent, plain, later) if group]
+    # Dask sends the first two tasks of each kind to the worker at once. All others wait in its queue.
+    for earlier, following in pairwise(order):
+        assert earlier[-1] < following[2]
+
+
+def test_a_retired_worker_ends_its_item_and_returns_the_rest_of_its_batch(tmp_path):
+    ledger = Ledger(tmp_path / "ledger")
+    start, gate = ledger.start, ledger.gate
+
+    def item(number):
+        start()
+        time.sleep(0 if gate.exists() else 0.005)  # Too brief for the batch to be split as a slow one.
+        return number
+
+    with dask_cluster(2) as dask, DaskCluster(dask) as cluster:
+        results = cluster.map(item, range(4000), chunksize=2000)
+        until(lambda: ledger.starts > 20 and all(node.running for node in cluster.status().nodes))
+        worker = dask.workers[0]
+        dask.sync(worker.close_gracefully)
+        gate.touch()
+
+        assert list(results) == [*range(4000)]
+    assert ledger.starts == 4000
+
+
+def test_a_step_that_outlasts_the_retirement_of_its_worker_can_have_the_retries_that_its_error_advises(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(connection.host, "RETIRE_S", 0.2)
+    ledgers = [Ledger(tmp_path / name) for name in "ab"]
+    with dask_cluster(2) as dask, DaskCluster(dask) as cluster:
+        lost = cluster.submit(first_hangs(ledgers[0]))
+        until(lambda: ledgers[0].starts)
+        repeated = cluster.options(retries=1).submit(first_hangs(ledgers[1]))
+        until(lambda: ledgers[1].starts)
+        retired = [*dask.workers.values()]
+        dask.scale(3)
+        until(lambda: len(cluster.nodes) == 3)
+        addresses = [worker.address for worker in retired]
+        dask.sync(dask.scheduler.retire_workers, addresses, close_workers=True)
+        try:
+            with pytest.raises(NodeLostError, match=r"options\(retries=n\)"):
+                lost.result()
+            assert repeated.result() == 2
+        finally:
+            for ledger in ledgers:
+                ledger.gate.touch()
+
+
+def test_a_worker_that_could_not_run_steps_is_tried_again(dask, monkeypatch, recwarn):
+    needs = connection._needs() | {"python": "3.4"}
+    monkeypatch.setattr(connection, "_needs", lambda: needs)
+    with DaskCluster(dask) as cluster:
+        with pytest.raises(RoutingError, match="has Python"):
+            cluster.call("echo", 1)
+        monkeypatch.undo()
+
+        assert cluster.call("echo", 1) == 1
+        assert [cluster.run(Workflow([Step("x", "echo", (2,), node=name)]))["x"] for name in "01"] == [2, 2]
+
+
+def test_a_folder_is_recognized_through_a_link_and_on_another_machine(tmp_path):
+    for name in "ab":
+        (tmp_path / name / "data").mkdir(parents=True)
+    (tmp_path / "link").symlink_to(tmp_path / "a")
+    first, second, link, parent, absent = (
+        directories.mark_of(str(tmp_path / name)) for name in ("a", "b", "link", ".", "absent")
+    )
+
+    def far(mark):
+        return "another machine", "another device", *mark[2:]
+
+    assert [directories.is_same(first, other) for other in (link, second, absent)] == [True, False, False]
+    assert [directories.is_same(first, far(other)) for other in (first, second, parent)] == [True, True, False]
+    with pytest.raises(ClusterSpecError, match='"here" or "worker"'):
+        DaskCluster(1, directory=tmp_path)

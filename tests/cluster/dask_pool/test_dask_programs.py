@@ -11,29 +11,32 @@ import subprocess
 import sys
 import sysconfig
 import time
+import warnings
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import distributed
+import joblib
 import psutil
 import pytest
 import sortedcontainers
 
 import mpreg_lab
-from mpreg_lab import DaskCluster, Ref, Step, Workflow
+from mpreg_lab import DaskCluster, Ref, Step, Workflow, current_step
 from mpreg_lab.cluster.dask_pool.pool import DaskPool
-from mpreg_lab.errors import ConnectError, NodeLostError, RoutingError, UnserialisableResultError
+from mpreg_lab.errors import ClusterError, ConnectError, NodeLostError, RoutingError, UnserialisableResultError
 from tests.cluster.ledger import Ledger, until
 
 pytestmark = [
     pytest.mark.dask,
     pytest.mark.slow,
     pytest.mark.filterwarnings("ignore::distributed.versions.VersionMismatchWarning"),  # The workers lack numpy.
+    pytest.mark.filterwarnings("ignore:worker .* (has no nanny|begins steps in)"),
 ]
 
 LOOPBACK = ("--host", "127.0.0.1", "--no-dashboard", "--dashboard-address", "127.0.0.1:0")
-LACKING = ("mpreg", "msgspec", "xxhash", "websockets", "joblib", "numpy", "pandas", "pyarrow", "scipy", "bokeh")
+LACKING = ("mpreg", "msgspec", "xxhash", "websockets", "numpy", "pandas", "pyarrow", "scipy", "bokeh")
 
 
 class Programs:
@@ -191,6 +194,76 @@ def test_a_worker_that_cannot_run_steps_is_named_and_avoided(programs, tmp_path,
         until(lambda: len(cluster.nodes) == 2)
         run = cluster.run(Workflow([Step(f"s{i}", "echo", (i,)) for i in range(8)]))
         assert {step.node for step in run.record.steps.values()} == {"sound"}
+
+
+def test_a_notebook_hears_once_of_another_directory_and_of_a_missing_nanny(programs, tmp_path, monkeypatch):
+    def directory_and_warnings(**options):
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always")
+            with DaskCluster(programs.address, **options) as cluster:
+                until(lambda: len(cluster.nodes) == 2)
+                cluster.register(os.getcwd)
+                run = cluster.run(Workflow([Step(name, "getcwd", node=name) for name in "ab"]))
+        told = "\n".join(str(each.message) for each in caught)
+        assert told.count("has no nanny") == 1
+        return {*map(Path, run.results.values())}, told.count("Relative paths")
+
+    for name in "ab":
+        programs.start_worker(name)
+    monkeypatch.chdir(tmp_path)
+    assert directory_and_warnings() == ({programs.folder}, 1)
+    assert directory_and_warnings(directory="worker") == ({programs.folder}, 0)
+    assert directory_and_warnings(directory="here") == ({tmp_path}, 0)
+    monkeypatch.chdir(programs.folder)
+    assert directory_and_warnings() == ({programs.folder}, 0)
+
+
+@pytest.mark.filterwarnings("ignore:step .* needs its Dask worker")
+def test_steps_that_cannot_begin_in_the_directory_of_the_program_are_refused(programs, tmp_path, monkeypatch):
+    programs.start_worker("far")
+    monkeypatch.chdir(tmp_path)
+    with DaskCluster(programs.address, directory="here") as cluster:
+        with pytest.raises(ClusterError, match=r"runs in its Dask worker, which has another working directory"):
+            cluster.submit(lambda: distributed.get_worker().name).result()
+        with monkeypatch.context() as patch:
+            patch.setattr(os, "getcwd", lambda: str(tmp_path / "absent"))
+            with pytest.raises(RoutingError, match=r"lacks the working directory .*absent.*--worker-directory"):
+                cluster.call("echo", 1)
+        assert cluster.call("echo", 1) == 1
+
+
+@pytest.mark.filterwarnings("ignore:step .* needs its Dask worker")
+def test_steps_in_a_worker_use_our_wrappers_and_functions_without_the_package(programs, monkeypatch):
+    def with_inner_import():
+        from mpreg_lab import current_step
+
+        return distributed.get_worker().name, current_step().step
+
+    def with_module():
+        return distributed.get_worker().name, mpreg_lab.current_step().step
+
+    def with_our_error():
+        raise ClusterError(distributed.get_worker().name)
+
+    def task(number):
+        with distributed.Lock("table"):
+            return number + 1
+
+    monkeypatch.setattr(DaskCluster, "_max_workers", 2)  # With one slot, joblib would make the calls itself.
+    programs.start_worker("bare")
+    for _ in range(2):  # The second program finds what the first has left.
+        with DaskCluster(programs.address) as cluster:
+            for function in (with_inner_import, with_module):
+                cluster.register(function, name="where")
+                assert cluster.run(Workflow([Step("x", "where")]))["x"] == ("bare", "x")
+            step = cluster.submit(lambda: distributed.get_worker() and current_step()).result()
+            assert (type(step), step.node) == (mpreg_lab.step_context.CurrentStep, "bare")
+            with pytest.raises(ClusterError, match="bare"):
+                cluster.submit(with_our_error).result()
+            with joblib.parallel_config("mpreg", cluster=cluster):
+                assert joblib.Parallel(2)([joblib.delayed(task)(1)]) == [2]
+    with distributed.Client(programs.address, set_as_default=False) as client:
+        assert [*client.run(lambda: "mpreg_lab" in sys.modules).values()] == [False]
 
 
 NOTEBOOK = """

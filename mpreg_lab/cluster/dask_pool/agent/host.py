@@ -14,8 +14,10 @@ import json
 import multiprocessing
 import os
 import queue
+import shutil
 import socket
 import sys
+import tempfile
 import threading
 import time
 import zipfile
@@ -24,9 +26,11 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
+from functools import partial
 from importlib.machinery import EXTENSION_SUFFIXES
 from itertools import count
 from pathlib import Path
+from types import FunctionType
 from typing import Any
 
 import cloudpickle
@@ -42,6 +46,8 @@ from .internals import NAME, Worker, misfit
 from .pipe import STARTED, Pipe
 
 PACKAGE = "mpreg_lab"
+COPY = f"{PACKAGE}_copy_"
+"""How the names begin under which a worker imports the versions of this package that programs have."""
 LIBRARIES = ("msgspec", "xxhash")
 """The libraries that a child needs besides those of Dask."""
 _READY_S = 5.0
@@ -50,6 +56,8 @@ _STUCK_S = 1.0
 """How long a cancelled step may go on. Its child is then ended, as soon as no other step runs there."""
 _LEAVE_S = 3.0
 """How long a child may take to clean up."""
+RETIRE_S = 5.0
+"""How long the running steps of a retired worker may go on."""
 _LOOK_S = 0.1
 _UPLOADED = (".py", ".zip", ".egg", ".pyz")
 _CRASHED, _CANCELLED = "has crashed", "was ended to stop a cancelled step"
@@ -66,6 +74,7 @@ else:
 
 programs: dict[str, Callable[..., Any]] = {}
 """For the sessions that this process has opened, what creates their `Session`."""
+_copying = threading.Lock()
 
 
 class UnfitError(Exception):
@@ -102,6 +111,10 @@ class Guest:
         self._journal = ""
         self._reader: threading.Thread | None = None
         self._process: Any = None
+        self._subprocesses: list[Any] = []
+        self._shared_bytes = 0
+        """What the sizes of these processes count more than once."""
+        self.has_run = False
         self._told: tuple[Any, ...] = ()
         """The `_surroundings` that the child knows."""
         self._telling = threading.Lock()
@@ -194,9 +207,28 @@ class Guest:
             if self.child is not None and self.child.poll() is not None:
                 self._end_child(_CRASHED)
 
+    @property
+    def is_used(self) -> bool:
+        """Whether it cannot be opened any more."""
+        return self._is_over or self._send is not None
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether steps are running."""
+        return bool(self._prepared_s)
+
+    async def retire(self) -> None:
+        """Return the calls that have not begun to the program, and give the others some time to end."""
+        self._tell(0, "retire")
+        until_s = time.monotonic() + RETIRE_S
+        while self.is_busy and time.monotonic() < until_s:  # noqa: ASYNC110  # threads end them
+            await asyncio.sleep(_LOOK_S)
+        self._worker.report(self._session, ("retired",), {})
+
     def give_up(self) -> None:
         """End the child at once. The files stay, because they can have results."""
         self._release()
+        self._tell(0, "close")  # For a session in this process.
         with self._lock:
             self._end_child("was ended")
 
@@ -214,18 +246,31 @@ class Guest:
             self.folder.close()
 
     def usage(self) -> tuple[float, int, int]:
-        """Return the processor share, the memory and the files. End a child that Dask's nanny would end."""
-        cpu, used_bytes = 0.0, 0
+        """Return the processor share, the memory that Dask does not count, and the size of the files."""
+        cpu = 0.0
         self._notice_end()
-        if self.child is not None and self.child.returncode is None:
+        if self.child is not None and not self._why:
             with suppress(psutil.Error):
-                process = self._process = self._process or psutil.Process(self.child.pid)
-                cpu, memory = process.cpu_percent(), process.memory_info()
-                used_bytes = memory.rss - getattr(memory, "shared", 0)  # Without mapped values.
-            if 0 < (most_bytes := self._worker.fatal_bytes) < used_bytes:
-                with self._lock:
-                    self._end_child(f"has exceeded the memory limit of the worker, {most_bytes / 1e6:,.0f} MB")
-        return cpu, used_bytes, 0 if self.folder is None else self.folder.size_bytes
+                child = self._process = self._process or psutil.Process(self.child.pid)
+                cpu = child.cpu_percent()
+                if self.is_busy or self._subprocesses:  # The search reads the list of all processes.
+                    self._subprocesses = child.children(recursive=True)
+        self._shared_bytes = 0
+        if self._subprocesses and 0 < self._worker.limit_bytes < 4 * self.used_bytes():  # It takes long to find out.
+            self._shared_bytes = _shared_bytes([self._process, *self._subprocesses])
+        return cpu, 0 if self.is_busy else self.used_bytes(), 0 if self.folder is None else self.folder.size_bytes
+
+    def used_bytes(self) -> int:
+        """Return the memory of the child and its subprocesses, without mapped values."""
+        if self._process is None or self._why:
+            return 0
+        return max(0, sum(map(_private_bytes, [self._process, *self._subprocesses])) - self._shared_bytes)
+
+    def end_for_memory(self) -> None:
+        """End the child, as the nanny ends a worker."""
+        limit_mb = self._worker.fatal_bytes / 1e6
+        with self._lock:
+            self._end_child(f"was the largest when all exceeded the memory limit of the worker, {limit_mb:,.0f} MB")
 
     # --- messages ---
 
@@ -317,6 +362,7 @@ class Guest:
             with self._lock:
                 if is_prepared := answer[:1] == ("prepared",) and not self._why:
                     self._prepared_s[number] = answer[1]
+                    self.has_run = True
             if is_prepared:
                 self._execute(key, inbox, self._send)
             elif answer[:1] == ("failed",):  # The program gives up after some tries.
@@ -357,7 +403,28 @@ class Guest:
             elif message[0] == "cancelled":  # Only such calls are left.
                 self.drop(key[2], (), is_whole=True)
             else:
-                send(key[2], "called", _call_plainly(message[1]))
+                send(key[2], "called", _call_plainly(message[1], partial(self._copy_package, *message[2:])))
+
+    def _copy_package(self, name: str, source: str) -> None:
+        """Let the worker import the child's version of this package by another name, so that versions do not clash.
+
+        Args:
+            name: Empty: the call does not need it.
+        """
+        assert self.folder is not None
+        with _copying:
+            if not name or importlib.util.find_spec(name) is not None:
+                return
+            # Not in the folder of the session: the modules stay imported when that has ended.
+            target = Path(tempfile.mkdtemp(prefix=COPY, dir=self.folder.path.parent), "site-packages")
+            for file in Path(source).rglob("*.py"):
+                copy = target / name / file.relative_to(source)
+                copy.parent.mkdir(parents=True, exist_ok=True)
+                copy.write_bytes(file.read_bytes().replace(PACKAGE.encode(), name.encode()))
+            for library in LIBRARIES:
+                if _folder_of(library) is None and (sent := self.folder.path / "site-packages" / library).is_dir():
+                    shutil.copytree(sent, target / library)
+            sys.path.append(str(target))
 
     def _next(self, inbox: queue.SimpleQueue[tuple[Any, ...]]) -> tuple[Any, ...]:
         """Wait for a message, and watch the child meanwhile."""
@@ -371,11 +438,29 @@ class Guest:
                     self._end_child(_CANCELLED)
 
 
-def _call_plainly(call: Any) -> Any:
+def _private_bytes(process: Any) -> int:
+    try:
+        memory = process.memory_info()
+    except psutil.Error:
+        return 0
+    return int(memory.rss - getattr(memory, "shared", 0))
+
+
+def _shared_bytes(processes: list[Any]) -> int:
+    """Return how much `_private_bytes` counts too often, because forks share the pages of their parent."""
+    total = 0
+    for process in processes:
+        with suppress(psutil.Error, AttributeError):  # Only Linux has the proportional size.
+            total += max(0, _private_bytes(process) - process.memory_full_info().pss)
+    return total
+
+
+def _call_plainly(call: Any, prepare: Callable[[], None]) -> Any:
     """Make a call as a plain task does. Return whether it has raised, and its outcome; as bytes if it came as such."""
     is_packed, classes = not callable(call), ()
     try:
         if is_packed:
+            prepare()
             call, classes = cloudpickle.loads(call)
         outcome = False, call()
         return _Outcome(classes).packed(outcome) if is_packed else outcome
@@ -389,13 +474,17 @@ def _call_plainly(call: Any) -> Any:
 
 
 class _Outcome(cloudpickle.Pickler):  # type: ignore[misc]  # it has no hints
-    """Pickles the classes that came with a call as their positions. See `in_worker.py`."""
+    """Pickles the classes that came with a call as their positions, and ours by name. See `in_worker.py`."""
 
     def __init__(self, classes: Sequence[type]) -> None:
         self._file, self._positions = io.BytesIO(), {id(kind): at for at, kind in enumerate(classes)}
         super().__init__(self._file)
 
-    def persistent_id(self, value: Any) -> int | None:
+    def persistent_id(self, value: Any) -> int | str | None:
+        is_ours = isinstance(value, type | FunctionType) and str(value.__module__).startswith(COPY)
+        if is_ours and "<" not in value.__qualname__:
+            _, dot, module = value.__module__.partition(".")
+            return f"{PACKAGE}{dot}{module}:{value.__qualname__}"
         return self._positions.get(id(value))
 
     def packed(self, outcome: tuple[bool, Any]) -> bytes:
@@ -425,9 +514,12 @@ class Host(distributed.WorkerPlugin):
         if not self.problem:
             self.worker = Worker(worker)
             self.worker.install(self._tell, self._items, self._usage)
+            self.worker.count_too(self._busy_bytes)
 
     async def teardown(self, worker: Any) -> None:
         if not self.problem:
+            if any(guest.has_run for guest in self._guests.values()) and await self.worker.is_removed():
+                await asyncio.gather(*[guest.retire() for guest in self._guests.values()])
             for session in list(self._guests):
                 self._tell(session, "close", ())
             await asyncio.gather(*self._closing)
@@ -438,6 +530,13 @@ class Host(distributed.WorkerPlugin):
         if (found := self._guests.get(session)) is None and not self.problem and session not in self._closed:
             return self._guests.setdefault(session, Guest(self, session))
         return found
+
+    async def unused_guest(self, session: str) -> Guest | None:
+        """Like `guest`, but replace one that has been opened before: the program tries again after a failure."""
+        if (guest := self.guest(session)) is not None and guest.is_used:
+            self._guests[session] = Guest(self, session, guest.folder)
+            await asyncio.to_thread(guest.give_up)
+        return self.guest(session)
 
     def replace(self, session: str, guest: Guest) -> None:
         """Let further tasks wait until the program has opened its session again."""
@@ -464,8 +563,19 @@ class Host(distributed.WorkerPlugin):
             return None
         return [*map(to_serialize, await guest.items(wanted, lists))]
 
+    def _busy_bytes(self) -> int:
+        """Return the memory for which Dask spills and pauses. For an idle child, it would never resume."""
+        return sum(guest.used_bytes() for guest in [*self._guests.values()] if guest.is_busy)
+
     def _usage(self) -> tuple[float, ...]:
-        return tuple(map(sum, zip((0.0, 0, 0), *[guest.usage() for guest in [*self._guests.values()]], strict=True)))
+        """Return the sums of `Guest.usage`. If all processes together exceed the limit, end the largest child."""
+        guests = [*self._guests.values()]
+        cpu, idle_bytes, file_bytes = map(sum, zip((0.0, 0, 0), *[guest.usage() for guest in guests], strict=True))
+        # A child that has run nothing would be replaced by one of the same size.
+        grown = [guest for guest in guests if guest.has_run and guest.used_bytes()]
+        if grown and 0 < self.worker.fatal_bytes < self.worker.used_bytes() + idle_bytes:
+            max(grown, key=Guest.used_bytes).end_for_memory()
+        return cpu, idle_bytes, file_bytes
 
 
 # --- what programs call ---
@@ -497,17 +607,20 @@ async def open_session(session: str, needs: dict[str, str], archives: dict[str, 
         archives: Packages to unpack first, by name.
 
     Returns:
-        The name of the machine, the packages that must be sent first, and why the worker cannot run steps.
+        The name of the machine, the packages that must be sent first, why the worker cannot run steps, and whether it
+        has a memory limit that nothing enforces for its children.
     """
     while (host := dask_worker.plugins.get(NAME)) is None:  # noqa: ASYNC110  # The worker is still joining.
         await asyncio.sleep(_LOOK_S)
-    if (guest := host.guest(session)) is None:
-        return socket.gethostname(), [], host.problem or "the session has ended"
+    if (guest := await host.unused_guest(session)) is None:
+        return socket.gethostname(), [], host.problem or "the session has ended", False
     try:
-        return socket.gethostname(), await guest.open(needs, archives), ""
+        missing = await guest.open(needs, archives)
     except (UnfitError, OSError, RuntimeError) as error:
         await asyncio.to_thread(guest.close if host.guest(session) is None else guest.give_up)
-        return socket.gethostname(), [], str(error)
+        return socket.gethostname(), [], str(error), False
+    is_unguarded = guest.child is not None and host.worker.limit_bytes > 0 and not host.worker.fatal_bytes
+    return socket.gethostname(), missing, "", is_unguarded
 
 
 def _missing(needs: dict[str, str], archives: dict[str, bytes], target: Path) -> list[str]:

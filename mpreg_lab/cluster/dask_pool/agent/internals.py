@@ -21,16 +21,20 @@ BATCH_S = 0.001
 _LOOK_S = 1.0
 """How often the scheduler is asked whether a worker that has not answered yet still has a value."""
 
+_RETIREMENTS = ("worker-close-gracefully", "retire-workers")
+"""How the ids of the stimuli begin that remove a worker before it closes."""
+
 NO_PROFILER = {"distributed.worker.profile.enabled": False}
 """For the workers that this package launches. Dask's profiler can freeze a process of Python 3.11: see `frames.py`."""
 
 _USED = {
-    "scheduler": "client_comms client_send handle_worker_status_change handlers stream_comms stream_handlers tasks "
-    "transitions unregister_worker_plugin update_data worker_send workers",
-    "scheduler's task": "metadata processing_on",
+    "scheduler": "client_comms client_send generation handle_worker_status_change handlers queued stream_comms "
+    "stream_handlers tasks transitions unregister_worker_plugin update_data worker_send workers",
+    "scheduler's task": "loose_restrictions metadata priority processing_on worker_restrictions",
     "scheduler's worker": "address memory memory_limit metrics name nthreads processing resources status",
     "worker": "batched_send data get_current_task handlers local_directory loop.asyncio_loop memory_manager.max_spill "
-    "memory_manager.memory_limit metrics nanny rpc scheduler state.tasks stream_handlers update_data",
+    "memory_manager.memory_limit metrics monitor.get_process_memory nanny rpc scheduler state.tasks stream_handlers "
+    "update_data",
     "client": "_send_to_scheduler scheduler_comm.interval",
     "future": "_state.wait",
 }
@@ -64,6 +68,9 @@ class Relay(distributed.SchedulerPlugin):
             raise NotImplementedError(problem)
         self._scheduler = scheduler
         self._clients: dict[str, str] = {}
+        self._last_client = ""
+        self._last_generation = self._others_generation = scheduler.generation
+        """Those of the last graph, and of the last one of another client than `_last_client`."""
         scheduler.handlers.update({OPEN: self._open, CLAIM: self._claim, USAGE: self._usage})
         scheduler.stream_handlers.update({REPORT: self._report, DROP: self._drop, RECALL: self._recall})
 
@@ -79,9 +86,25 @@ class Relay(distributed.SchedulerPlugin):
         for session in self._clients:
             self._send(session, "joined", _described(scheduler.workers[worker]))
 
-    def remove_worker(self, scheduler: Any, worker: str, **_: Any) -> None:
+    def remove_worker(self, scheduler: Any, worker: str, *, stimulus_id: str, **_: Any) -> None:
         for session in self._clients:
-            self._send(session, "left", worker)
+            self._send(session, "left", worker, stimulus_id.startswith(_RETIREMENTS))
+
+    def update_graph(self, scheduler: Any, *, client: str, keys: Any, **_: Any) -> None:
+        """Let tasks with a priority pass those of their own program, but none that another client submitted earlier."""
+        if client != self._last_client:
+            self._last_client = client
+            self._others_generation = self._last_generation
+        self._last_generation = scheduler.generation
+        if client not in self._clients.values():
+            return
+        tasks = [task for task in map(scheduler.tasks.get, keys) if task and task.priority and task.priority[0] < 0]
+        others_wait = bool(tasks) and any(_session_of(task) != _session_of(tasks[0]) for task in scheduler.queued)
+        for task in tasks:
+            task.priority = (0, self._others_generation + 0.5, *task.priority[1:])
+            if others_wait and task.loose_restrictions:
+                # Dask sends a task with a preference to a worker at once, past the queue of the scheduler.
+                task.worker_restrictions = None
 
     def remove_client(self, scheduler: Any, client: str) -> None:
         for session in [session for session, owner in self._clients.items() if owner == client]:
@@ -143,8 +166,8 @@ class Relay(distributed.SchedulerPlugin):
             self._send(key[1], "recalled", key[2])
 
     def _report(self, worker: str, session: str, event: Any, stored: Any) -> None:
-        if worker not in self._scheduler.workers:
-            return
+        if stored and worker not in self._scheduler.workers:
+            return  # A retired worker still reports, but its values cannot be fetched.
         self._send(session, event[0], worker, *event[1:])
         if stored:
             sizes, client = dict(stored), self._clients.get(session)
@@ -166,6 +189,10 @@ def _notes(task: Any) -> dict[str, Any]:
     """Return what the relay knows about a task: the worker that has claimed it, or its cancelled calls."""
     notes: dict[str, Any] = (task.metadata or {}).get(NAME, {})
     return notes
+
+
+def _session_of(task: Any) -> Any:
+    return task.key[1:2] if isinstance(task.key, tuple) else None
 
 
 def _described(worker: Any) -> tuple[str, str, int, list[str]]:
@@ -195,6 +222,7 @@ class Worker:
 
     Attributes:
         may_write: Whether files may be written to its folder. With `max-spill`, Dask must know all that is written.
+        limit_bytes: Its memory limit. 0: it has none.
         fatal_bytes: The memory above which its nanny would end it. 0: there is no such limit.
     """
 
@@ -203,7 +231,25 @@ class Worker:
         self.name, self.folder, self.loop = str(worker.name), worker.local_directory, worker.loop.asyncio_loop
         self.may_write = hasattr(worker.data, "evict") and not worker.memory_manager.max_spill
         share = dask.config.get("distributed.worker.memory.terminate") if worker.nanny else 0
-        self.fatal_bytes = int((worker.memory_manager.memory_limit or 0) * (share or 0))
+        self.limit_bytes = worker.memory_manager.memory_limit or 0
+        self.fatal_bytes = int(self.limit_bytes * (share or 0))
+
+    def count_too(self, further_bytes: Callable[[], int]) -> None:
+        """Add to the memory by which Dask spills and pauses. Other versions of the agent may have done so."""
+        before = self._worker.monitor.get_process_memory
+        self._worker.monitor.get_process_memory = lambda: before() + further_bytes()
+
+    def used_bytes(self) -> int:
+        """Return the memory of the worker, with that of `count_too`."""
+        return int(self._worker.monitor.get_process_memory())
+
+    async def is_removed(self) -> bool:
+        """Return whether the scheduler has removed the worker, as it does when that retires."""
+        try:
+            present = await asyncio.wait_for(getattr(self._worker.scheduler, USAGE)(), _LOOK_S)
+        except (OSError, ValueError):  # The scheduler or the relay has ended.
+            return False
+        return self._worker.address not in present
 
     def install(self, tell: Callable[..., None], items: Callable[..., Any], usage: Callable[[], Any]) -> None:
         """Add the handlers of the relay and of `fetch`, and a metric for each heartbeat."""
