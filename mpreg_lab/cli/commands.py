@@ -240,6 +240,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     run.add_argument("--processes", action="store_true", help="run the nodes in processes, one per processor")
     run.add_argument("--dask", metavar="ADDRESS", help="run it on Dask: the address of the scheduler")
+    run.add_argument("--worker-directory", action="store_true", help="with --dask: steps begin where workers run")
     run.add_argument("--connect", metavar="URL", help="run it on an existing cluster: the URL of any node")
     run.add_argument("--timeout", type=_seconds, metavar="SECONDS", help="cancel the run after this time")
     run.add_argument("--store", metavar="FOLDER", help="keep runs and cached results there (default: MPREG_STORE)")

@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, redirect_stdout, suppress
 from types import ModuleType
-from typing import NoReturn
+from typing import Literal, NoReturn
 
 from mpreg_lab import files, terminal
 from mpreg_lab.client.run import Run
@@ -33,7 +33,7 @@ from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.notation import format_error, parse, parse_workflow
 from mpreg_lab.workflow.plan import did_you_mean
 
-from .functions import Offered, load_offered
+from .functions import Offered, load_offered, loading
 from .usage import ExitCode, Terminated, UsageError, complain, discard_output, tls_of, token_of
 
 _Target = Client | DaskCluster | LocalCluster
@@ -66,7 +66,7 @@ def run_file(options: argparse.Namespace) -> int:
 def _run(options: argparse.Namespace, answers: list[object]) -> int:
     """Run the job, and return its exit code. With `--json`, add its results to `answers`."""
     text, settings = _text_of(options.file), dict(options.set or ())
-    offered = load_offered(options.functions, settings) if options.functions else None
+    offered = load_offered(options.functions, settings, for_job=True) if options.functions else None
     with _as_program(offered) as variables, _terminating_like_ctrl_c():
         workflow = _parsed(text, options.file, variables, settings)
         workflow = with_cache(workflow) if options.cache else workflow
@@ -91,6 +91,8 @@ def _check_options(options: argparse.Namespace) -> None:
             raise UsageError(f"--{flag} cannot be used with --{other}: {reason}")
     if (options.token_file or options.ca) and not options.connect:
         raise UsageError("--token-file and --ca require --connect")
+    if options.worker_directory and options.dask is None:
+        raise UsageError("--worker-directory requires --dask")
     if options.report is not None:
         path = files.user_path(options.report)
         if path.is_dir() or not path.parent.is_dir():
@@ -178,9 +180,13 @@ def _target(options: argparse.Namespace, offered: Offered | None) -> _Target:
     if options.connect:
         return Client(options.connect, token=token_of(options), tls=tls_of(options))
     if options.dask is not None:
-        return DaskCluster(options.dask, name="run", store=options.store)
+        directory: Literal["here", "worker"] = "worker" if options.worker_directory else "here"
+        return DaskCluster(options.dask, name="run", store=options.store, directory=directory)
     given = getattr(offered.module, "nodes", None) if offered else None
-    nodes = given() if callable(given) else -1 if options.processes else 3
+    nodes = -1 if options.processes else 3
+    if callable(given):
+        with loading(options.functions):
+            nodes = given()
     return LocalCluster(nodes, name="run", processes=options.processes, store=options.store)
 
 

@@ -12,6 +12,7 @@ import nbformat
 import pytest
 from nbformat.v4 import new_code_cell, new_notebook
 
+from mpreg_lab import DaskCluster
 from tests.docs.pages import ROOT, blocks
 
 STEPS, WORKFLOW, JOB, _, START, PAPERMILL = (block.text for block in blocks(ROOT / "docs" / "jobs.md"))
@@ -89,3 +90,24 @@ def test_papermill_passes_parameters_saves_pictures_and_stops_at_a_failure(shops
     assert "not reached" not in printed(cells)
     assert "image/svg+xml" in str(partial.outputs)
     assert "division by zero" in failed.outputs[-1].evalue
+
+
+@pytest.mark.slow
+@pytest.mark.dask
+def test_the_job_runs_in_its_directory_on_workers_of_dask_that_were_started_in_another(
+    shops: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+):
+    elsewhere = tmp_path_factory.mktemp("workers")
+    monkeypatch.chdir(elsewhere)
+    with DaskCluster(1, processes=True) as workers:
+        command = [*words(JOB), "--dask", workers._launcher._address]
+        job = subprocess.run(command, cwd=shops, capture_output=True, text=True, check=False)
+
+        assert job.returncode == 0, job.stdout + job.stderr
+        assert (shops / "revenue.csv").read_text().split() == ["shop,revenue", "east,250", "north,250", "west,250"]
+        assert not [*elsewhere.iterdir()]
+
+        job = subprocess.run([*command, "--worker-directory"], cwd=shops, capture_output=True, text=True, check=False)
+
+        assert job.returncode == 0, job.stdout + job.stderr
+        assert [path.name for path in elsewhere.iterdir()] == ["revenue.csv"]
