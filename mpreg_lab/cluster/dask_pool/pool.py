@@ -389,8 +389,11 @@ class DaskPool:
             shared = getattr(task.inputs.get(value.step), "payload", None)
             return shared.value() if shared is not None and shared.is_loaded and not value.path else None
 
-        args, kwargs = call.arguments.value() if call.arguments.is_loaded else ((None,), {})
-        values = [*map(known, (*args, *kwargs.values()))]
+        if call.arguments.is_loaded:
+            args, kwargs = call.arguments.value()
+            values = [*map(known, (*args, *kwargs.values()))]
+        else:  # The items of a loop are packed. The function that is sent with them is an input of the task.
+            values = [value for name in task.inputs if callable(value := known(Ref(name)))] or [None]
         if call.function != SENT_FUNCTION:
             found = await self._members.inspect_registered(call.function)
         else:

@@ -16,6 +16,7 @@ import traceback
 import types
 import warnings
 from collections.abc import Iterator
+from fractions import Fraction
 from functools import partial
 from pathlib import Path
 
@@ -381,6 +382,7 @@ def test_a_function_is_inspected_although_its_wrapper_has_had_another_one(cluste
     monkeypatch.setattr(DaskCluster, "_max_workers", 2)  # With one slot, joblib would make the calls itself.
     ways = {
         "apply": lambda function: cluster.apply(pd.Series([1]), function)[0],
+        "packed items": lambda function: next(cluster.map(function, [Fraction(1)])),
         "decorator": lambda function: cluster.submit(decorated(function), 1).result(),
         "argument": lambda function: cluster.submit(partial(operator.call, function), 1).result(),
         "joblib": with_joblib,
