@@ -43,7 +43,7 @@ from .columns import RepeatedStep, are_all, compact, fill, keys_where, read, wri
 from .fallbacks import OUR_FAULT, Batches, LeftOutError
 from .model import Step
 from .plan import EARLIER_RESULT, Earlier, Plan, Reuse, reusable
-from .ranges import Column, RangeValues, Same, within
+from .ranges import Column, RangeValues, Same, ranges_of, within
 from .ready import KEY_MASK, Queue, ReadySteps
 from .ready import Demand as Demand
 from .record import (
@@ -233,6 +233,8 @@ class ReturnedMany(_Event, frozen=True):
     """Converts one of the values to the `value` of a Returned event."""
     worker: NodeName | None = None
     """Where they ran, if they were given to the POOL."""
+    cached: Sequence[int] = ()
+    """Those of the keys whose results come from the cache."""
 
 
 class Raised(_Event, frozen=True):
@@ -783,6 +785,11 @@ class RunScheduler:
         write(table.ended_s, keys, event.ended_s)
         write(table.known_s, keys, event.ended_s)
         fill(table.status, keys, _DONE)
+        for cached in ranges_of(event.cached):
+            fill(table.status, cached, StepStatus.CACHED)
+            fill(table.attempts, cached, 0)
+            for column in (table.sent_s, table.started_s, table.ended_s):
+                fill(column, cached, None)
         fill(self._is_sent, keys, False)
         self.record.changed_many(keys, event.ended_s[-1])
         self._left -= len(keys)
@@ -806,6 +813,7 @@ class RunScheduler:
         return not any(key in keys for key in chain(self.results.lost, self._lent, self._table.progress))
 
     def _return_singly(self, event: ReturnedMany) -> None:
+        cached = set(event.cached)
         for key, started_s, ended_s, value in zip(
             event.keys, event.started_s, event.ended_s, event.values, strict=True
         ):
@@ -815,7 +823,8 @@ class RunScheduler:
                 self._table.started_s[key] = started_s
                 self._time_out(key, event.now_s)
             else:
-                self._returned(Returned(event.now_s, key, 1, started_s, ended_s, event.load(value), known_s=ended_s))
+                result = event.load(value)
+                self._returned(Returned(event.now_s, key, 1, started_s, ended_s, result, "", ended_s, key in cached))
 
     def _pass_on(self, keys: Sequence[int], now_s: float) -> None:
         """Let the dependents of steps that have returned in a batch go on."""

@@ -103,8 +103,9 @@ def returned_many(
     for keys in [keys_in((span,)) for span in outcome.spans] if by_range else [outcome.keys]:
         part = slice(start, start + len(keys))
         total_s = mean_s * len(keys)
+        cached = [key for key in keys if key in outcome.cached] if outcome.cached else ()
         events.append(
-            ReturnedMany(now_s, keys, started_s[part], ended_s[part], values[part], total_s, payload_of, node)
+            ReturnedMany(now_s, keys, started_s[part], ended_s[part], values[part], total_s, payload_of, node, cached)
         )
         start = part.stop
     return events
