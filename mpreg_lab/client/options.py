@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import difflib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from typing import TYPE_CHECKING, Any
 
@@ -96,10 +96,18 @@ class CallOptions(Executor):
 
         return PandasEngine(self._start_parts)
 
+    @hide_internal_frames
+    def _all(self, function: str | Callable[..., Any], iterables: Sequence[Iterable[Any]], **more: Any) -> list[Any]:
+        """Return the list of the results of `map`. The caller waits, so large arguments need no copies."""
+        self._check()
+        self._client.submitter.check_accepts_calls()
+        loop = MapCalls(self._client.submitter, function, iterables, options=self._options, waits=True, **more)
+        return loop.start().rest()
+
     def _start_parts(self, function: Callable[..., Any], parts: Parts) -> MapResults:
         self._check()
         self._client.submitter.check_accepts_calls()
-        return MapCalls(self._client.submitter, function, parts, options=self._options).start()
+        return MapCalls(self._client.submitter, function, parts, options=self._options, waits=True).start()
 
     def __repr__(self) -> str:
         return f"CallOptions({', '.join(f'{name}={value!r}' for name, value in self._options.items())})"

@@ -55,7 +55,7 @@ def parallel_map(
     sizes = {} if chunksize is None else {"chunksize": chunksize}
     with ExitStack() as afterwards:
         executor = _cluster(afterwards).options(**options)
-        return list(executor.map(function, items, *more_items, return_exceptions=return_exceptions, **sizes))
+        return executor._all(function, (items, *more_items), return_exceptions=return_exceptions, **sizes)
 
 
 @hide_internal_frames

@@ -52,7 +52,7 @@ _REPLIES = frozenset(
     (Fetched, Recalled, Claimed, ClaimedMany, Described, Done, ValuesListed, Welcome, Refused, InternalAnswer)
 )
 _COPIED_BYTES = 512 << 10
-"""Sending a smaller frame takes less time than passing the place of its buffers in shared memory."""
+"""Sending a smaller frame takes less time than passing it through shared memory. A websocket copies it four times."""
 _STALLED_BYTES = 64 << 20
 """A peer with more unread data than this is monitored for progress."""
 _STALLED_S = 30.0
@@ -184,7 +184,7 @@ class Peer:
         """Send a message without waiting. Messages on a closed connection are dropped.
 
         Messages stay in order, except that small messages of other runs and requests can overtake messages of more than
-        4 MiB. The arrays of these are read when they are sent and must not be modified until then.
+        512 KiB. The arrays of these are read when they are sent and must not be modified until then.
 
         Raises:
             UnserialisableResultError: If a value cannot be encoded. Nothing was sent.
@@ -205,13 +205,10 @@ class Peer:
             return
         parts = codec.parts(message)
         size_bytes = sum(map(len, parts))
-        if size_bytes <= _COPIED_BYTES or (size_bytes <= CHUNK_BYTES and not self._can_be_mapped(parts)):
+        if size_bytes <= (_COPIED_BYTES if self._shares_memory else CHUNK_BYTES):
             self._send(b"".join(parts), _key(message))
         else:
             self._send_in_parts(parts, size_bytes, _key(message))
-
-    def _can_be_mapped(self, parts: list[bytes | memoryview]) -> bool:
-        return self._shares_memory and bool(shared_memory.shared_places(codec.buffers_in(parts)))
 
     def _send(self, frame: Frame | None, key: str | None = None) -> None:
         if frame is None:

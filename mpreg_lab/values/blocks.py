@@ -6,6 +6,7 @@ to a node as the blocks that it overlaps, and does not look into them. The node 
 
 from __future__ import annotations
 
+import copy
 import pickle
 from bisect import bisect
 from collections.abc import Callable, Sequence
@@ -20,11 +21,13 @@ from .items import BRIEF_TYPES, FlatArguments, Item, ToCopy, arguments_in, as_pa
 from .payload import CannotTravelError, Payload, check_serialisable
 from .unpickling import loads
 
-MOST_ITEMS = 1024
-BLOCK_BYTES = 32 << 10
+MOST_ITEMS = 4096
+BLOCK_BYTES = 128 << 10
 """The usual size of a block. An item that is sent alone, because its call is slow, travels with its whole block."""
-LARGEST_BYTES = 256 << 10
+LARGEST_BYTES = 512 << 10
 """A larger item is a row of its own, whose arguments can be shared with other rows and leave memory early."""
+TYPICAL_BYTES = 32 << 10
+"""The same if the items are larger than this on average. The run would keep a copy of all of them."""
 _NO_KEYWORDS: dict[str, Any] = {}
 
 
@@ -36,7 +39,8 @@ class BlockKind(StrEnum):
     OBJECTS = "objects"
     """A list of the positional arguments of each call. They can have parts in common."""
     PARTS = "parts"
-    """A sequence that creates the positional arguments of a call when it is indexed, such as the row of a table."""
+    """A sequence that creates the positional arguments of a call when it is indexed, such as the row of a table.
+    Each reader makes a shallow copy of it."""
 
 
 class Block(msgspec.Struct, frozen=True, array_like=True):
@@ -84,16 +88,21 @@ class Blocks:
         return self.blocks[first : last + 1], positions.start - self._starts[first]
 
     def __getitem__(self, position: int) -> Item:
+        """Return an item that nothing else has."""
+        items, offset = self._loaded_at(position)
+        return (items if type(items) is list else copy.copy(items))[offset]
+
+    def _loaded_at(self, position: int) -> tuple[Sequence[Item], int]:
         index = bisect(self._starts, position) - 1
         last = self._last
         if last[0] != index:
             last = self._last = index, items_in(self.blocks[index])
-        return last[1][position - self._starts[index]]
+        return last[1], position - self._starts[index]
 
     def items(self, positions: range) -> Sequence[Item]:
         """Load the blocks, and return these items."""
         if any(block.kind is BlockKind.PARTS for block in self.blocks):
-            return _Shifted(self, positions)
+            return _Reader(self, positions)
         return list(chain.from_iterable(map(items_in, self.blocks)))[positions.start : positions.stop]
 
     def arguments(self, position: int, first: tuple[Any, ...], *, may_load: bool) -> Payload:
@@ -108,18 +117,25 @@ class Blocks:
         return Payload.packed(*Payload(_InBlock(block, offset, first)).pack())
 
 
-class _Shifted(Sequence[Item]):
-    """Some items of blocks, which are created when they are read."""
+class _Reader(Sequence[Item]):
+    """Some items of blocks, for one thread. Each is created when it is read, and is valid until the next one is."""
 
     def __init__(self, blocks: Blocks, positions: range) -> None:
         self._blocks = blocks
         self._positions = positions
+        self._part: Sequence[Item] = ()
+        self._in_part = range(0)
+        """The positions here that `_part` has."""
 
     def __len__(self) -> int:
         return len(self._positions)
 
     def __getitem__(self, position: Any) -> Any:
-        return self._blocks[self._positions[position]]
+        if position not in self._in_part:
+            part, offset = self._blocks._loaded_at(self._positions[position])
+            self._part = copy.copy(part)
+            self._in_part = range(position - offset, position - offset + len(part))
+        return self._part[position - self._in_part.start]
 
 
 def items_in(block: Block) -> Sequence[Item]:
@@ -171,7 +187,7 @@ def blocks_of(calls: FlatArguments, pack_objects: PackObjects) -> list[Block] | 
         blocks.append(block)
         start += block.count
         total_bytes += size_bytes
-        if total_bytes > BLOCK_BYTES * start + LARGEST_BYTES:
+        if total_bytes > TYPICAL_BYTES * start + LARGEST_BYTES:
             return None
         count = max(1, min(MOST_ITEMS, 8 * count, BLOCK_BYTES * block.count // max(1, size_bytes)))
     return blocks

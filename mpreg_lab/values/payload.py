@@ -177,6 +177,10 @@ class Payload:
         """Return a payload with its own copy of an array or table. A slice keeps all of its origin in memory."""
         if module_of(type(self._value)).partition(".")[0] not in ("numpy", "pandas") or self.size_bytes >= SHARED_BYTES:
             return self
+        return self.snapshot()
+
+    def snapshot(self) -> Payload:
+        """Return the value in a packed form that later changes do not reach. `pack` refers to the memory of arrays."""
         head, buffers = self.pack()
         return Payload.packed(head, tuple(map(bytes, buffers)))
 

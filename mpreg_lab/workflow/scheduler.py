@@ -767,7 +767,7 @@ class RunScheduler:
 
     def _returned_many(self, event: ReturnedMany) -> None:
         keys, table, now_s = event.keys, self._table, event.now_s
-        if self._node[keys[0]] == POOL and event.worker is not None:
+        if self._node[keys[-1]] == POOL and event.worker is not None:
             self._batch_taken_from_pool(keys, event.worker)
         node = self._node[keys[0]]
         step = self._steps[keys[0]]
@@ -1479,7 +1479,7 @@ class RunScheduler:
         has_started = self._table.started_s[key] is not None
         if node == POOL and not has_started:
             return  # The timer is that of an earlier stay in the pool.
-        if not has_started and node not in looked_at and self._deadline_s(key) <= now_s + _EARLY_S:
+        if node not in looked_at and self._deadline_s(key) <= now_s + _EARLY_S:
             looked_at.add(node)
             self._look_at(node)
             if not self.is_current(key, attempt):

@@ -22,8 +22,6 @@ FAILING = {
     ],
     "repeated_draws_from_a_generator_inside_an_object_are_named": [
         "submit joblib processes dask websockets",
-        "fan_out processes dask",
-        "map dask",
     ],
     "a_notice_appears_once_in_each_loop_and_not_at_a_line_of_the_package": [EVERYWHERE],
     "the_context_that_an_item_changes_reaches_neither_others_nor_the_caller": ["joblib"],

@@ -139,11 +139,19 @@ def test_a_notice_appears_once_in_each_loop_and_not_at_a_line_of_the_package(loo
 
 
 def check_draws(loop, source):
-    work = loop.define(source)
-    for _ in range(2):
-        draws = loop(work, FEW)
+    loop.notebook.update(starts=loop.starts, wait_for=wait_for)
+    loop.define(source, "draw")
+    # The first item waits for another, so that both nodes draw. On one node, the draws would differ by chance.
+    work = loop.define("""
+        def work(item):
+            if (number := starts.add(item)) % 100 == 0:
+                wait_for(lambda: max(starts.counts()) > number)
+            return draw()
+    """)
+    for items in (range(12), range(100, 112)):
+        draws = loop(work, items)
 
-        assert len(set(draws)) == len(FEW) or "random" in loop.shown()
+        assert len(set(draws)) == len(items) or "random" in loop.shown()
 
 
 @promise()
@@ -151,7 +159,7 @@ def test_repeated_draws_from_a_global_generator_are_named(loop):
     source = """
         import random
         generator_CELL = random.Random(0)
-        def work(item): return generator_CELL.random()
+        def draw(): return generator_CELL.random()
     """
     check_draws(loop, source)
 
@@ -163,7 +171,7 @@ def test_repeated_draws_from_a_generator_inside_an_object_are_named(loop):
         class Model:
             def __init__(self): self.generator = random.Random(0)
         model_CELL = Model()
-        def work(item): return model_CELL.generator.random()
+        def draw(): return model_CELL.generator.random()
     """
     check_draws(loop, source)
 

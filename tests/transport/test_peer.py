@@ -404,8 +404,8 @@ async def test_a_peer_with_too_much_pending_data_is_disconnected_at_once(stuck, 
     monkeypatch.setattr(peer_module, "_MAX_PENDING_BYTES", 20_000_000)
     stuck.peer.post(Fetched("2", Payload(bytes(30_000_000))))  # It is not copied, so it does not count.
     assert not stuck.peer.connection._websocket.transport.is_closing()
-    for number in range(3, 10):
-        stuck.peer.post(Fetched(str(number), Payload(bytes(4_000_000))))
+    for number in range(3, 60):
+        stuck.peer.post(Fetched(str(number), Payload(bytes(500_000))))
     await stuck.until(lambda: bool(stuck.closed))
     assert stuck.peer.pending_bytes == 0
 

@@ -69,12 +69,7 @@ def snapshot_of(items: list[tuple[Any, ...]], *, is_pickled: bool) -> Payload | 
     try:
         if is_pickled:
             payload = Payload(items)
-            if payload.size_bytes > LARGEST_BYTES:
-                return None
-            head, buffers = payload.pack()
-            return Payload.packed(
-                head, tuple(map(bytes, buffers))
-            )  # The buffers are the memory of the caller's arrays.
+            return None if payload.size_bytes > LARGEST_BYTES else payload.snapshot()
         if estimated_bytes(items) > LARGEST_BYTES:
             return None
         for arguments in items:

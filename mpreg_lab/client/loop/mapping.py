@@ -15,7 +15,7 @@ from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from itertools import chain, islice
-from operator import index
+from operator import index, length_hint
 from typing import Any, Self
 
 from msgspec.structs import replace
@@ -116,7 +116,11 @@ class MapResults(Iterator[Any]):
 
 
 class Mapping:
-    """The calls of one `map`. See `Client.map` for the arguments."""
+    """The calls of one `map`. See `Client.map` for the arguments.
+
+    Args:
+        waits: Whether the caller leaves the items unchanged until all calls have ended.
+    """
 
     def __init__(
         self,
@@ -129,6 +133,7 @@ class Mapping:
         buffersize: int | None = None,
         return_exceptions: bool = False,
         options: dict[str, Any] | None = None,
+        waits: bool = False,
     ) -> None:
         _check_size("chunksize", chunksize, least=0)  # as in `len(items) // 100`
         chunksize = max(1, chunksize)
@@ -141,6 +146,7 @@ class Mapping:
         self._options = with_keys(options or {}, function)
         self._batch_size = min(index(chunksize), _MOST_IN_BATCH) if chunksize > 1 else 0
         self._returns_exceptions = return_exceptions
+        self._waits = waits
         if return_exceptions:
             self._options["on_error"] = SKIP
         self._buffered = None if buffersize is None else buffersize * chunksize
@@ -339,7 +345,9 @@ class Mapping:
             if futures:
                 steps = list(map(with_futures_as_references, steps))
             plan = validate(Workflow(steps))
-            placed = self._client.add_plan(run, plan, self._context, "map()", batch_size=self._batch_size)
+            placed = self._client.add_plan(
+                run, plan, self._context, "map()", waits=self._waits, batch_size=self._batch_size
+            )
             if placed is not None:
                 break
             if run.queue.cancelled or run.refusal is not None:
@@ -436,14 +444,18 @@ class Mapping:
             return 0
         first, briefs = found
         taken = briefs[key - first : key - first + most]
-        if bytes not in map(type, taken):
+        kinds = set(map(type, taken))
+        if bytes not in kinds:
             self.arrived += reversed(taken)
             return len(taken)
         values: list[Any] = []
         with suppress(Exception):  # `_take` raises it when its turn has come.
-            values.extend(load_plain(brief) if type(brief) is bytes else brief for brief in taken)
+            if len(kinds) == 1:
+                values.extend(map(load_plain, taken))
+            else:
+                values.extend(load_plain(brief) if type(brief) is bytes else brief for brief in taken)
         self.arrived += reversed(values)
-        if self._client.aio.runs.stored is None:
+        if self._client.aio.runs.stored is None and max(map(length_hint, taken)) > _KEPT_BYTES:
             loaded = enumerate(taken[: len(values)], key)
             large = [at for at, brief in loaded if type(brief) is bytes and len(brief) > _KEPT_BYTES]
             for at in large:

@@ -13,15 +13,12 @@ import numpy as np
 import pandas as pd
 
 from mpreg_lab.values.blocks import BLOCK_BYTES
+from mpreg_lab.values.class_rules import adapter
 from mpreg_lab.values.copying import are_constant
 from mpreg_lab.values.items import Item, ToCopy
 from mpreg_lab.values.sizes import estimated_bytes
 
-_PART_BYTES = 2 * BLOCK_BYTES
-"""Slicing and pickling a table takes a quarter of a millisecond, however small it is."""
-_MOST_ITEMS = 4096
-_MOST_ROWS_AHEAD = 64
-"""pandas creates so many rows together. Asking for a single one takes as long as for thirty."""
+_MOST_ITEMS = 8192
 
 
 class _WithNans:
@@ -81,46 +78,39 @@ class Values(Sequence[Item]):
 
 
 class Rows(Sequence[Item]):
-    """Consecutive rows of a table, as pandas passes them to the function of `apply`. Each is a new object."""
+    """Consecutive rows of a table, as pandas passes them to the function of `apply`.
+
+    If they are read in order, they are one Series with changing values, as in pandas: creating a Series takes longer
+    than most functions. A copy of this object reads on its own.
+    """
 
     def __init__(self, table: pd.DataFrame, *, raw: bool) -> None:
         self._table = _WithNans(table)
         self._raw = raw
-        self._ahead: dict[int, Item] = {}
-        """Rows that were created together with an earlier one."""
-        self._last = range(0)
+        self._next = -1
+        self._rest: Iterator[Item] | None = None
+        """The rows from `_next` on. None until two have been read in order."""
 
     def __getstate__(self) -> dict[str, Any]:
-        return {**vars(self), "_ahead": {}, "_last": range(0)}
+        return {**vars(self), "_next": -1, "_rest": None}
 
     def __len__(self) -> int:
         return len(self._table.data)
 
     def __getitem__(self, position: Any) -> Any:
-        if (item := self._ahead.pop(position, None)) is not None:
-            return item
-        count = 1
-        if position >= self._last.stop:  # Otherwise, a row is needed again, perhaps for a retry.
-            is_next = position == self._last.stop
-            count = min(_MOST_ROWS_AHEAD, 4 * len(self._last) or 1) if is_next else 1
-            self._last = range(position, position + count)
-        first, *others = self._create(position, count)
-        self._ahead.update(enumerate(others, position + 1))
-        return first
+        is_next = position == self._next
+        self._next = position + 1
+        if not is_next:
+            self._rest = None
+            return next(self._rows(position, position + 1))
+        if self._rest is None:
+            self._rest = self._rows(position, len(self))
+        return next(self._rest)
 
-    def _create(self, start: int, count: int) -> list[Item]:
-        # A copy, because rows can be views of their table.
-        table = self._table.data.iloc[start : start + count].copy()
-        kind = tuple if _has_only_constants(table) else ToCopy
-        rows: list[Item] = []
-
-        def collect(row: Any) -> int:
-            # pandas uses one Series for all rows.
-            rows.append(kind((row if self._raw else row.copy(deep=False),)))
-            return 0
-
-        table.apply(collect, axis=1, raw=self._raw)
-        return rows
+    def _rows(self, start: int, stop: int) -> Iterator[Item]:
+        table = self._table.data.iloc[start:stop].copy()  # Rows can be views of their table.
+        items: Iterator[Item] = zip(table.to_numpy() if self._raw else adapter("pandas").rows_of(table), strict=True)
+        return items if _has_only_constants(table) else map(ToCopy, items)
 
 
 class Pieces(Sequence[Item]):
@@ -178,7 +168,7 @@ def parts_of_rows(table: pd.DataFrame, *, raw: bool) -> list[Sequence[Item]]:
 def parts_of_groups(groups: list[Any], labels: list[Hashable]) -> list[Sequence[Item]]:
     """Return the groups of one table as blocks. A large group is a block of its own."""
     largest = max(groups, key=len)
-    most_rows = _PART_BYTES * len(largest) // max(1, estimated_bytes(largest))
+    most_rows = BLOCK_BYTES * len(largest) // max(1, estimated_bytes(largest))
     parts: list[Sequence[Item]] = []
     start = rows = 0
     for position, group in enumerate(groups):
@@ -196,5 +186,5 @@ def parts_of_pieces(pieces: list[Any], labels: list[Hashable]) -> list[Sequence[
 
 
 def _slices(length: int, size_bytes: int) -> Iterator[slice]:
-    count = max(1, min(_MOST_ITEMS, _PART_BYTES * length // max(1, size_bytes)))
+    count = max(1, min(_MOST_ITEMS, BLOCK_BYTES * length // max(1, size_bytes)))
     return (slice(start, start + count) for start in range(0, length, count))

@@ -33,6 +33,7 @@ from mpreg_lab.values.blocks import BlockKind, Blocks
 from mpreg_lab.values.copying import Memo, are_immutable, copied_arguments, copied_result
 from mpreg_lab.values.differences import check_arguments, received
 from mpreg_lab.values.items import Brief, Item, ToCopy, arguments_in, as_payload, brief_of, may_have_objects
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.ranges import pack_offsets
 
@@ -42,6 +43,7 @@ from .jobs import Job
 from .journal import Journal, tag_of
 from .look_ahead import LookAhead
 
+_NO_ARGUMENTS = Payload(((), {}))
 _UFUNC = "numpy", "ufunc"
 _forks: list[None] = []
 """It grows in each fork of this process. Asking for the process id would take as long as the rest of a call."""
@@ -89,25 +91,31 @@ class BatchCalls(Sequence[Call]):
         if isinstance(position, slice):
             return [self[at] for at in range(len(self))[position]]
         if (found := self._calls.get(position)) is None:
-            found = self._calls[position] = self._new_call(position)
+            found = self._calls[position] = self._new_call(position, self._arguments_at(position))
         return found
 
-    def _new_call(self, position: int) -> Call:
-        key = self.keys[position]
+    def without_arguments(self, position: int) -> Call:
+        """Return a call that is made directly with its item, which could take long to create again."""
+        call = self._calls[position] = self._new_call(position, _NO_ARGUMENTS)
+        return call
+
+    def _arguments_at(self, position: int) -> Payload:
         first = () if self.batch.shared is None else (Ref(self.batch.shared),)
         if self.items is not None and (type(self.items) is list or runtime.current_thread() is self._thread):
-            arguments = as_payload(self.items[position], *first)
-        else:
-            # The event loop asks for calls too, and must not create rows. The call loads its item, and reports errors.
-            arguments = self._blocks.arguments(self.batch.skipped + position, first, may_load=True)
+            return as_payload(self.items[position], *first)
+        # The event loop asks for calls too, and must not create rows. The call loads its item, and reports errors.
+        return self._blocks.arguments(self.batch.skipped + position, first, may_load=True)
+
+    def _new_call(self, position: int, arguments: Payload) -> Call:
+        refers = self.batch.shared is not None
         return Call(
-            key,
+            self.keys[position],
             self.steps[position],
             self.function,
             arguments,
-            refers=bool(first),
+            refers=refers,
             caching=self.caching,
-            fetches=self._first.fetches if first else (),
+            fetches=self._first.fetches if refers else (),
             submitted=self._first.submitted,
         )
 
@@ -243,7 +251,7 @@ def _make_quick_calls(
     node_values = printed.place[0]
     no_keywords: dict[str, Any] = {}
     # The thread is prepared for this call, and again for a later one with other settings.
-    entered = calls[position]
+    entered = calls.without_arguments(position)
     submitted = entered.submitted
     context = None
     prepared = Context()
@@ -267,7 +275,7 @@ def _make_quick_calls(
             try:
                 if context is None or (contexts is not None and contexts.get(key, context) is not context):
                     caller.leave(job, entered)
-                    entered = calls[at]
+                    entered = calls.without_arguments(at)
                     prepared = caller.enter(job, entered, printed)
                     context = context_of(run, job.settings, key)
                 variables = context.renewed(prepared)
@@ -305,14 +313,15 @@ def _make_quick_calls(
                 else:
                     del args, kwargs, item  # Otherwise, a result that is an argument would be copied.
                     value = copied_result(value)
-                    put(job, caller.returned(job, calls[at], value, began_s, printed, None))
+                    put(job, caller.returned(job, calls.without_arguments(at), value, began_s, printed, None))
                     if caller.memory.is_tight:
                         return next(todo, None)
             except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
-                put(job, caller.raised(job, calls[at], error, began_s, printed, None, __file__, is_ours=is_ours))
+                call = calls.without_arguments(at)
+                put(job, caller.raised(job, call, error, began_s, printed, None, __file__, is_ours=is_ours))
             if state is not None and state.has_changes:
                 # The next call is made like any other, which restores the process before it.
-                caller.leave(job, calls[at])
+                caller.leave(job, calls.without_arguments(at))
                 return next(todo, None)
             following = next(todo, None)
         return following

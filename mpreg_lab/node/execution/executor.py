@@ -517,7 +517,9 @@ class Executor:
             if outcome.usage is not None and job.since_s is not None:
                 outcome.usage.set_ups = set_ups_of(attempt, job.since_s)
             end_step(attempt)
-        if job.position and type(job.calls) is BatchCalls and self._put_brief(job, job.calls, outcome):
+        # On threads, the processor time of the first call shows whether batches take turns for the GIL.
+        is_measured = not job.position and outcome.usage is not None and not job.pack
+        if not is_measured and type(job.calls) is BatchCalls and self._put_brief(job, job.calls, outcome):
             return True
         if outcome.ran_s is not None:
             function = job.calls[job.position].function

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import gc
+import importlib
 import sys
 import weakref
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from types import MappingProxyType
 from typing import Any
 
@@ -35,6 +36,13 @@ def rules_for(kind: type) -> Rules | None:
         is_container=hasattr(kind, "__len__"),
         is_reliable=True,
     )
+
+
+def rows_of(table: Any) -> Iterator[Any]:
+    """Yield what `table.apply(function, axis=1)` passes to the function: the same Series, with each row in turn."""
+    frame_apply = importlib.import_module("pandas.core.apply").frame_apply
+    rows: Iterator[Any] = frame_apply(table, func=len, axis=1, args=(), kwargs={}).series_generator
+    return rows
 
 
 def _has_no_objects(table: Any) -> bool:
