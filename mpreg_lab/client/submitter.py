@@ -202,6 +202,8 @@ class Submitter:
             row.arguments, row.context = Payload(arguments), context
             if not is_plain:
                 self._capture((own,), (row.arguments,))
+                if aio._session.sends_bytes and not waits:
+                    row.arguments = row.arguments.snapshot()
             if kept is not None:
                 row.late = partial(self._as_submitted, kept, arguments)
             future.follow(row)
