@@ -130,10 +130,13 @@ def _drop(buffer: pickle.PickleBuffer) -> None:
 
 def blame(value: Any, path: str) -> CannotTravelError:
     """Return the error for a value that cannot be pickled. It names the nearest part that fails by itself."""
-    value, steps = _culprit(value)
+    is_deep = _is_too_deep(why_not(value))
+    value, steps = _deep_part(value) if is_deep else _culprit(value)
     if len(steps) > 2 * _ENDS_OF_PATH + 1:
         steps = (*steps[:_ENDS_OF_PATH], " ... ", *steps[-_ENDS_OF_PATH:])
     path += "".join(steps)
+    if is_deep:
+        return CannotTravelError(f"{_noun(value)} that is nested too deeply for pickle{_as_base(value)}", path)
     error = why_not(value)
     # "cannot pickle 'generator' object" adds no information to "a generator".
     tells = error is not None and type(value).__name__ not in str(error)
@@ -141,6 +144,7 @@ def blame(value: Any, path: str) -> CannotTravelError:
 
 
 _ENDS_OF_PATH = 3
+_MOST_LEVELS = 20
 _MOST_VISITS, _MOST_BRANCHES = 200, 4
 
 
@@ -163,6 +167,32 @@ def _culprit(value: Any) -> tuple[Any, tuple[str, ...]]:
         in_circle = in_circle or (None if new else found)
         todo += [(child, (*steps, step)) for step, child in new]
     return in_circle or found
+
+
+def _is_too_deep(error: BaseException | None) -> bool:
+    # cloudpickle raises an exception of its own instead.
+    return error is not None and any(isinstance(each, RecursionError) for each in (error, error.__cause__))
+
+
+def _deep_part(value: Any) -> tuple[Any, tuple[str, ...]]:
+    """Return the outermost object that is too deep, and the way to it. Its inner parts mean nothing to the user."""
+    part = value
+    steps: tuple[str, ...] = ()
+    while type(part) in (*_CONTAINERS, dict) or isinstance(part, FunctionType | MethodType | partial):
+        deep = next((each for each in _children(part) if _is_too_deep(why_not(each[1]))), None)
+        if deep is None or len(steps) == _MOST_LEVELS:  # The containers themselves are too deep.
+            return value, ()
+        steps += (deep[0],)
+        part = deep[1]
+    return part, steps
+
+
+def _as_base(value: Any) -> str:
+    """Return a remedy for an object that looks like a plain value, but refers to more."""
+    for base in (str, bytes, int, float):
+        if isinstance(value, base):
+            return f" ({base.__name__}(value) has none of what it refers to)"
+    return ""
 
 
 def _refuses(value: Any) -> bool:
