@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from mpreg_lab.client.aio import AsyncClient
     from mpreg_lab.client.cache_check import CacheCheck
+    from mpreg_lab.client.failed_items import debug, results_so_far
     from mpreg_lab.client.futures import CallFuture
     from mpreg_lab.client.open_run import OpenRun
     from mpreg_lab.client.prediction import Prediction
@@ -83,6 +84,7 @@ __all__ = [
     "WorkflowError",
     "apply",
     "current_step",
+    "debug",
     "find_cluster",
     "levels",
     "load_ipython_extension",
@@ -91,6 +93,7 @@ __all__ = [
     "parse_workflow",
     "per_node",
     "register_class",
+    "results_so_far",
     "running_clusters",
     "unload_ipython_extension",
     "validate",
@@ -100,6 +103,7 @@ __version__ = "0.3.0"
 
 _MODULES = {
     "client.aio": ("AsyncClient",),
+    "client.failed_items": ("debug", "results_so_far"),
     "client.futures": ("CallFuture",),
     "client.open_run": ("OpenRun",),
     "client.cache_check": ("CacheCheck",),

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import builtins
 import codecs
 import io
 import json
 import re
 import sys
-from typing import TextIO
+from typing import Any, TextIO
 
-from mpreg_lab.workflow.text import ERROR_MARK, MARKED, plain, unmarked
+from mpreg_lab.workflow.text import ERROR_MARK, FIGURE, FIGURE_MARK, MARKED, MOST_FIGURES, figure_mark, plain, unmarked
 
 _ERRORS = "mpreg_lab.terminal"
 """The name of the error handler for codecs."""
@@ -25,6 +26,11 @@ _DRAWN = {
 """Replacements for the symbols of text views. Each is one character, so that columns stay aligned."""
 _SYMBOLS = re.compile("[\u2016\u2190-\u27ff]|(?<=\\d )\N{MICRO SIGN}(?=s\\b)")
 _NOTE = re.compile("not cached: .*\n")
+_NO_NOTEBOOK = (
+    "figures that calls draw are only shown in a notebook. Here, save them with savefig() and close them, "
+    "or return them"
+)
+_TOO_MANY = f"only the first {MOST_FIGURES} figures of a loop are shown. Save the others with savefig(), or return them"
 _NOT_ASCII = re.compile("[^ -~]")
 
 
@@ -37,8 +43,15 @@ def write(text: str, stream: TextIO | None = None) -> None:
     """Write a text with its control codes. Characters that the stream cannot encode are replaced.
 
     Args:
-        stream: None: standard output, except for the parts that a step has written to standard error.
+        stream: None: standard output, except for the parts that a step has written to standard error, and its figures.
     """
+    if stream is None and FIGURE_MARK in text:
+        for position, part in enumerate(FIGURE.split(text)):
+            if position % 2:
+                _show_figure(part)
+            else:
+                _replay(part)
+        return
     if stream is None and ERROR_MARK in text:
         _replay(text)
         return
@@ -49,14 +62,49 @@ def write(text: str, stream: TextIO | None = None) -> None:
 
 
 def without_repeats(printed: str, notes: set[str]) -> str:
-    """Return the output of a step without the notes of this package that are in a set, and add its other notes."""
+    """Return the output of a step without the notes of this package that are in a set, and add its other notes.
+
+    The set also counts figures. One note takes the place of all that are not shown.
+    """
 
     def first(found: re.Match[str]) -> str:
         is_new = found[0] not in notes
         notes.add(found[0])
         return found[0] if is_new else ""
 
+    def figure(found: re.Match[str]) -> str:
+        if _TOO_MANY in notes or _NO_NOTEBOOK in notes:
+            return ""
+        count = sum(note.startswith(FIGURE_MARK) for note in notes)
+        if found[1] and count < MOST_FIGURES and _notebook_display() is not None:
+            notes.add(f"{FIGURE_MARK}{count}")
+            return found[0]
+        notes.add(_why_not_shown())
+        return figure_mark("")
+
+    if FIGURE_MARK in printed:
+        printed = FIGURE.sub(figure, printed)
     return _NOTE.sub(first, printed)
+
+
+def _show_figure(image: str) -> None:
+    display = _notebook_display()
+    if image and display is not None:
+        display({"image/png": image, "text/plain": "<Figure>"}, raw=True)
+    else:
+        say(_why_not_shown(), sys.stderr)
+
+
+def _why_not_shown() -> str:
+    return _NO_NOTEBOOK if _notebook_display() is None else _TOO_MANY
+
+
+def _notebook_display() -> Any:
+    """Return the function `display` of IPython. None outside of a notebook."""
+    get_shell = getattr(sys.modules.get("IPython"), "get_ipython", None)
+    if get_shell is None or getattr(get_shell(), "kernel", None) is None:
+        return None
+    return getattr(builtins, "display", None)
 
 
 def _replay(printed: str) -> None:

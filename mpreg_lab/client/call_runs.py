@@ -69,6 +69,7 @@ class CallsRun(RowRun):
         self._calls = weakref.WeakKeyDictionary[Row, KeptCall]()
         """For a row that represents a call of another run, it is that call."""
         self._labels: dict[int, StepName] = {}
+        self._failed = weakref.WeakValueDictionary[int, Row]()
         self._count_at_tick = -1
 
     @property
@@ -136,6 +137,7 @@ class CallsRun(RowRun):
     def _end_step(self, key: int) -> None:
         if (row := self.queue.rows.get(key)) is not None and not self._record.table.status[key].succeeded:
             self._labels[key], row.arguments = row.step.name, None
+            self._failed[key] = row
         super()._end_step(key)
 
     def error_of(self, key: int) -> Exception | None:
@@ -158,6 +160,11 @@ class CallsRun(RowRun):
         if isinstance(error, MpregError) and error.step == name and error.args:
             error.args, error.step = (str(error).replace(repr(name), repr(label)),), label
         add_note(error, self._place_of(key, label))
+        row = self._failed.pop(key, None)
+        if row is not None and not row.inputs:
+            self._show_item(error, name, self.step_of(row))
+        elif row is not None:  # The exception must not keep the results of other calls on their nodes.
+            add_note(error, "to debug it with its variables: future.run.debug()")
         return error
 
 

@@ -33,6 +33,7 @@ from mpreg_lab.workflow.results import discarded_result
 from mpreg_lab.workflow.rows import NO_STEPS
 from mpreg_lab.workflow.scheduler import failure_of
 
+from .failed_items import debug_note, item_note, set_note
 from .row_queue import Row, RowQueue, when_ended
 from .run import Owner, Run, note_functions
 
@@ -419,9 +420,17 @@ class RowRun(Run):
         name = self._record.table.names[key]
         self._suggest_function(error)
         add_note(error, self._place_of(key, name))
-        if note := self._stopped_batch(key, self.queue.steps[key]):
+        step = self.queue.steps[key]
+        if note := self._stopped_batch(key, step):
             add_note(error, note)
+        self._show_item(error, name, step)
         return error
+
+    def _show_item(self, error: Exception, name: StepName, step: Step) -> None:
+        """Add to an exception the arguments of its step, and the way to debug it."""
+        if (note := item_note(step)) is not None:
+            set_note(error, note)
+        set_note(error, debug_note(partial(self._call_with, name, step)))
 
     @property
     def _errors(self) -> dict[StepName, Exception]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import warnings
+import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
@@ -64,9 +65,11 @@ from mpreg_lab.workflow.plan import (
     with_latest_functions,
 )
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepStatus
+from mpreg_lab.workflow.text import FIGURE, FIGURE_MARK, figure_mark
 
 from .blocking import hide_internal_frames, in_a_thread, wait, wait_async
 from .code_versions import note_unmodified, note_versions
+from .failed_items import debug_note, set_note
 from .frontend import frontend
 from .reuse import Origins, Reuse
 from .saved_run import SavedRun, Unavailable
@@ -487,6 +490,23 @@ class Run(SavedRun):
         for _, printed in sorted(self.record.table.printed.items()):
             terminal.write(terminal.without_repeats(warn_again(printed, notes), notes))
 
+    def show_figures(self) -> None:
+        """Show the figures that steps have drawn with pyplot, in the order of the steps, except returned ones."""
+        table = self.record.table
+        notes: set[str] = set()
+        for key in sorted(key for key, printed in table.printed.copy().items() if FIGURE_MARK in printed):
+            if not self._returns_picture(table.names[key]):
+                figures = "".join(map(figure_mark, FIGURE.findall(table.printed[key])))
+                terminal.write(terminal.without_repeats(figures, notes))
+
+    def _returns_picture(self, step: StepName) -> bool:
+        from mpreg_lab.view.values import is_picture
+
+        try:
+            return step in self._payloads and is_picture(self._result(step))
+        except MpregError:  # It cannot be loaded here.
+            return False
+
     def ref(self, name: str) -> Any:
         """Return a reference to a result, for use as an argument in other workflows on the same cluster.
 
@@ -855,12 +875,16 @@ class Run(SavedRun):
         return step
 
     def _call_of(self, name: str | None, function: Callable[..., Any] | None) -> StepCall:
+        name = self._step_to_debug(name)
+        return self._call_with(name, self.workflow.step(name), function)
+
+    def _call_with(self, name: StepName, step: Step, function: Callable[..., Any] | None = None) -> StepCall:
+        """Return the call of the step of this name, given with its arguments."""
         from .debug import call_of  # It imports pdb.
 
-        name = self._step_to_debug(name)
         if self._owner.here:
             raise WrongThreadError("debugging on the event loop of the cluster would block it. Use another thread")
-        record, step = self.record.steps[name], self.workflow.step(name)
+        record = self.record.steps[name]
         if step.function == EARLIER_RESULT:
             raise DebugError(f"{name!r} is a result of an earlier run. Debug the step of that run", step=name, run=self)
         if why := _why_no_arguments(step):
@@ -962,7 +986,20 @@ class Run(SavedRun):
             notes += filter(None, [self.advice])  # If there are several, their group has it.
         for note in notes:
             add_note(error, note)
+        if name.endswith("]"):  # The step of an item.
+            self._offer_debugger(error, name)
         return error
+
+    def _offer_debugger(self, error: Exception, name: StepName) -> None:
+        """Let `mpreg_lab.debug` find the call of a step. The exception does not keep the run alive."""
+        set_note(error, debug_note(partial(_call_in, weakref.ref(self), name)))
+
+
+def _call_in(reference: Callable[[], Run | None], name: StepName) -> StepCall:
+    run = reference()
+    if run is None:
+        raise DebugError(f"the run of step {name!r} is gone, with its arguments. Run it again", step=name)
+    return run._call_of(name, None)
 
 
 class _NextChange:

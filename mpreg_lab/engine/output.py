@@ -20,7 +20,9 @@ from mpreg_lab.patches import Patch, Patches
 from mpreg_lab.system import after_fork
 from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.record import Failure, Progress
-from mpreg_lab.workflow.text import marked, whole
+from mpreg_lab.workflow.text import figure_mark, marked, whole
+
+from .figures import StepFigures
 
 LIMIT = 64 * 1024
 """The maximum number of characters that are kept of the output of a step. The rest is cut off."""
@@ -37,7 +39,18 @@ class Printed:
         place: See `Reports`.
     """
 
-    __slots__ = ("_errors", "_length", "_parts", "_progress", "_screen", "_seen", "_writes", "place", "step")
+    __slots__ = (
+        "_errors",
+        "_figures",
+        "_length",
+        "_parts",
+        "_progress",
+        "_screen",
+        "_seen",
+        "_writes",
+        "place",
+        "step",
+    )
 
     def __init__(self) -> None:
         self.step = object()
@@ -49,6 +62,7 @@ class Printed:
         self._screen: _Screen | None = None
         """Created when the output first moves the cursor, which is rare."""
         self._progress: Progress | None = None
+        self._figures: StepFigures | None = None
         self._writes = 0
         self._seen = 0  # the number of writes at the last call of `news`
 
@@ -57,8 +71,22 @@ class Printed:
         self._writes += 1
 
     @property
+    def figures(self) -> StepFigures:
+        """The figures of the step. A step that asks for them is not empty."""
+        if self._figures is None:
+            self._figures = StepFigures()
+            self._writes += 1
+        return self._figures
+
+    def show_figures(self) -> None:
+        """Close the open figures, and give them their place in the output. Their images do not count for the limit."""
+        for line in self.figures.close():
+            self.figures.shown.append(line)
+            self.write(figure_mark(""))
+
+    @property
     def is_empty(self) -> bool:
-        """Whether the step has neither printed nor reported anything."""
+        """Whether the step has not printed, reported or drawn anything."""
         return not self._writes
 
     def news(self) -> tuple[str, Progress | None] | None:
@@ -104,11 +132,17 @@ class Printed:
     def take(self) -> str:
         """Return the output and reset it for the next step. If it was cut, a last line states how much.
 
-        What was written to standard error has marks: see `text.ERROR_MARK`.
+        What was written to standard error has marks, and so have figures: see `text.ERROR_MARK`.
         """
         if not self._writes:
             return ""
         self._writes, self._seen, self._progress, self.step = 0, 0, None, object()
+        figures = self._figures
+        self._figures = None
+        text = self._take_text()
+        return text if figures is None else figures.added_to(text)
+
+    def _take_text(self) -> str:
         if not self._length and self._screen is None:
             return ""
         text, cut = self._marked_text(), self._length - LIMIT if self._screen is None else self._screen.cut
@@ -277,9 +311,6 @@ def _redirect_for_steps(contextlib: Any) -> Iterator[Patch]:
         yield Patch(kind, "__exit__", end)
 
 
-_FIGURES: ContextVar[OrderedDict[Any, Any] | None] = ContextVar("mpreg_figures", default=None)
-
-
 class _Figures:
     """Replaces the open figures of pyplot, which has one list for all threads. Each step has its own."""
 
@@ -288,11 +319,8 @@ class _Figures:
 
     @property
     def _here(self) -> OrderedDict[Any, Any]:
-        if _PRINTED.get() is None:
-            return self._others
-        if (figures := _FIGURES.get()) is None:
-            _FIGURES.set(figures := OrderedDict())  # In the context of the step, which ends with it.
-        return figures
+        printed = _PRINTED.get()
+        return self._others if printed is None else printed.figures.open
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._here, name)
@@ -308,6 +336,24 @@ class _Figures:
 
     def __setitem__(self, number: Any, manager: Any) -> None:
         self._here[number] = manager
+
+
+def show_figures() -> bool:
+    """Add the open figures of the current step to its output, and close them. Return False outside of steps."""
+    printed = _PRINTED.get()
+    if printed is not None:
+        printed.show_figures()
+    return printed is not None
+
+
+def _show_in_steps(original: Callable[..., Any]) -> Callable[..., Any]:
+    """Change `plt.show`, whose backend would display the figures of steps in the order in which they end."""
+
+    @wraps(original)
+    def show(*args: Any, **options: Any) -> Any:
+        return None if show_figures() else original(*args, **options)
+
+    return show
 
 
 class _Bars:
@@ -383,6 +429,7 @@ _patches = Patches(
         "sys": _capture_streams,
         "contextlib": _redirect_for_steps,
         "matplotlib._pylab_helpers": lambda module: [Patch(module.Gcf, "figs", _Figures)],
+        "matplotlib.pyplot": lambda module: [Patch(module, "show", _show_in_steps)],
         "tqdm.std": lambda module: [Patch(module.tqdm, "_instances", _Bars)],
         "tqdm.notebook": _print_bars_of_steps,
     }

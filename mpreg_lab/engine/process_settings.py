@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from types import FrameType
 from typing import Any
 
+from mpreg_lab.engine.figures import painter
 from mpreg_lab.patches import after_import
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.values.class_rules import adapter
@@ -128,6 +129,7 @@ class Follower:
             _set_filters(now["warnings"])
         if now["matplotlib"] != before["matplotlib"] and self._matplotlib is not None:
             self._set_parameters(self._matplotlib)
+        painter.knows_caller = True
         if now["display"]:
             vars(builtins).setdefault("display", display)
 

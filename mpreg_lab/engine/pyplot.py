@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import sys
-
-import matplotlib.pyplot as plt
 from matplotlib.backends.backend_agg import FigureCanvasAgg as FigureCanvas
+
+from .output import show_figures
 
 __all__ = ["FigureCanvas", "show"]
 
 
 def show(**_: object) -> None:
-    """Print what to do instead, and close the figures as a notebook does."""
-    if plt.get_fignums():
-        sys.stdout.write("plt.show() displays no figures of node processes. Return the figure: return plt.gcf()\n")
-        plt.close("all")
+    """Add the figures to the output of the step, and close them as a notebook does."""
+    show_figures()

@@ -139,6 +139,7 @@ class WorkflowCell:
                 raise
             watched = watch(notebook, run, out, detach=detach, cell=(self._text, self._lines), shown=shown)
         if not notebook.silent:
+            run.show_figures()
             advise(run.record)
         return watched
 

@@ -33,6 +33,7 @@ _CELL = 80
 _COLUMNS = 12
 _ROWS = 10
 _FEW_ITEMS = 6
+_ITEM_WIDTH = 200
 SWEEP_ROWS = 200
 PICTURES = 12
 """The most figures that are shown of one fan-out."""
@@ -135,6 +136,30 @@ def short_text(value: object, limit: int, special: Mapping[type, Callable[[Any],
         return _short_repr(value, limit, special or {})
     except Exception as exc:  # noqa: BLE001 - __repr__ and the like are a user's functions
         return _unreadable(value, exc)
+
+
+def item_text(value: Any) -> str:
+    """Return a value in one line. Of a row, a group or a small array, the contents tell more than the size."""
+    text = short_text(value, _ITEM_WIDTH, {Ref: lambda ref: f"<result of {ref.step}>"})
+    pandas = sys.modules.get("pandas")
+    numpy = sys.modules.get("numpy")
+    if pandas is not None and isinstance(value, pandas.Series):
+        text += f": {_first_entries(value)}"
+    elif pandas is not None and isinstance(value, pandas.DataFrame) and len(value):
+        text += f", whose first row is {_first_entries(value.iloc[0])}"
+    elif numpy is not None and type(value) is numpy.ndarray and 0 < value.size <= _FEW_ITEMS:
+        text += f": {short_text(value.tolist(), _ITEM_WIDTH)}"
+    text = plain(text.replace("\n", " "))
+    return clip(text, _ITEM_WIDTH)
+
+
+def _first_entries(series: Mapping[Any, Any]) -> str:
+    entries = [
+        f"{short_text(label, 40)}: {short_text(value, 40)}" for label, value in islice(series.items(), _FEW_ITEMS)
+    ]
+    if len(series) > _FEW_ITEMS:
+        entries.append("...")
+    return f"{{{', '.join(entries)}}}"
 
 
 def _preview(value: object, limit: int) -> Preview:

@@ -19,6 +19,18 @@ END_MARK = "\x1b_1\x1b\\"
 MARKED = re.compile(f"{re.escape(ERROR_MARK)}([^\n]*?(?:\n|(?={re.escape(END_MARK)})|\\Z))(?:{re.escape(END_MARK)})?")
 
 
+FIGURE_MARK = "\x1b_3"
+"""In the output of a step, it begins a figure: see `figure_mark`."""
+FIGURE = re.compile(f"{FIGURE_MARK}([A-Za-z0-9+/=]*)\x1b\\\\\n")
+MOST_FIGURES = 100
+"""How many figures of one loop a notebook shows."""
+
+
+def figure_mark(image: str) -> str:
+    """Return the line for a figure, given its PNG image in Base64. That is empty if nobody will see it."""
+    return f"{FIGURE_MARK}{image}\x1b\\\n"
+
+
 def marked(text: str) -> str:
     """Mark a text as written to standard error."""
     *lines, rest = text.split("\n")
@@ -27,6 +39,8 @@ def marked(text: str) -> str:
 
 def unmarked(printed: str) -> str:
     """Return the output of a step as one text."""
+    if FIGURE_MARK in printed:
+        printed = FIGURE.sub("[figure]\n", printed)
     return printed.replace(ERROR_MARK, "").replace(END_MARK, "")
 
 

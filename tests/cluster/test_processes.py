@@ -284,7 +284,7 @@ def test_the_output_and_warnings_of_a_step_are_returned_with_it(cluster):
         assert printed.endswith("aside\n")
 
 
-def test_a_step_that_shows_a_figure_says_how_to_see_it(cluster):
+def test_a_step_that_shows_a_figure_has_it_in_its_output(cluster):
     @cluster.function
     def draw():
         import matplotlib.pyplot as plt
@@ -295,7 +295,7 @@ def test_a_step_that_shows_a_figure_says_how_to_see_it(cluster):
 
     run = cluster.run(on("left", "draw"))
 
-    assert "Return the figure" in run.record.steps["step"].printed
+    assert run.record.steps["step"].printed == "[figure]\n"
     assert run["step"] == []
 
 

@@ -27,8 +27,6 @@ FAILING = {
     "the_context_that_an_item_changes_reaches_neither_others_nor_the_caller": ["joblib"],
     "an_option_of_pandas_that_an_item_sets_reaches_no_other": ["joblib"],
     "the_environment_that_an_item_changes_reaches_no_other": ["joblib"],
-    "figures_arrive_or_a_message_says_where_they_went": [EVERYWHERE],
-    "an_error_shows_the_item": ["parallel_map map submit joblib", APPLY],
-    "the_debugger_has_the_item_or_the_error_says_how_to_get_it": ["processes dask websockets", "joblib"],
+    "figures_arrive_or_a_message_says_where_they_went": ["joblib processes threads dask"],
     "a_wrong_option_is_named_without_frames_of_the_package": [EVERYWHERE],
 }

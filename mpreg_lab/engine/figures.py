@@ -1,0 +1,93 @@
+"""Turns the figures that a step has drawn with pyplot into images, which travel as a part of its output."""
+
+from __future__ import annotations
+
+import builtins
+import io
+from base64 import b64encode
+from bisect import bisect_right
+from collections import OrderedDict
+from typing import Any
+
+from mpreg_lab import runtime
+from mpreg_lab.step_context import place_of_step
+from mpreg_lab.types import RunId
+from mpreg_lab.workflow.text import MOST_FIGURES, figure_mark, whole
+
+from .program import program
+
+_MOST_RUNS = 64
+
+
+class Painter:
+    """Renders figures for a caller who will see them.
+
+    Attributes:
+        knows_caller: Whether this process follows the settings of the program, which give it `display` in a notebook.
+    """
+
+    def __init__(self) -> None:
+        self.knows_caller = False
+        self._keys: OrderedDict[RunId, list[int]] = OrderedDict()
+        """For each of the latest runs, the sorted keys of the steps of its first figures."""
+        self._lock = runtime.Lock()  # The text layout of matplotlib is not thread-safe.
+
+    def output_for(self, figure: Any, run: RunId, key: int) -> str:
+        """Return the line that stands for a figure in the output of a step."""
+        if (self.knows_caller or program.is_here) and not hasattr(builtins, "display"):
+            return figure_mark("")
+        with self._lock:
+            if not self._is_among_first(run, key):
+                return figure_mark("")
+            image = io.BytesIO()
+            try:
+                figure.savefig(image, format="png", dpi="figure", bbox_inches="tight")
+            except Exception as error:  # noqa: BLE001  # As in a notebook, the function itself has succeeded.
+                return whole(f"a figure cannot be drawn: {type(error).__name__}: {error!s:.500}\n")
+        return figure_mark(b64encode(image.getvalue()).decode())
+
+    def _is_among_first(self, run: RunId, key: int) -> bool:
+        """Count a figure. Steps end in any order, so only those before its own can push it over the limit."""
+        keys = self._keys.setdefault(run, [])
+        if len(self._keys) > _MOST_RUNS:
+            self._keys.popitem(last=False)
+        position = bisect_right(keys, key)
+        keys.insert(position, key)
+        del keys[MOST_FIGURES:]
+        return position < MOST_FIGURES
+
+
+painter = Painter()
+
+
+class StepFigures:
+    """The figures of the current step.
+
+    Attributes:
+        open: The managers of its open figures, as pyplot keeps them.
+        shown: The lines for those that `plt.show()` has closed.
+    """
+
+    def __init__(self) -> None:
+        self.open: OrderedDict[Any, Any] = OrderedDict()
+        self.shown: list[str] = []
+        found = place_of_step()
+        self._run = RunId("")
+        self._key = 0
+        if found is not None:
+            self._run = found[0][0]
+            self._key = found[1][1]
+
+    def close(self) -> list[str]:
+        """Close the open figures, and return their lines."""
+        managers = list(self.open.values())
+        self.open.clear()
+        return [painter.output_for(manager.canvas.figure, self._run, self._key) for manager in managers]
+
+    def added_to(self, printed: str) -> str:
+        """Return the output with the shown figures in place of their empty marks, followed by the open ones."""
+        first, *parts = printed.split(figure_mark(""), len(self.shown))
+        # The marks of the last ones are missing if the output was cut.
+        parts += [""] * (len(self.shown) - len(parts))
+        lines = [line + part for line, part in zip(self.shown, parts, strict=True)]
+        return "".join([first, *lines, *self.close()])

@@ -1,0 +1,98 @@
+"""The exception of a loop shows its item, leads to a debugger, and has the results so far."""
+
+import pickle
+import sys
+from types import SimpleNamespace
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import mpreg_lab
+from mpreg_lab import LocalCluster, parse_workflow
+from mpreg_lab.errors import DebugError
+from mpreg_lab.notebook import NotebookFrontend
+
+
+def invert(number):
+    doubled = 2 * number
+    return 12 // doubled
+
+
+def fail(*_):
+    raise KeyError("no")
+
+
+@pytest.fixture
+def cluster():
+    with LocalCluster(2) as cluster:
+        yield cluster
+
+
+def fan_out(cluster, items):
+    cluster.register(invert)
+    cluster.run(parse_workflow("found = [invert(item) for item in items]", {"items": items}).workflow)
+
+
+ENTRANCES = {
+    "parallel_map": lambda _, items: mpreg_lab.parallel_map(invert, items),
+    "map": lambda cluster, items: list(cluster.map(invert, items)),
+    "apply": lambda cluster, items: cluster.apply(pd.Series(items), invert),
+    "submit": lambda cluster, items: [cluster.submit(invert, item).result() for item in items],
+    "fan_out": fan_out,
+}
+
+
+def failure(function, *args, **kwargs):
+    with pytest.raises((ZeroDivisionError, KeyError)) as raised:
+        function(*args, **kwargs)
+    return raised.value
+
+
+@pytest.mark.parametrize("entrance", ENTRANCES)
+def test_the_debugger_has_the_variables_of_the_item(cluster, monkeypatch, entrance):
+    seen = []
+
+    def interaction(_, frames):
+        seen.append(dict(frames.tb_frame.f_locals))
+
+    debugger = SimpleNamespace(get_stack=None, reset=lambda: None, interaction=interaction)
+    monkeypatch.setattr(NotebookFrontend, "debugger", lambda _: debugger)
+    monkeypatch.setattr(sys, "last_value", failure(ENTRANCES[entrance], cluster, [1, 2, 0, 3]), raising=False)
+
+    mpreg_lab.debug()
+
+    assert seen == [{"number": 0, "doubled": 0}]
+
+
+@pytest.mark.parametrize(
+    ("item", "text"),
+    [
+        ({"count": 0}, "{'count': 0}"),
+        (np.array([4, 5]), "ndarray of 2: [4, 5]"),
+        (pd.Series({"shop": "a", "sold": 3}), "Series of 2: {'shop': 'a', 'sold': 3}"),
+    ],
+)
+def test_the_error_shows_the_item(cluster, item, text):
+    assert f"the item: {text}" in failure(mpreg_lab.parallel_map, fail, [item]).__notes__
+
+
+def test_a_long_item_is_shown_in_short(cluster):
+    error = failure(mpreg_lab.parallel_map, fail, [["word" * 100] * 1000])
+
+    assert max(map(len, error.__notes__)) < 250
+
+
+def test_the_exception_can_be_pickled_with_the_text_of_its_notes(cluster):
+    error = failure(mpreg_lab.parallel_map, invert, [1, 0])
+
+    copy = pickle.loads(pickle.dumps(error))
+
+    assert copy.__notes__ == error.__notes__
+    assert set(map(type, copy.__notes__)) == {str}
+
+
+@pytest.mark.parametrize("function", [mpreg_lab.debug, mpreg_lab.results_so_far])
+def test_another_exception_is_refused(function):
+    with pytest.raises(DebugError, match="this ValueError is another one"):
+        function(ValueError())

@@ -1,0 +1,118 @@
+"""Figures that items draw reach the notebook, in the order of the items."""
+
+import base64
+import builtins
+import struct
+from types import SimpleNamespace
+
+import matplotlib.pyplot as plt
+import pandas as pd
+import pytest
+
+from mpreg_lab import LocalCluster, parse_workflow
+from mpreg_lab.workflow.text import MOST_FIGURES
+
+
+def draw(item):
+    plt.figure(figsize=(item / 10, 0.1), dpi=100).add_axes((0, 0, 1, 1)).set_axis_off()
+
+
+def tell_and_show(item):
+    print("before", item)  # noqa: T201
+    draw(item)
+    plt.show()
+    print("after", item)  # noqa: T201
+
+
+def draw_and_close(item):
+    draw(item)
+    plt.close()
+
+
+def draw_nonsense(item):
+    plt.title(r"$\nonsense$")
+    return item
+
+
+@pytest.fixture
+def notebook(monkeypatch):
+    """Print the width of each displayed image, as the item that has drawn it."""
+
+    def display(bundle, raw):
+        (width,) = struct.unpack(">I", base64.b64decode(bundle["image/png"])[16:20])
+        print("image", round(width / 10) - 2)  # noqa: T201  # There is a margin.
+
+    import IPython
+
+    monkeypatch.setattr(IPython, "get_ipython", lambda: SimpleNamespace(kernel=object()))
+    monkeypatch.setattr(builtins, "display", display, raising=False)
+
+
+@pytest.fixture
+def cluster():
+    plt.switch_backend("agg")
+    with LocalCluster(2) as cluster:
+        yield cluster
+
+
+def fan_out(cluster, function, items):
+    cluster.register(function, name="work")
+    cluster.run(parse_workflow("drawn = [work(item) for item in items]", {"items": items}).workflow).show_figures()
+
+
+def submit(cluster, function, items):
+    for future in [cluster.submit(function, item) for item in items]:
+        future.result()
+
+
+ENTRANCES = {
+    "map": lambda cluster, function, items: list(cluster.map(function, items, chunksize=4)),
+    "apply": lambda cluster, function, items: cluster.apply(pd.Series(items), function),
+    "submit": submit,
+    "fan_out": fan_out,
+}
+
+
+@pytest.mark.parametrize("entrance", ENTRANCES)
+def test_figures_appear_in_the_order_of_the_items(cluster, notebook, capsys, entrance):
+    items = [9, 1, 5, 2, 7, 3]
+
+    ENTRANCES[entrance](cluster, draw, items)
+
+    assert capsys.readouterr().out.splitlines() == [f"image {item}" for item in items]
+    assert plt.get_fignums() == []
+
+
+@pytest.mark.parametrize("entrance", ENTRANCES)
+def test_a_script_gets_one_message(cluster, capsys, entrance):
+    ENTRANCES[entrance](cluster, draw, [1, 2, 3])
+
+    assert capsys.readouterr().err.count("only shown in a notebook") == 1
+
+
+def test_a_shown_figure_has_its_place_among_the_printed_lines(cluster, notebook, capsys):
+    list(cluster.map(tell_and_show, [2, 1]))
+
+    assert capsys.readouterr().out == "before 2\nimage 2\nafter 2\nbefore 1\nimage 1\nafter 1\n"
+
+
+@pytest.mark.parametrize(("count", "messages"), [(MOST_FIGURES, 0), (MOST_FIGURES + 20, 1)])
+def test_only_the_first_figures_are_shown(cluster, notebook, capsys, count, messages):
+    items = [1 + position % 7 for position in range(count)]
+
+    list(cluster.map(draw, items, chunksize=30))
+
+    shown = capsys.readouterr()
+    assert shown.out.splitlines() == [f"image {item}" for item in items[:MOST_FIGURES]]
+    assert shown.err.count(f"only the first {MOST_FIGURES} figures") == messages
+
+
+def test_a_closed_figure_is_not_mentioned(cluster, capsys):
+    list(cluster.map(draw_and_close, [1, 2, 3]))
+
+    assert "figure" not in "".join(capsys.readouterr())
+
+
+def test_a_figure_that_cannot_be_drawn_does_not_fail_its_item(cluster, notebook, capsys):
+    assert list(cluster.map(draw_nonsense, [1])) == [1]
+    assert "a figure cannot be drawn: ValueError" in capsys.readouterr().out
