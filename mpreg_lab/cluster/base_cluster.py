@@ -48,7 +48,7 @@ from .spec import resource_names
 
 if TYPE_CHECKING:
     from mpreg_lab.client.loop.apply import PandasEngine
-    from mpreg_lab.client.stored_runs import StoredRuns
+    from mpreg_lab.client.stored_runs.saving import StoredRuns
     from mpreg_lab.store import Store
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -122,7 +122,7 @@ class BaseCluster(Verbs):
         self.submitter = self._client.submitter
         self.submitter.caches, self.submitter.cluster = bool(cache), weakref.ref(self)
         if self._stored_runs is not None:
-            from mpreg_lab.client.loaded_runs import restore_for  # It imports the store.
+            from mpreg_lab.client.stored_runs.loading import restore_for  # It imports the store.
 
             self._stored_runs.attach(restore_for(self.submitter, self._stored_runs.store))
             self._aio.runs = Runs(self._stored_runs)
@@ -431,7 +431,7 @@ def open_store(store: str | PathLike[str] | Store | None) -> StoredRuns | None:
     if not store:
         return None
     # Imported only here, because most clusters have no store.
-    from mpreg_lab.client.stored_runs import StoredRuns
+    from mpreg_lab.client.stored_runs.saving import StoredRuns
     from mpreg_lab.store import Store
 
     if not isinstance(store, (str, PathLike, Store)):

@@ -20,7 +20,7 @@ import psutil
 import pytest
 
 from mpreg_lab import LocalCluster, Ref, Run, Step, StepStatus, Store, Workflow
-from mpreg_lab.client import stored_runs
+from mpreg_lab.client.stored_runs import saving
 from mpreg_lab.errors import (
     ClusterSpecError,
     ConnectionLostError,
@@ -621,7 +621,7 @@ def test_a_locked_store_is_used_again_when_it_is_free(
     tmp_path: Path, here: Functions, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr("mpreg_lab.store.writer._WAIT_S", 0.1)
-    monkeypatch.setattr(stored_runs, "_BUSY_S", 0.1)
+    monkeypatch.setattr(saving, "_BUSY_S", 0.1)
     store = Store(tmp_path / "store")
     with cluster_with(store, here) as cluster, closing(store.connect(1)) as other:
         other.execute("BEGIN IMMEDIATE")

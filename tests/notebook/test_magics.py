@@ -15,7 +15,7 @@ from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
 from mpreg_lab import Client, Run, Step, Store, Workflow, examples, running_clusters
-from mpreg_lab.client import stored_runs
+from mpreg_lab.client.stored_runs import saving
 from mpreg_lab.notebook.clusters import Notebook
 from mpreg_lab.notebook.commands import COMMANDS
 from mpreg_lab.notebook.settings import reset
@@ -406,7 +406,7 @@ def test_a_saved_run_continues_with_the_functions_of_the_notebook(shell: Interac
 def test_a_detached_run_is_saved_when_its_cell_ends(
     shell: InteractiveShell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(stored_runs, "SAVE_S", 3600.0)
+    monkeypatch.setattr(saving, "SAVE_S", 3600.0)
     run(shell, f"%mpreg start 1 --store {tmp_path}/store")
     run(shell, "import asyncio\nasync def hang(x): await asyncio.Event().wait()")
 

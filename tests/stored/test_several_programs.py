@@ -16,7 +16,7 @@ import pytest
 from msgspec.structs import replace
 
 from mpreg_lab import LocalCluster, Run, Step, Store, Workflow
-from mpreg_lab.client import stored_runs
+from mpreg_lab.client.stored_runs import saving
 from mpreg_lab.cluster import base_cluster
 from mpreg_lab.errors import StoreError
 from mpreg_lab.protocol.codec import CHUNK_BYTES
@@ -236,9 +236,9 @@ def test_an_incomplete_file_is_reported(store, caplog):
 def warned(monkeypatch):
     """An event that is set when saving has a problem."""
     monkeypatch.setattr(writer, "_WAIT_S", 0.01)
-    monkeypatch.setattr(stored_runs, "_BUSY_S", 0.01)
+    monkeypatch.setattr(saving, "_BUSY_S", 0.01)
     event = threading.Event()
-    logger = logging.getLogger(stored_runs.__name__)
+    logger = logging.getLogger(saving.__package__)
     monkeypatch.setattr(logger, "filters", [lambda record: event.set() or True])
     return event
 
@@ -286,7 +286,7 @@ def test_a_run_that_has_ended_is_saved_when_the_store_is_available_again(obstacl
 
 
 def test_flush_does_not_confirm_a_run_that_was_discarded(store, warned, monkeypatch, caplog):
-    monkeypatch.setattr(stored_runs, "_PATIENCE_S", 0)
+    monkeypatch.setattr(saving, "_PATIENCE_S", 0)
     with LocalCluster(1, store=store) as cluster:
         with locked(store):
             discarded = cluster.run(ECHO)

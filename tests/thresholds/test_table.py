@@ -85,7 +85,8 @@ def test_constants_are_found_in_each_form():
 def test_the_table_has_exactly_the_numeric_constants_of_the_package():
     constants = {f"{module}.{name}" for module, (names, _) in modules().items() for name in names}
 
-    assert sorted(constants - TABLE.keys()) == [], "add these to tests/thresholds/table.txt"
+    missing = sorted(constants - TABLE.keys())
+    assert not missing, f"add these to tests/thresholds/table.txt: {missing}"
     assert sorted(TABLE.keys() - constants) == [], "remove these from tests/thresholds/table.txt"
     assert all(words[0] in REASONS and len(words) == 1 for name, words in TABLE.items() if name not in DRAWN)
 

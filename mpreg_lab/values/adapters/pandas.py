@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import importlib
 import sys
 import weakref
 from collections import Counter
@@ -40,7 +39,7 @@ def rules_for(kind: type) -> Rules | None:
 
 def rows_of(table: Any) -> Iterator[Any]:
     """Yield what `table.apply(function, axis=1)` passes to the function: the same Series, with each row in turn."""
-    frame_apply = importlib.import_module("pandas.core.apply").frame_apply
+    frame_apply = sys.modules["pandas.core.apply"].frame_apply
     rows: Iterator[Any] = frame_apply(table, func=len, axis=1, args=(), kwargs={}).series_generator
     return rows
 

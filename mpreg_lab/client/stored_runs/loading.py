@@ -12,6 +12,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from mpreg_lab.client.aio import RunOwner
+from mpreg_lab.client.growing_run import start_growing
+from mpreg_lab.client.run import Run, origins_of, refusal
+from mpreg_lab.client.session import connection_lost
+from mpreg_lab.client.starter import Starter
 from mpreg_lab.errors import MpregError, StoreError, UnserialisableResultError
 from mpreg_lab.protocol.messages import RunDone, StepError
 from mpreg_lab.store import (
@@ -29,14 +34,10 @@ from mpreg_lab.workflow.model import GrowingWorkflow, Ref, Step, Workflow, refer
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, map_steps, plan_of, validate
 from mpreg_lab.workflow.record import RunRecord
 
-from .aio import RunOwner
-from .growing_run import start_growing
-from .run import Run, origins_of, refusal
-from .session import connection_lost
-from .starter import Starter
-from .stored_runs import INTERRUPTED, SavedArgument, SavedItems, _refuse, _Unavailable, _unavailable
+from . import SavedArgument, SavedItems, _refuse, _Unavailable, _unavailable
+from .saving import INTERRUPTED
 
-_logger = logging.getLogger("mpreg_lab.client.stored_runs")
+_logger = logging.getLogger(__package__)
 
 
 def restore_for(client: Starter, store: Store) -> Callable[[LoadedRun], Run | None]:

@@ -1,4 +1,4 @@
-"""Save the runs of a client while they are in progress, and load them after a restart."""
+"""Save the runs of a client while they are in progress, and list them after a restart."""
 
 from __future__ import annotations
 
@@ -7,11 +7,17 @@ import logging
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any, NamedTuple, NoReturn, cast
+from typing import Any, cast
 
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.client.loop.items import Items
+from mpreg_lab.client.loop.map_run import MapRun
+from mpreg_lab.client.rows import RowRun
+from mpreg_lab.client.run import Run, origins_of
+from mpreg_lab.client.saved_run import SavedRun
+from mpreg_lab.client.session import connection_lost
 from mpreg_lab.errors import MpregError, StoreError, UnserialisableResultError
 from mpreg_lab.protocol.cache_entries import result_of
 from mpreg_lab.store import (
@@ -29,7 +35,7 @@ from mpreg_lab.store import (
 )
 from mpreg_lab.store.range_results import ELSEWHERE, RESULTS, pack_results
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.blocks import Block, BlockKind, Blocks
+from mpreg_lab.values.blocks import Block, BlockKind
 from mpreg_lab.values.copying import Memo, copied, copied_arguments
 from mpreg_lab.values.handles import may_name_files, packing_for
 from mpreg_lab.values.hashing import new_hash
@@ -39,15 +45,9 @@ from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.model import Ref, Step, Workflow, references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, map_steps
-from mpreg_lab.workflow.ranges import ItemNames
 from mpreg_lab.workflow.record import Failure, RunRecord, StepTable
 
-from .loop.items import Items
-from .loop.map_run import MapRun
-from .rows import RowRun
-from .run import Run, origins_of
-from .saved_run import SavedRun
-from .session import connection_lost
+from . import SavedArgument, SavedItems, _unavailable
 
 SAVE_S = 0.1
 """The interval at which changes are saved."""
@@ -65,7 +65,7 @@ _LARGE = 1 << 20
 """Arguments of at least this size are compared, so that equal ones are saved once."""
 INTERRUPTED = "the program that ran the workflow ended before the run did"
 
-_logger = logging.getLogger(__name__)
+_logger = logging.getLogger(__package__)
 
 
 class StoredRuns:
@@ -240,38 +240,6 @@ class StoredRuns:
             return SavedRun(record)
 
 
-class SavedArgument(NamedTuple):
-    """Represents a large argument in the saved steps of a run that grows."""
-
-    key: int
-
-
-class SavedItems(NamedTuple):
-    """Represents consecutive items in the saved steps of a run that grows. See Items.
-
-    Attributes:
-        blocks: The number of items, the kind and the value of each. A value of plain data is its pickle.
-    """
-
-    step: Step
-    line: str
-    first: int
-    blocks: tuple[tuple[int, str, Any], ...]
-
-    def steps(self) -> Iterator[Step]:
-        """Yield the steps, with their arguments."""
-        start = self.first
-        for count, kind, value in self.blocks:
-            names = ItemNames(self.line, range(start, start + count))
-            start += count
-            if isinstance(value, _Unavailable):
-                yield from (replace(self.step, name=name, args=(*self.step.args, value)) for name in names)
-                continue
-            payload = Payload.packed(value) if kind == BlockKind.PLAIN else Payload(value)
-            items = Items(self.step, names, Blocks([Block(count, payload, BlockKind(kind))]), width=0)
-            yield from map(items.step_at, range(count))
-
-
 class _ItemsToSave:
     """Is pickled as SavedItems, on the thread of the store. The blocks are copies that nothing modifies."""
 
@@ -291,18 +259,6 @@ def _saved_block(block: Block) -> Any:
     # Loaded and pickled again, because a pickle for a node can name temporary files.
     value = block.value.value() if block.value.is_loaded else block.value.copy()
     return Separate(value, partial(_unavailable, []))
-
-
-class _Unavailable(list[Ref]):
-    """Represents an argument that cannot be loaded. Contains its references."""
-
-    reason = ""
-
-
-def _unavailable(refs: list[Ref], error: MpregError) -> _Unavailable:
-    found = _Unavailable(refs)
-    found.reason = str(error)
-    return found
 
 
 class _UnsavedRun:
@@ -509,8 +465,3 @@ def _snapshot(workflow: Workflow) -> Workflow:
         )
 
     return map_steps(workflow, copy)
-
-
-def _refuse(error: StoreError, *_: Any) -> NoReturn:
-    """The function of a stored step that cannot run again."""
-    raise error
