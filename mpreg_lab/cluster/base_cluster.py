@@ -156,6 +156,8 @@ class BaseCluster(Verbs):
     def apply(self, data: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Return `data.apply(function, ...)` of pandas, computed in parallel. See docs/loops.md.
 
+        Each value, row, column or group is a step. For retries, the cache and other options, use `options(...).apply`.
+
         Args:
             data: A Series, a DataFrame or a groupby.
             kwargs: As for the `apply` of the data, such as `axis=1`.

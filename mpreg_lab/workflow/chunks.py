@@ -1,4 +1,4 @@
-"""Steps that make several calls of one function, for `map` with a `chunksize`."""
+"""Steps that make several calls of one function. Only the stored runs of `map` of 0.3.0 and earlier have them."""
 
 from __future__ import annotations
 
