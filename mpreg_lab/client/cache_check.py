@@ -16,8 +16,10 @@ from mpreg_lab import runtime, terminal
 from mpreg_lab.errors import MpregError, WorkflowError
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.values.bytecode import mentions
+from mpreg_lab.values.differing_parts import DifferingPart, first_difference
 from mpreg_lab.values.fingerprint import fingerprint
 from mpreg_lab.values.libraries import imported
+from mpreg_lab.values.library_names import library_names
 from mpreg_lab.view.outlook import named_steps
 from mpreg_lab.view.style import counted, duration, line
 from mpreg_lab.workflow.cache_notes import CacheNote, ReasonKind
@@ -41,11 +43,12 @@ _UNCACHED: dict[str, Any] = {
 """The options of a step when it is computed again."""
 _HINTS = {
     "random numbers without a seed": {"random", "default_rng", "rand", "randn", "sample", "shuffle", "uuid4"},
-    "the clock": {"now", "today", "utcnow", "time", "time_ns", "perf_counter", "monotonic"},
+    "the clock": {"now", "today", "utcnow", "time.time", "time_ns", "perf_counter", "monotonic"},
     "the process or the machine": {"getpid", "gethostname", "cpu_count", "mkdtemp", "id", "hash"},
 }
 """Likely causes, each with the names in code that suggest it."""
 _IN_DOUBT = "random numbers, the clock, or an input that the cache cannot see, such as a service or a database"
+_ROUNDING = "rounding, such as in a sum on several threads or on a GPU"
 _REMEDY = (
     "The cache is unchanged. Give such a step a seed or its input as an argument, or add | cache(files=...), "
     "| cache(ttl=...) or | cache(False). To replace a result: run.rerun(from_step=...)"
@@ -89,18 +92,35 @@ class CacheCheck:
         return f"{differing:,} of {counted(count, 'checked step')} {verb} from the cache"
 
     def __repr__(self) -> str:
-        texts = [
-            f"  {line(name, 60)}: {line(found.what, 200)}. Likely cause: {line('; '.join(found.causes), 300)}"
-            for name, found in list(self.different.items())[:_MOST_LINES]
-        ]
-        if more := list(self.different)[_MOST_LINES:]:
-            texts.append(f"  also: {self._named(more)}")
+        texts = self._differences()
         reasons: dict[str, list[str]] = {}
         for name, why in self.unchecked.items():
             reasons.setdefault(why, []).append(name)
         for why, names in list(reasons.items())[:_MOST_LINES]:
             texts.append(f"  not checked: {self._named(names)}: {line(why, 200)}")
         return terminal.readable("\n".join([self.headline, *texts, *[_REMEDY] * bool(self.different)]))
+
+    def _differences(self) -> list[str]:
+        """Return one line for each fan-out or other step that differs, and each cause once, below its steps."""
+        by_cause: dict[tuple[str, ...], dict[str, list[str]]] = {}
+        for name, found in self.different.items():
+            by_cause.setdefault(found.causes, {}).setdefault(line_of(StepName(name)), []).append(name)
+        texts = []
+        most = max(1, _MOST_LINES // max(1, len(by_cause)))
+        for causes, lines in list(by_cause.items())[:_MOST_LINES]:
+            groups = list(lines.values())
+            for names in groups[:most]:
+                steps = self._named(names)
+                if len(names) > 1:
+                    steps += f", such as {line(names[0], 60)}"
+                texts.append(f"  {steps}: {line(self.different[names[0]].what, 200)}")
+            if groups[most:]:
+                texts.append(f"  also: {self._named(chain.from_iterable(groups[most:]))}")
+            texts.append(f"    Likely cause: {line('; '.join(causes), 300)}")
+        rest = [name for lines in list(by_cause.values())[_MOST_LINES:] for names in lines.values() for name in names]
+        if rest:
+            texts.append(f"  for other causes: {self._named(rest)}")
+        return texts
 
     def _named(self, names: Iterable[str]) -> str:
         return named_steps(self._record, [self._record.steps[StepName(name)]._key for name in names])
@@ -227,6 +247,8 @@ def _compute(
         if what:
             if line_of(name) not in hints:
                 hints[line_of(name)] = _hints(cluster, steps[name])
+            if cause == _ROUNDING and "the clock" in hints[line_of(name)]:
+                cause = ""  # Two readings of the clock are close too.
             causes = (cause,) if cause else (*notes[name].untracked, *hints[line_of(name)])
             check.different[name] = Difference(what, tuple(dict.fromkeys(causes)) or (_IN_DOUBT,))
         elif cause:
@@ -251,10 +273,12 @@ def _hints(cluster: Starter, step: Step) -> tuple[str, ...]:
     """Return the causes that the code of a step suggests."""
     names: set[str] = set()
     for _, function in functions_of(step):
-        names.update(function.split(".") if isinstance(function, str) else ())
+        names.update([function, *function.split(".")] if isinstance(function, str) else ())
         found = cluster.latest(FunctionName(function)) if isinstance(function, str) else function
         with suppress(Exception):  # It reads objects of the user. The difference is reported without a hint too.
-            for each in parts_without_data(found).references:
+            parts = parts_without_data(found)
+            names.update(use.name for use in library_names(parts))  # The name `time` alone may be `time.sleep`.
+            for each in parts.references:
                 names |= mentions(each.__code__).names if type(each) is FunctionType else set()
     return tuple([cause for cause, suggesting in _HINTS.items() if not names.isdisjoint(suggesting)])
 
@@ -273,18 +297,31 @@ def _compare(old: Any, new: Any, digest: str) -> tuple[str, str]:
         digest: That of the old result before it was stored.
     """
     found = fingerprint(new)
-    if found.unknown:
-        return "", f"its result cannot be compared, because of a value of type {found.unknown}"
-    if found.digest.hex() == digest or found.digest == fingerprint(old).digest:
+    if not found.unknown and found.digest.hex() == digest:
         return "", ""
-    then, now = reprlib.repr(old), reprlib.repr(new)
-    what = f"another {type(new).__name__} than in the cache" if then == now else f"{then} in the cache, {now} now"
+    part: DifferingPart | None = DifferingPart("", old, new)
+    with suppress(Exception):  # It compares and draws objects of the user. The whole values are then shown.
+        part = first_difference(old, new)
+    if part is None:
+        return "", ""
+    if unknown := fingerprint(part.new).unknown:
+        return "", f"its result cannot be compared, because of a value of type {unknown}"
+    what = _described(part)
     with suppress(Exception):  # It compares objects of the user.
         if type(old) is type(new) and type(new) in (list, tuple, dict) and _digests(old) == _digests(new):
             return what, "the order of a set, of the files in a folder, or of threads"
         if _are_close(old, new):
-            return what, "rounding, such as in a sum on several threads or on a GPU"
+            return what, _ROUNDING
     return what, ""
+
+
+def _described(part: DifferingPart) -> str:
+    then = reprlib.repr(part.old)
+    now = reprlib.repr(part.new)
+    where = f"{part.path} is " if part.path else ""
+    if then == now:
+        return f"{where}another {type(part.new).__name__} than in the cache"
+    return f"{where}{then} in the cache, {now} now"
 
 
 def _digests(items: Any) -> list[bytes]:

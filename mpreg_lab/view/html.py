@@ -19,7 +19,7 @@ from .full_tables import MOST_COLUMNS, MOST_ROWS, full_table
 from .graph import page_scene, svg
 from .legend import shown_states
 from .outlook import FRESHNESS_MARK, Outlook, reason_rows
-from .reasons import reason_of, reasons_line
+from .reasons import reason_of, reasons_without_time, time_saved
 from .state import headline, partial_line, planned, took
 from .style import MARK, clip, counted, duration, line, listed
 from .tables import data_frame, event_rows, labelled_results
@@ -164,9 +164,11 @@ def _graph(record: RunRecord, outlook: Outlook | None) -> str:
 
 
 def _why(record: RunRecord) -> str:
-    # The time that the cache has saved differs between runs.
-    reasons, saved, time = reasons_line(record).partition("the cache saved ")
-    return f"<div>{_with_code(reasons)}{saved}{time and timing(time)}</div>" if reasons or saved else ""
+    texts = [_with_code(reasons_without_time(record))]
+    if saved := time_saved(record):
+        texts.append(f"the cache saved {timing(saved)}")
+    text = "; ".join(filter(None, texts))
+    return f"<div>{text}</div>" if text else ""
 
 
 def _reasons(record: RunRecord, reasons: Sequence[str]) -> str:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 
+from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cache_notes import CacheNote, ReasonKind
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.text import plain
@@ -24,26 +25,67 @@ def reasons_line(record: RunRecord) -> str:
 
     Steps that ran only because others did are left out.
     """
+    texts = [reasons_without_time(record)]
+    if saved := time_saved(record):
+        texts.append(f"the cache saved {saved}")
+    return "; ".join(filter(None, texts))
+
+
+def time_saved(record: RunRecord) -> str:
+    """Return how long the cached steps of a run once took. Empty if that is not notable."""
+    table = record.table
+    notes = table.cache.copy().items()
+    total_s = sum([note.ran_s or 0.0 for key, note in notes if table.status[key] is StepStatus.CACHED])
+    return duration(total_s) if total_s >= _NOTABLE_S else ""
+
+
+def reasons_without_time(record: RunRecord) -> str:
+    """Return `reasons_line` without `time_saved`, which differs between equal runs."""
     table = record.table
     causes, inputs = Counter[str](), Counter[str]()
-    stale, saved_s = [], 0.0
+    kinds: dict[str, ReasonKind] = {}
+    stale: dict[StepName, CacheNote] = {}
     for key, note in sorted(table.cache.copy().items()):
-        if table.status[key] is StepStatus.CACHED:
-            saved_s += note.ran_s or 0.0
-        elif table.status[key] is StepStatus.REUSED and note.reasons:
-            stale.append(f"`{table.names[key]}` is outdated: {note.why}")
-        else:
+        if table.status[key] is StepStatus.REUSED and note.reasons:
+            stale[table.names[key]] = note
+        elif table.status[key] is not StepStatus.CACHED:
             for reason in note.reasons:
                 (inputs if reason.kind is ReasonKind.INPUT else causes)[reason.text] += 1
-    reasons = [text if n == 1 else f"{text} ({counted(n, 'step')})" for text, n in (causes or inputs).most_common()]
-    texts = [line(text, 160) for text in _first([*stale, *reasons], _MOST_REASONS)]
+                kinds[reason.text] = reason.kind
+    counts = causes or inputs
+    ordered = [text for text, _ in counts.most_common()]
+    if len(ordered) > _MOST_REASONS:
+        # Many changed files must not hide one changed function.
+        first_of_kind = {kinds[text]: text for text in reversed(ordered)}
+        ordered.sort(key=lambda text: first_of_kind[kinds[text]] != text)
+    reasons = [text if counts[text] == 1 else f"{text} ({counted(counts[text], 'step')})" for text in ordered]
+    texts = [line(text, 160) for text in _first([*_outdated(record, stale), *reasons], _MOST_REASONS)]
     if untracked := untracked_line(table.cache.copy().values()):
         texts.append(untracked)
     if _keeping_was_costly(record):
         texts.append("keeping intermediate results took over a fifth of the time: `--keep returned` discards them")
-    if saved_s >= _NOTABLE_S:
-        texts.append(f"the cache saved {duration(saved_s)}")
     return "; ".join(texts)
+
+
+def _outdated(record: RunRecord, notes: Mapping[StepName, CacheNote]) -> list[str]:
+    """Return one text for each cause of outdated results. The steps of a fan-out are named together."""
+    if not notes:
+        return []
+    fan_outs = {step: group.name for group in record.groups for step in group.steps}
+    alike: dict[tuple[str, frozenset[ReasonKind]], list[StepName]] = {}
+    for name, note in notes.items():
+        alike.setdefault((fan_outs.get(name, name), frozenset(reason.kind for reason in note.reasons)), []).append(name)
+    by_cause: dict[str, list[str]] = {}
+    for (fan_out, _), names in alike.items():
+        why, *others = dict.fromkeys([notes[name].why for name in names])
+        if others:
+            why += f", and {len(others):,} more of this kind"
+        steps = f"`{names[0]}`" if len(names) == 1 else f"`{fan_out}` ({counted(len(names), 'step')})"
+        by_cause.setdefault(why, []).append(steps)
+    return [
+        f"{', '.join(_first(named, 2))} {'is' if len(named) == 1 else 'are'} outdated: {why}"
+        for why, named in by_cause.items()
+    ]
 
 
 def _keeping_was_costly(record: RunRecord) -> bool:

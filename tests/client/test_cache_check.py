@@ -3,12 +3,17 @@
 import logging
 import os
 import random
+import time
 import uuid
 from pathlib import Path
 
+import numpy as np
+import pandas as pd
 import pytest
+from matplotlib.figure import Figure
 
 from mpreg_lab import LocalCluster, WorkflowError, parse_workflow
+from mpreg_lab.values.differing_parts import first_difference
 
 
 def note(name):
@@ -136,3 +141,61 @@ def test_a_file_with_other_contents_is_a_difference(cluster, tmp_path):
 
 def test_an_empty_cache_is_not_reported_as_correct(cluster):
     assert repr(cluster.check_cache(workflow_of("x = draw()"))).startswith("no step was checked\n  not checked: x")
+
+
+def fit(shop):
+    time.sleep(0)
+    return {"shop": shop, "noise": random.SystemRandom().random()}
+
+
+def stamped():
+    return time.time()
+
+
+def test_a_fan_out_has_one_line_with_the_part_that_differs_and_sleep_is_not_the_clock(cluster):
+    cluster.register(fit)
+    cluster.register(stamped)
+    workflow = workflow_of("fits = [fit(shop) for shop in range(16)]\nother = fit(99)\nwhen = stamped()")
+    first = cluster.run(workflow)
+
+    check = cluster.check_cache(workflow)
+
+    text = repr(check)
+    assert f"fits (16 steps), such as fits[0]: ['noise'] is {first['fits'][0]['noise']} in the cache" in text
+    assert "shop" not in text
+    assert text.count("random numbers without a seed") == 1
+    assert check.different["other"].causes == ("random numbers without a seed",)
+    assert check.different["when"].causes == ("the clock",)
+
+
+def chart(is_steady):
+    figure = Figure(figsize=(1, 1))
+    figure.subplots().set_title("same" if is_steady else uuid.uuid4().hex[:8])
+    return {"figure": figure}
+
+
+def test_figures_are_equal_if_they_look_the_same(cluster):
+    cluster.register(chart)
+    workflow = workflow_of("steady = chart(True)\nchanging = chart(False)")
+    cluster.run(workflow)
+
+    check = cluster.check_cache(workflow)
+
+    assert check.same == ("steady",)
+    assert check.different["changing"].what == "['figure'] is another Figure than in the cache"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "path"),
+    [
+        ([1, (2, 3)], [1, (2, 4)], "[1][1]"),
+        ([1], [1, 2], ""),
+        ({1: 0}, {1.0: 0}, ""),
+        (np.array([[np.nan, 1]]), np.array([[np.nan, 2]]), "[0, 1]"),
+        (np.array([1], "i4"), np.array([1], "i8"), ""),
+        (pd.DataFrame({"a": [1, 2], "b": [3, 4]}), pd.DataFrame({"a": [1, 2], "b": [3, 5]}), "['b'].iloc[1]"),
+    ],
+)
+def test_the_part_that_differs(old, new, path):
+    assert first_difference(old, new).path == path
+    assert first_difference(old, old) is None

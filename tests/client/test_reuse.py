@@ -232,3 +232,17 @@ def test_a_run_from_a_store_is_compared_with_the_functions_of_the_new_program(no
                 last.rerun(from_step="total")
 
         assert last.rerun(from_step="total", from_outdated=not cache)["total"] == 16
+
+
+def test_the_header_names_each_outdated_fan_out_once_with_its_cause(notebook):
+    text = "cleaned = [clean([x]) for x in range(12)]\nhelped = [columns() for x in range(3)]\ntotal = last(cleaned)"
+    with LocalCluster(2) as cluster:
+        failed = notebook.failed_run(cluster, text)
+        notebook.cell("SCALE = 2\ndef columns(): return []")
+        with pytest.warns(UserWarning, match="outdated results"):
+            mixed = failed.rerun(from_failed=True)
+
+    assert reasons_line(mixed.record).split("; ") == [
+        "`cleaned` (12 steps) is outdated: `SCALE` changed",
+        "`helped` (3 steps) is outdated: `columns` changed",
+    ]
