@@ -10,6 +10,7 @@ import re
 import sys
 from typing import Any, TextIO
 
+from mpreg_lab.workflow.notices import NOTICE_MARK, is_repeat, without_notices
 from mpreg_lab.workflow.text import ERROR_MARK, FIGURE, FIGURE_MARK, MARKED, MOST_FIGURES, figure_mark, plain, unmarked
 
 _ERRORS = "mpreg_lab.terminal"
@@ -52,7 +53,7 @@ def write(text: str, stream: TextIO | None = None) -> None:
             else:
                 _replay(part)
         return
-    if stream is None and ERROR_MARK in text:
+    if stream is None and (ERROR_MARK in text or NOTICE_MARK in text):
         _replay(text)
         return
     stream = stream or sys.stdout
@@ -84,7 +85,7 @@ def without_repeats(printed: str, notes: set[str]) -> str:
 
     if FIGURE_MARK in printed:
         printed = FIGURE.sub(figure, printed)
-    return _NOTE.sub(first, printed)
+    return without_notices(_NOTE.sub(first, printed), lambda notice: is_repeat(notice, notes))
 
 
 def _show_figure(image: str) -> None:

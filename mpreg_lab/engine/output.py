@@ -18,7 +18,9 @@ from typing import Any, TextIO
 
 from mpreg_lab.patches import Patch, Patches
 from mpreg_lab.system import after_fork
+from mpreg_lab.values.step_warnings import issued
 from mpreg_lab.weak_set import WeakSet
+from mpreg_lab.workflow.notices import Notice
 from mpreg_lab.workflow.record import Failure, Progress
 from mpreg_lab.workflow.text import figure_mark, marked, whole
 
@@ -43,6 +45,7 @@ class Printed:
         "_errors",
         "_figures",
         "_length",
+        "_notices",
         "_parts",
         "_progress",
         "_screen",
@@ -63,6 +66,7 @@ class Printed:
         """Created when the output first moves the cursor, which is rare."""
         self._progress: Progress | None = None
         self._figures: StepFigures | None = None
+        self._notices: tuple[Notice, ...] = ()
         self._writes = 0
         self._seen = 0  # the number of writes at the last call of `news`
 
@@ -83,6 +87,12 @@ class Printed:
         for line in self.figures.close():
             self.figures.shown.append(line)
             self.write(figure_mark(""))
+
+    def add_notice(self, notice: Notice) -> None:
+        """Add a notice, unless the step has it. Notices follow the output, and do not count for the limit."""
+        if notice not in self._notices:
+            self._notices += (notice,)
+            self._writes += 1
 
     @property
     def is_empty(self) -> bool:
@@ -140,7 +150,15 @@ class Printed:
         figures = self._figures
         self._figures = None
         text = self._take_text()
+        if self._notices:
+            text += self._take_notices()
         return text if figures is None else figures.added_to(text)
+
+    def _take_notices(self) -> str:
+        notices = self._notices
+        self._notices = ()
+        lines = [marked(each.as_output()) if each.category else each.as_output() for each in notices]
+        return _CELL.sub("notebook cell", "".join(lines))
 
     def _take_text(self) -> str:
         if not self._length and self._screen is None:
@@ -253,7 +271,9 @@ class _StepStream(io.TextIOBase):
         if printed is None:
             return self.stream.write(text)
         target = _REDIRECTED.get().get(self._name, printed)
-        if target is printed:
+        if target is printed and (notice := issued.get()) is not None:
+            printed.add_notice(notice)
+        elif target is printed:
             printed.write(text, is_error=self._name == "stderr")
         elif target is not None:
             target.write(text)

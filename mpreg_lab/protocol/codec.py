@@ -45,7 +45,7 @@ def _text(message: Message) -> str:
     text = _json_encoder.encode(message).decode()
     for mark in _MARKS if '"printed"' in text else ():
         text = text.replace(mark, "")
-    return text
+    return _NOTICE_DATA.sub("", text) if '"printed"' in text else text
 
 
 def _binary(message: Message) -> list[bytes | memoryview]:
@@ -442,6 +442,8 @@ def _arguments(payload: Payload) -> Payload:
 
 _MARKS = [msgspec.json.encode(mark).decode()[1:-1] for mark in (ERROR_MARK, END_MARK)]
 """Clients that use JSON receive the output of a step as one text."""
+_NOTICE_DATA = re.compile(r"\\u001b_4[A-Za-z0-9+/=]*\\u001b\\\\")
+"""`notices.DATA` in JSON."""
 _json_encoder = msgspec.json.Encoder(enc_hook=_json_payload)
 _json_decoder: msgspec.json.Decoder[Message] = msgspec.json.Decoder(Message, dec_hook=_payload_of_json)
 

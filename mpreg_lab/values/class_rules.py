@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import functools
 import importlib
-import warnings
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from itertools import count
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
+from mpreg_lab.workflow.notices import NoticeKind
+
 from .libraries import is_importable, is_of_library, module_of
+from .step_warnings import warn_of_step
 
 _T = TypeVar("_T")
 _ADAPTED = frozenset(("matplotlib", "numpy", "pandas", "pint", "polars", "pyarrow", "torch"))
@@ -200,10 +202,11 @@ def _made(_: object, make: Callable[..., Any], *args: Any) -> Any:
 def _made_for_subclass(_: object, name: str, make: Callable[..., Any], *args: Any) -> Any:
     made = make(*args)
     if type(made).__name__ != name:
-        warnings.warn(
+        warn_of_step(
+            NoticeKind.INCOMPLETE_COPY,
+            (name,),
             f"the copy of a {name} is a {type(made).__name__}, because that is what reduce= of register_class() for "
             f"its base class makes. Use type(value) there, or register {name} too",
             RuntimeWarning,
-            stacklevel=1,
         )
     return made

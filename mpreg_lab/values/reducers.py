@@ -10,7 +10,6 @@ import importlib
 import os
 import pickle
 import sys
-import warnings
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -24,10 +23,13 @@ from types import FunctionType, MemberDescriptorType, MethodType, SimpleNamespac
 from typing import Any
 from weakref import WeakKeyDictionary, finalize
 
+from mpreg_lab.workflow.notices import NoticeKind
+
 from .class_rules import derived, registration_of, rules_of
 from .dropped_attributes import is_unknown_to_base, may_drop_attributes
 from .handles import is_connection_class, is_resource_class, reduce_resource
 from .libraries import is_library, own_variable
+from .step_warnings import warn_of_step
 
 Reducer = Callable[[Any], Any]
 """Returns NotImplemented for an object that pickle restores correctly."""
@@ -368,11 +370,12 @@ def set_with_dropped(value: Any, parts: tuple[Any, Any, dict[str, Any], list[str
             vars(value)[name] = item
     named, slots = attributes_of(value)
     for name in [name for name in lost if name not in named and name not in slots]:
-        warnings.warn(
+        warn_of_step(
+            NoticeKind.INCOMPLETE_COPY,
+            (type(value).__qualname__, name),
             f"the copy of a {type(value).__qualname__} lacks the attribute {name!r}, which cannot be pickled and which "
             "its base class leaves out. Define __getstate__ and __setstate__, or create the object in the function",
             CopyWarning,
-            stacklevel=1,
         )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from mpreg_lab.workflow.notices import NOTICE_MARK, NoticeKind, notices_in
 from mpreg_lab.workflow.record import StepTable
 
 SET_UP = "set-up of "
@@ -11,6 +12,7 @@ SET_UP = "set-up of "
 _NUMBER = r"(\d+(?:\.\d+)?(?:e[+-]\d+)?)"
 _RATE = re.compile(rf"rate\({_NUMBER}(?:, per={_NUMBER})?\)")
 _MISALIGNED = re.compile(r"[\d,]+ of [\d,]+ results were left out of a list, .*")
+"""Only for the runs in old stores, whose output has no notices."""
 
 
 def spacing_s(waits_for: str) -> float:
@@ -22,4 +24,11 @@ def spacing_s(waits_for: str) -> float:
 def alignment_warnings(table: StepTable) -> list[str]:
     """Return the warnings of `fallbacks.py` about lists that may not match, each with the name of its step."""
     printed = sorted(table.printed.copy().items()) if table.fallback else ()
-    return [f"step {table.names[key]!r}: {found[0]}" for key, text in printed if (found := _MISALIGNED.match(text))]
+    return [f"step {table.names[key]!r}: {text}" for key, output in printed for text in _misaligned_in(output)]
+
+
+def _misaligned_in(printed: str) -> list[str]:
+    if NOTICE_MARK in printed:
+        return [notice.text for notice in notices_in(printed) if notice.kind == NoticeKind.MISALIGNED]
+    found = _MISALIGNED.match(printed)
+    return [] if found is None else [found[0]]

@@ -18,6 +18,7 @@ from mpreg_lab.types import StepName
 
 from .containers import find, is_container
 from .model import Ref, substitute
+from .notices import Notice, NoticeKind
 from .plan import is_expression
 from .record import LEFT_OUT, Fallback, StepTable
 from .retries import kinds_of
@@ -234,7 +235,7 @@ def _check_alignment(lists: Sequence[GoodItems], values: Sequence[Any], warn: Ca
         for other in filter(_has_positions, values):
             gaps = other.gaps if type(other) is GoodItems else frozenset()
             if gaps != items.gaps and len(other) + len(gaps) == items.lengths[0]:
-                warn(f"{_misaligned(*items.lengths)}\n")
+                warn(_notice_of(*items.lengths))
                 return
 
 
@@ -247,13 +248,17 @@ def check_lengths(values: Iterable[Any], shortened: Shortened, warn: Callable[[s
     """Warn if one argument of a step has an item for each step of a fan-out, and another one for each good result."""
     found = {len(value) for value in values if _has_positions(value)}
     if lengths := next((each for each in shortened if found.issuperset(each)), None):
-        warn(f"{_misaligned(*lengths)}\n")
+        warn(_notice_of(*lengths))
 
 
 def _has_positions(value: Any) -> bool:
     return isinstance(value, (list, tuple, range)) or (
         isinstance(value, Sized) and hasattr(value, "ndim") and bool(getattr(value, "shape", ()))
     )
+
+
+def _notice_of(whole: int, good: int) -> str:
+    return Notice(NoticeKind.MISALIGNED, (str(whole), str(good)), _misaligned(whole, good)).as_output()
 
 
 def _misaligned(whole: int, good: int) -> str:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+from .notices import DATA, NOTICE_MARK
+
 # All control characters except line feed and tab, marks that change the text direction, and surrogates.
 _CONTROL = re.compile(
     "[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028\u2029\u202a-\u202e\u2066-\u2069\ufeff\ufffe\uffff\ud800-\udfff]"
@@ -41,6 +43,8 @@ def unmarked(printed: str) -> str:
     """Return the output of a step as one text."""
     if FIGURE_MARK in printed:
         printed = FIGURE.sub("[figure]\n", printed)
+    if NOTICE_MARK in printed:
+        printed = DATA.sub("", printed)
     return printed.replace(ERROR_MARK, "").replace(END_MARK, "")
 
 

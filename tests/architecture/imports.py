@@ -146,7 +146,16 @@ RUNTIME_EXCEPTIONS = {
 The agent runs on workers of Dask, which lack this package."""
 
 SEES_ONLY = {
-    "view": ("view", "workflow.record", "workflow.cache_notes", "workflow.text", "workflow.model", "errors", "types"),
+    "view": (
+        "view",
+        "workflow.record",
+        "workflow.cache_notes",
+        "workflow.notices",
+        "workflow.text",
+        "workflow.model",
+        "errors",
+        "types",
+    ),
     "notebook.widgets": (
         "notebook.widgets",
         "browser",

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import sys
-import warnings
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import wraps
@@ -24,6 +23,8 @@ from mpreg_lab.patches import Patch, after_import
 from mpreg_lab.step_context import current_step
 from mpreg_lab.system.environment import DIRECTORY_SETTERS, key_of, set_variable, variables
 from mpreg_lab.values.class_rules import adapter
+from mpreg_lab.values.step_warnings import warn_of_step
+from mpreg_lab.workflow.notices import NoticeKind
 
 from .module_copies import modules
 
@@ -232,11 +233,12 @@ class ProcessState:
         self._warned.add(part)
         what = part if isinstance(part, str) else f"the environment variable {os.fsdecode(part)!r}"
         remedy = _REMEDIES.get(part, "Set it in the notebook, or use subprocess.run(..., env=...)")
-        warnings.warn(
+        warn_of_step(
+            NoticeKind.CHANGED_PROCESS,
+            (what,),
             f"step {by[1]!r} has changed {what} of its process, and step {other[1]!r} runs there at the same time and "
             f"sees the change. {remedy}. Or run one step per process: LocalCluster(..., processes=True, slots=1)",
             RuntimeWarning,
-            stacklevel=1,
         )
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-import warnings
 from collections.abc import Callable, Mapping
 from functools import cache, partial
 from typing import Any, NamedTuple
@@ -12,6 +11,8 @@ from mpreg_lab.values.class_rules import Rules
 from mpreg_lab.values.copying import Memo, copy_item, copy_object, share
 from mpreg_lab.values.libraries import imported
 from mpreg_lab.values.reducers import CopyWarning
+from mpreg_lab.values.step_warnings import warn_of_step
+from mpreg_lab.workflow.notices import NoticeKind
 
 
 def rules_for(kind: type) -> Rules | None:
@@ -147,11 +148,12 @@ def set_tensor_state(tensor: Any, state: tuple[Any, bool, Mapping[str, Any]]) ->
 
 
 def _warn_of_cut(_: Any) -> None:
-    warnings.warn(
+    warn_of_step(
+        NoticeKind.INCOMPLETE_COPY,
+        ("Tensor", "grad_fn"),
         "backward() has reached a copy of a tensor that was an argument or a result of a step. Gradients do not flow "
         "on to the tensors that it was computed from. Call backward() in the step that computes it, or use detach()",
         CopyWarning,
-        stacklevel=1,
     )
 
 

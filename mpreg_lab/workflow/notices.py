@@ -1,0 +1,97 @@
+"""Notices: what this package tells the user about a step, as data.
+
+A notice is a line in the output of its step, behind a mark that terminals ignore. So it is in every outcome, record and
+store that has the output, and a step without a notice pays nothing. Code reads the data, and never the sentence.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Callable
+from enum import StrEnum
+
+import msgspec
+
+NOTICE_MARK = "\x1b_4"
+DATA = re.compile(f"{NOTICE_MARK}[A-Za-z0-9+/=]*\x1b\\\\")
+"""The part of a notice that users do not see."""
+_LINE = re.compile(f"(?:\x1b_2\x1b\\\\)?{NOTICE_MARK}([A-Za-z0-9+/=]*)\x1b\\\\.*\n")
+"""A notice with its sentence, and with `text.ERROR_MARK` if that is for standard error."""
+
+
+class NoticeKind(StrEnum):
+    """What a notice is about."""
+
+    CHANGED_VARIABLE = "changed variable"
+    REPEATED_DRAWS = "repeated draws"
+    COMPARED_COPY = "compared copy"
+    SHARED_VALUE = "shared value"
+    INCOMPLETE_COPY = "incomplete copy"
+    CHANGED_PROCESS = "changed process"
+    NOT_CACHED = "not cached"
+    MISALIGNED = "misaligned"
+
+
+class Notice(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Something that the user should know about a step.
+
+    Attributes:
+        kind: A value of NoticeKind.
+        values: What it concerns, such as the names of a function and of a variable.
+        text: The sentence for the user.
+        file: The file of the user's function. Empty if the notice is not about a function.
+        line: The first line of that function.
+        category: The name of its class as a warning. Empty: it is only printed.
+    """
+
+    kind: str
+    values: tuple[str, ...]
+    text: str
+    file: str = ""
+    line: int = 0
+    category: str = ""
+
+    @property
+    def subject(self) -> str:
+        """A text that is equal for notices that repeat each other, whatever their words are."""
+        return repr((str(self.kind), self.values, self.file, self.line))
+
+    def as_output(self) -> str:
+        """Return the line for the output of a step."""
+        data = base64.b64encode(msgspec.json.encode(self)).decode()
+        place = f"{self.file}:{self.line}: " if self.file else ""
+        category = f"{self.category}: " if self.category else ""
+        shown = f"{place}{category}{self.text}".replace("\n", " ")
+        return f"{NOTICE_MARK}{data}\x1b\\{shown}\n"
+
+
+def notices_in(printed: str) -> list[Notice]:
+    """Return the notices in the output of a step."""
+    if NOTICE_MARK not in printed:
+        return []
+    return [notice for data in _LINE.findall(printed) if (notice := _decoded(data)) is not None]
+
+
+def without_notices(printed: str, is_left_out: Callable[[Notice], bool]) -> str:
+    """Return the output of a step without some of its notices."""
+
+    def kept(found: re.Match[str]) -> str:
+        notice = _decoded(found[1])
+        return "" if notice is not None and is_left_out(notice) else found[0]
+
+    return _LINE.sub(kept, printed) if NOTICE_MARK in printed else printed
+
+
+def is_repeat(notice: Notice, seen: set[str]) -> bool:
+    """Return whether a set has the subject of a notice, and add it."""
+    was_seen = notice.subject in seen
+    seen.add(notice.subject)
+    return was_seen
+
+
+def _decoded(data: str) -> Notice | None:
+    try:
+        return msgspec.json.decode(base64.b64decode(data), type=Notice)
+    except (ValueError, msgspec.MsgspecError):  # A function can print anything.
+        return None

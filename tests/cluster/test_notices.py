@@ -1,0 +1,55 @@
+"""Notices are data in the output of steps, and appear once for each function and run."""
+
+import json
+import sys
+import warnings
+
+import msgspec
+
+from mpreg_lab import terminal
+from mpreg_lab.engine.output import LIMIT, capture, install, uninstall
+from mpreg_lab.protocol.codec import encode
+from mpreg_lab.protocol.messages import CallReturned
+from mpreg_lab.values.step_warnings import warn_of_step
+from mpreg_lab.workflow.notices import NOTICE_MARK, Notice, NoticeKind, notices_in
+
+NOTICE = Notice(NoticeKind.NOT_CACHED, ("db",), "some words")
+
+
+def test_a_repeat_is_known_by_its_data_and_not_by_its_words(capsys):
+    seen = set()
+    reworded = msgspec.structs.replace(NOTICE, text="other words")
+    other = msgspec.structs.replace(NOTICE, values=("file",))
+
+    for notice in (NOTICE, reworded, other):
+        terminal.write(terminal.without_repeats(f"own\n{notice.as_output()}", seen))
+
+    assert capsys.readouterr().out == "own\nsome words\nown\nown\nsome words\n"
+
+
+def test_output_that_only_looks_like_a_notice_is_none():
+    assert notices_in(f"{NOTICE_MARK}abcd\x1b\\text\n{NOTICE_MARK}a\x1b\\text\n") == []
+
+
+def test_a_client_that_uses_json_receives_only_the_sentence():
+    frame = encode(CallReturned(0, 1, 0.0, 0.0, 0.0, None, NOTICE.as_output()), text=True)
+
+    assert json.loads(frame)["printed"] == "some words\n"
+
+
+def test_a_warning_is_kept_after_more_output_than_the_limit():
+    def show(message, *_):
+        sys.stderr.write(str(message))
+
+    install(show)
+    try:
+        with warnings.catch_warnings(), capture() as printed:
+            warnings.simplefilter("always")
+            warnings.showwarning = show  # That of pytest writes nothing.
+            sys.stdout.write("x" * 2 * LIMIT)
+            warn_of_step(NoticeKind.CHANGED_VARIABLE, ("f", "v"), "changed", RuntimeWarning, show)
+    finally:
+        uninstall(show)
+
+    (notice,) = notices_in(printed.take())
+    assert (notice.values, notice.file, notice.line) == (("f", "v"), __file__, show.__code__.co_firstlineno)
