@@ -667,6 +667,11 @@ class RunOwner:
     def has_run(self, run: Run) -> bool:
         return self._client.has_run(run)
 
+    @property
+    def has_lasting_cache(self) -> bool:
+        """Whether cached results remain when this process ends: in a store, or on nodes that it has not started."""
+        return self._client.runs.stored is not None or self._client._functions is None
+
     def open(self, run: RowRun) -> bool:
         return self._client._open(run)
 

@@ -11,6 +11,7 @@ import msgspec
 from IPython.display import display
 from ipywidgets import VBox
 
+from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.progress import EVERY_S, Progress
 from mpreg_lab.view.html import note_html
 from mpreg_lab.view.progress import ProgressLine
@@ -26,6 +27,9 @@ if TYPE_CHECKING:
 
 _current: list[ProgressDisplay] = []
 """The line of the cell that is executing, if it has one. All its waits share it, so that a loop adds no outputs."""
+_NO_STORE = "without a store, the cache ends with the kernel: see store= or MPREG_STORE"
+_said: set[str] = set()
+"""The hints that a line has shown. Each appears in one cell."""
 
 
 def show_progress(progress: Progress, shell: InteractiveShell) -> None:
@@ -59,6 +63,8 @@ class ProgressDisplay:
         self.view = ProgressView(self._cancel, self._show_details)
         self.view.line = msgspec.to_builtins(progress.line())
         self.box = VBox([self.view])
+        self.box.add_class("mpreg-details")
+        self._hint = ""
 
     def display(self) -> None:
         """Add the line to the current cell."""
@@ -88,19 +94,26 @@ class ProgressDisplay:
     def update(self) -> None:
         """Show the latest progress, unless the line is at rest."""
         with self._lock:
-            if self._is_updating or not self._saved_status:
+            # Updates pause when all calls so far have ended, although more can follow.
+            if self._is_updating or self._saved_status in ("", RunStatus.RUNNING):
                 self._update()
 
     def _update(self) -> None:
         if self._is_released:
             return
-        line = self._progress.line()
+        line = self._with_hint(self._progress.line())
         if line.status is not RunStatus.RUNNING and line.headline == self.view.line["headline"] == self._saved_status:
             return
         self.view.line = msgspec.to_builtins(line)
         self._save(line)
         if self._details is not None and (run := self._progress.run) is not None:
             self._details.switch_to(run)
+
+    def _with_hint(self, line: ProgressLine) -> ProgressLine:
+        if _NO_STORE not in _said and _loses_cache(self._progress.run or self._run):
+            _said.add(_NO_STORE)
+            self._hint = f" · {_NO_STORE}"
+        return msgspec.structs.replace(line, pace=line.pace + self._hint)
 
     def _save(self, line: ProgressLine) -> None:
         status = line.status if line.status is RunStatus.RUNNING else line.headline
@@ -137,3 +150,10 @@ class ProgressDisplay:
             self._is_released, self._run = True, None
             for widget in (self.view, self.box.layout, self.box):
                 widget.close()
+
+
+def _loses_cache(run: Run | None) -> bool:
+    """Whether a run has used a cache that ends with the kernel."""
+    if run is None or not run.record.table.cache:
+        return False
+    return isinstance(run._owner, RunOwner) and not run._owner.has_lasting_cache

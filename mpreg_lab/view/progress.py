@@ -35,6 +35,8 @@ class Counts(msgspec.Struct, frozen=True):
     failed: int = 0
     cancelled: int = 0
     left: int = 0
+    cached: int = 0
+    """Those of `done` whose results come from the cache."""
 
     @property
     def ended(self) -> int:
@@ -55,6 +57,8 @@ def progress_line(name: str, counts: Counts, waited_s: float, ended_before: int,
     status = RunStatus.CANCELLED if counts.cancelled else RunStatus.DONE
     status = RunStatus.RUNNING if counts.left or can_grow else RunStatus.FAILED if counts.failed else status
     headline = f"{line(name, 40)}: {counts.done:,}{'' if total is None else f' of {total:,}'} done"
+    if counts.cached:
+        headline += f" ({counts.cached:,} cached)"
     headline += "".join(f", {n:,} {word}" for word in ("failed", "cancelled") if (n := getattr(counts, word)))
     pace = [f"{waited_s:.1f} s" if waited_s < 59.95 else duration(waited_s)]
     if waited_s > 0 and (per_s := (counts.done + counts.failed - ended_before) / waited_s) > 0:

@@ -40,6 +40,11 @@ def test_a_wait_shows_a_line_that_opens_into_the_view_and_cancels(lab: Lab):
     expect(lab.output(1).locator(".mpreg-saved-note")).to_be_hidden()
     line.get_by_role("button", name="Details").click()
     expect(lab.output(1).locator(".mpreg-run")).to_contain_text("ZeroDivisionError")
+    expect(lab.output(1).locator(".mpreg-header:visible")).to_have_count(1)
+    line.evaluate("line => (line.style.width = '300px')")
+    for text in (".mpreg-headline", ".mpreg-pace"):
+        assert line.locator(text).evaluate("text => 0 < text.clientWidth && text.scrollWidth <= text.clientWidth")
+    line.evaluate("line => (line.style.width = '')")
     for theme in ("Dark", "Light"):
         lab.use_theme(theme)
         expect(line).to_have_attribute("data-theme", theme.lower())
@@ -49,6 +54,21 @@ def test_a_wait_shows_a_line_that_opens_into_the_view_and_cancels(lab: Lab):
     assert not lab.finished()
     expect(lab.output(1)).to_contain_text("CancelledError")
     expect(line).to_contain_text("fit: 2 of 8 done, 1 failed, 5 cancelled")
+
+
+def test_the_line_counts_cached_items_and_says_once_that_the_cache_needs_a_store(lab: Lab):
+    setup = SETUP + "from mpreg_lab.client import progress\nprogress.MOMENT_S = 0\ndef slow(i): time.sleep(0.1)"
+    mapped = "results = list(cluster.options(cache=True).map(slow, range({})))"
+    buffered = "results = list(cluster.map(slow, range(3), buffersize=1))"
+    lab.open("cached.ipynb", notebook_of([setup, mapped.format(2), mapped.format(5), buffered]))
+    lab.start_all()
+
+    expect(lab.output(3).locator(".mpreg-wait")).to_contain_text("slow: 3 of 3 done")
+    expect(lab.output(3).locator(".mpreg-saved-note")).to_contain_text("slow: 3 of 3 done")
+    assert "the cache ends with the kernel" in saved_text(lab, 1)
+    assert "slow: 5 of 5 done" in saved_text(lab, 2)
+    assert "kernel" not in saved_text(lab, 2)
+    assert "does not have the end" not in saved_text(lab, 3)
 
 
 def test_a_reloaded_page_shows_a_waiting_cell_live_and_saves_its_end(lab: Lab):
