@@ -15,6 +15,7 @@ from mpreg_lab.values.fingerprint import fingerprint
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.libraries import is_library, module_of
 from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.values.pickling import pack_value
 from mpreg_lab.values.sizes import estimated_bytes
 from mpreg_lab.workflow.containers import find
 from mpreg_lab.workflow.limits import most_mapped, too_many_calls
@@ -68,8 +69,8 @@ def snapshot_of(items: list[tuple[Any, ...]], *, is_pickled: bool) -> Payload | 
         return None
     try:
         if is_pickled:
-            payload = Payload(items)
-            return None if payload.size_bytes > LARGEST_BYTES else payload.snapshot()
+            head, buffers = pack_value(items, inline_bytes=LARGEST_BYTES)
+            return None if buffers or len(head) > LARGEST_BYTES else Payload.packed(head)
         if estimated_bytes(items) > LARGEST_BYTES:
             return None
         for arguments in items:
