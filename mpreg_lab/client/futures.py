@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
@@ -30,6 +30,8 @@ from .progress import Waiters, progress_of_calls
 from .row_queue import Row, when_ended
 from .rows import RowRun
 from .run import Run
+
+E = TypeVar("E", bound=BaseException)
 
 CALLBACK_THREAD = "mpreg-callback"
 
@@ -82,7 +84,7 @@ class CallFuture(Future[Any]):
             print_output(self.output)
         if (error := self._exception) is not None:
             self._note_error()
-            raise _with_exit(error) if type(error) is RemoteError and error.type_name == "SystemExit" else error
+            raise with_exit(error)
         value = self._result if self._state == "FINISHED" else super().result(0)
         if row is not None:
             if self._fetch_error is not None:
@@ -318,7 +320,10 @@ class _RemoteExitError(RemoteError, SystemExit):
     """The function has called `sys.exit`. As with other executors, this ends the program unless it is caught."""
 
 
-def _with_exit(error: RemoteError) -> RemoteError:
+def with_exit(error: E) -> E | RemoteError:
+    """Return the exception to raise for that of a call. If the function has called `sys.exit`, it is a SystemExit."""
+    if not isinstance(error, RemoteError) or type(error) is not RemoteError or error.type_name != "SystemExit":
+        return error
     both = _RemoteExitError(*error.args)
     vars(both).update(vars(error))
     both.code = str(error)

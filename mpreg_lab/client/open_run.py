@@ -13,6 +13,7 @@ from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.errors import RunCancelledError, RunFailedError, RunNotFinishedError
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import ParameterValue, Ref, Step
+from mpreg_lab.workflow.ranges import ItemNames
 
 from .aio import RunOwner
 from .blocking import hide_internal_frames
@@ -110,6 +111,12 @@ class OpenRun(RowRun):
             self._counts[joining[0]] += 1
             self._joining[name] = joining
             return name
+
+    def names_of_items(self, group: StepName, count: int) -> ItemNames:
+        """Return the names of the next steps of a fan-out."""
+        with self.queue.lock:
+            self._counts[group] += count
+            return ItemNames(group, range(self._counts[group] - count, self._counts[group]))
 
     def add_row(self, row: Row) -> bool:
         with self.queue.lock:

@@ -1,14 +1,20 @@
-"""The joblib backend "mpreg": `joblib.Parallel`, and with it scikit-learn, runs its tasks on a cluster."""
+"""The joblib backend "mpreg": `joblib.Parallel`, and with it scikit-learn, runs its tasks on a cluster.
+
+Each task is a step. A batch of joblib becomes a range of items, as in `map`. Tasks that have large arguments or their
+own functions, like those of scikit-learn, become single calls. Either way, the result of a step is a list of one value.
+"""
 
 from __future__ import annotations
 
 import traceback
 import warnings
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import CancelledError, Future
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import CancelledError
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
+from functools import partial
+from itertools import chain
 from multiprocessing import current_process
 from types import MethodType
 from typing import Any, cast
@@ -25,19 +31,24 @@ from joblib.parallel import (
 from mpreg_lab import runtime
 from mpreg_lab.client.blocking import hide_internal_frames, wait
 from mpreg_lab.client.frontend import frontend
-from mpreg_lab.client.open_run import open_run_of
+from mpreg_lab.client.futures import CallFuture
+from mpreg_lab.client.loop.pushed import PushedLoop, PushedRange
+from mpreg_lab.client.open_run import OpenRun, open_run_of
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.errors import MpregError, NoStepError, RunCancelledError
 from mpreg_lab.step_context import current_step, release_slot
 from mpreg_lab.types import StepName
+from mpreg_lab.values.blocks import LARGEST_BYTES
 from mpreg_lab.values.copying import StepMemo, copied
 from mpreg_lab.values.differences import warn_of_uncopied
 from mpreg_lab.values.handles import is_mapped
+from mpreg_lab.values.items import SCALARS, FlatArguments
 from mpreg_lab.values.libraries import imported, module_of
 from mpreg_lab.values.payload import Payload, Separate, add_note
 from mpreg_lab.view.values import short_text
-from mpreg_lab.workflow.model import ParameterValue
+from mpreg_lab.workflow.model import ParameterValue, Step
 from mpreg_lab.workflow.parameters import arguments_of, candidate_of
+from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.wrappers import name_of, wrapper
 
 from .dask import DaskCluster
@@ -45,6 +56,8 @@ from .local import Launched, find_cluster
 
 Task = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 
+_MOST_DESCRIBED = 32
+"""Larger batches have brief tasks. Describing their arguments for views would take longer than running them."""
 _in_task = ContextVar("mpreg_joblib_task", default=False)
 
 
@@ -59,9 +72,8 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         nesting_level: Set by joblib.
     """
 
-    MIN_IDEAL_BATCH_DURATION = 0.01
-    """Tasks that take less time are sent together. joblib's default of 0.2 s is for slower calls, and views and errors
-    would show less about each task."""
+    MIN_IDEAL_BATCH_DURATION = 0.1
+    """Tasks that take less time are sent together. If a busy machine needs longer for a single one, none ever are."""
 
     default_n_jobs = -1
     supports_retrieve_callback = True
@@ -112,7 +124,8 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         if initializer is not None:
             message = 'the joblib backend "mpreg" does not call `initializer`. Call that function in each task'
             warnings.warn(message, stacklevel=4)
-        if jobs < self._cluster._max_workers:
+        self._is_limited = jobs < self._cluster._max_workers
+        if self._is_limited:
             # By default, joblib submits twice as many tasks, and relies on the backend to run only `n_jobs` at once.
             parallel.pre_dispatch = jobs
         return jobs
@@ -124,6 +137,8 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         self._run = open_run_of(client) or frontend().run_of_cell(client, "joblib")
         self._groups: dict[str, StepName] = {}
         self._context = CallerContext()
+        self._loop = PushedLoop(client.submitter, self._context)
+        self._function: Callable[..., Any] | None = None
         self._calls = _Calls()
         self.reset_batch_stats()  # A batch of an aborted call can end after `stop_call`.
 
@@ -131,51 +146,91 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         """Called at the end of each Parallel call."""
         self.reset_batch_stats()
 
-    def submit(self, func: Any, callback: Callable[[Future[Any]], object]) -> Future[Any]:
-        """Start a batch of tasks. `callback` is called with its future when it has ended."""
+    def submit(self, func: Any, callback: Callable[[_Tasks], object]) -> _Tasks:
+        """Start a batch of tasks. `callback` is called with the returned object when they have ended."""
         large: list[_Large] = []
-        future: Future[Any]
+        calls = self._calls
+        loop = self._loop
+        context = self._context
+        tasks = _Tasks()
+        calls.add(tasks)
         try:
-            batch = self._batch(func.items, large)
-            with self._group(batch.__name__, func.items):
-                future = self._cluster.submit(batch, *[value.source for value in large])
+            self._cluster._client.submitter.check_accepts_calls()
+            tasks.items = self._add_items(func.items, large)
+            if tasks.items is None:
+                self._add_calls(func.items, large, tasks.calls)
         except Exception as error:  # noqa: BLE001  # joblib would lose it on the thread of a callback, and never return
-            future = Future()
-            future.set_exception(error)
-        calls, context = self._calls, self._context
-        calls.add(future)
+            tasks.cancel()
+            tasks.error = error
+        except BaseException:
+            tasks.cancel()
+            loop.pause()
+            raise
 
-        def go_on(future: Future[Any]) -> None:
+        def go_on() -> None:
             try:
                 context.enter_thread()  # joblib submits the next batch here.
-                callback(future)
+                tasks.collect()
+                large.clear()
+                callback(tasks)
             finally:
-                calls.remove(future)
+                if calls.remove(tasks):
+                    loop.pause()
 
-        def ended(future: Future[Any]) -> None:
-            large.clear()
-            # On a thread of its own, where joblib takes the next tasks from the iterator of the caller. That iterator
-            # may wait for another Parallel call.
-            runtime.Thread(target=copy_context().run, args=(go_on, future), daemon=True).start()
+        # On a thread of its own, where joblib takes the next tasks from the iterator of the caller. That iterator may
+        # wait for another Parallel call.
+        tasks.on_end(runtime.Thread(target=copy_context().run, args=(go_on,), daemon=True).start)
+        return tasks
 
-        future.add_done_callback(ended)
-        return future
+    def _add_items(self, tasks: list[Task], large: list[_Large]) -> PushedRange | None:
+        """Add tasks as a range of items. None: they need calls of their own. `large` keeps what was sent."""
+        function, args, kwargs = tasks[0]
+        if self._function is None:
+            self._function = function
+        # The items of a loop have one function: nodes warn if they all draw from copies of a generator in it.
+        shape = _identity(self._function), len(args), tuple(kwargs)
+        if any((_identity(each[0]), len(each[1]), tuple(each[2])) != shape for each in tasks):
+            return None
+        # An item cannot be empty. `_task` ignores the None.
+        values = list(chain.from_iterable([(*each[1], *each[2].values()) or (None,) for each in tasks]))
+        width = len(values) // len(tasks)
+        # Packing refuses larger items anyway, but only after it has read one.
+        checked = values[:width] if self._max_nbytes > LARGEST_BYTES else values
+        large += filter(None, map(self._find_large, checked))
+        if large:
+            return None
+        client = self._cluster._client.submitter
+        self._prepare(function)
+        common = partial(_task, function, self._inner_level, len(args), **dict.fromkeys(kwargs))
+        name = _name_of(function)
+        run = self._open_run()
+        group = StepName(name) if run is None else self._group_in(run, name)
+        options = self._options(tasks)
+        step = Step(group, SENT_FUNCTION, (client.offered(common),), **client.with_cache(options))
+        items = self._loop.add(step, FlatArguments(values, width), run)
+        if items is not None and run is not None:
+            shown = [_shown_arguments(task, len(tasks)) for task in tasks]
+            run.queue.add_members(group, dict(zip(items.names, shown, strict=True)))
+        return items
 
-    def _group(self, name: str, tasks: Sequence[Task] = ()) -> AbstractContextManager[None]:
-        """Add the calls in this context to a fan-out of the run that shows them, if there is one."""
-        if self._run is None:
-            return nullcontext()
-        if name not in self._groups:
-            self._groups[name] = self._run.new_group(name)
-        arguments: Mapping[str, ParameterValue] | None = None
-        if tasks:
-            arguments = candidate_of(tasks[0][0], tasks[0][2], len(tasks))
-        if arguments is None:
-            arguments = arguments_of(*tasks[0]) if len(tasks) == 1 else {}
-        return self._run.collecting(self._groups[name], arguments)
+    def _add_calls(self, tasks: list[Task], large: list[_Large], calls: list[CallFuture]) -> None:
+        """Submit each task as a single call. Add their large arguments and their futures to the lists."""
+        # Each task can have its own object for the same method.
+        functions = {_identity(function): function for function, _, _ in tasks}
+        for function in functions.values():
+            self._prepare(function)
+        packed = {key: self._cluster._registry.packed_once(function) for key, function in functions.items()}
+        options = self._options(tasks)
+        for task in tasks:
+            own: list[_Large] = []
+            batch = self._batch((packed[_identity(task[0])], task[1], task[2]), own)
+            large += own
+            sources = tuple([value.source for value in own])
+            with self._group(batch.__name__, task, len(tasks)):
+                calls.append(self._cluster._client.submitter.submit_call(batch, sources, {}, options))
 
-    def _batch(self, tasks: list[Task], large: list[_Large]) -> _Batch:
-        """Return the step for these tasks, and add their large arguments to the list."""
+    def _batch(self, task: Task, large: list[_Large]) -> _Batch:
+        """Return the function of the call for a task, and add its large arguments to the list."""
 
         def replace(value: Any) -> Any:
             found = self._find_large(value)
@@ -185,30 +240,53 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
                 large.append(found)
             return _Place(large.index(found))
 
-        # Each task can have its own object for the same method.
-        functions = {_identity(function): function for function, _, _ in tasks}
-        if self._remote and isinstance(self._cluster, DaskCluster):
-            for function in functions.values():
-                # The wrapper of scikit-learn has those of the caller.
-                if type(filters := getattr(function, "__dict__", {}).get("warning_filters")) is list:
-                    function.warning_filters = _Filters(filters)  # type: ignore[attr-defined]
-        packed = {key: self._cluster._registry.packed_once(function) for key, function in functions.items()}
-        tasks = [
-            (
-                packed[_identity(function)],
-                tuple(map(replace, args)),
-                {name: replace(value) for name, value in kwargs.items()},
-            )
-            for function, args, kwargs in tasks
-        ]
+        function, args, kwargs = task
+        task = function, tuple(map(replace, args)), {name: replace(value) for name, value in kwargs.items()}
         if not self._remote:
             memo = StepMemo()
-            tasks = copied(tasks, memo)
+            task = copied(task, memo)
             warn_of_uncopied(memo)
-        return _Batch(tasks, (self.nesting_level or 0) + 1)
+        return _Batch([task], self._inner_level)
+
+    def _options(self, tasks: list[Task]) -> dict[str, Any]:
+        """Return the options that let the tasks of a batch run one at a time, if `n_jobs` limits the batches."""
+        if not self._is_limited or len(tasks) == 1:
+            return {}
+        return {"limit": 1, "limit_key": f"n_jobs {runtime.token_hex(4)}"}
+
+    @property
+    def _inner_level(self) -> int:
+        return int(self.nesting_level or 0) + 1
+
+    def _prepare(self, function: Any) -> None:
+        """Let a function be sent to Dask. The wrapper of scikit-learn has the caller's filters of warnings."""
+        if self._remote and isinstance(self._cluster, DaskCluster):
+            filters = getattr(function, "__dict__", {}).get("warning_filters")
+            if type(filters) is list:
+                function.warning_filters = _Filters(filters)
+
+    def _open_run(self) -> OpenRun | None:
+        """Return the run that shows the tasks. A generator of results can outlive it."""
+        run: OpenRun | None = self._run
+        return run if run is not None and run.queue.is_open else None
+
+    def _group_in(self, run: OpenRun, name: str) -> StepName:
+        if name not in self._groups:
+            self._groups[name] = run.new_group(name)
+        return self._groups[name]
+
+    def _group(self, name: str, task: Task | None = None, batch_size: int = 1) -> AbstractContextManager[None]:
+        """Add the calls in this context to a fan-out of the run that shows them, if there is one."""
+        run = self._open_run()
+        if run is None:
+            return nullcontext()
+        arguments = {} if task is None else _shown_arguments(task, batch_size)
+        return run.collecting(self._group_in(run, name), arguments)
 
     def _find_large(self, value: Any) -> _Large | None:
         """Return the entry for a large argument, sending it first if necessary. Return None for small ones."""
+        if type(value) in SCALARS:
+            return None
         if (known := self._large.get(id(value))) is not None:
             return known
         numpy = imported("numpy")
@@ -225,7 +303,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         found = self._large[id(value)] = _Large(value, source)
         return found
 
-    def retrieve_result_callback(self, out: Future[Any]) -> Any:
+    def retrieve_result_callback(self, out: _Tasks) -> Any:
         """Return the results of a batch, or raise the exception of a task."""
         try:
             return out.result()
@@ -235,7 +313,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             if isinstance(error, MpregError) and not self._cluster.running:
                 # Tasks that began while the cluster stopped fail with different errors than cancelled tasks.
                 raise RunCancelledError("the cluster was stopped") from None
-            if frames := traceback.extract_tb(error.__traceback__)[1:]:
+            if frames := out.frames:
                 # joblib removes the traceback.
                 add_note(error, f"Traceback of the task:\n{''.join(traceback.format_list(frames))}".rstrip())
             raise
@@ -272,6 +350,67 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         return self._chosen if isinstance(self._chosen, Launched) else find_cluster(self._chosen)
 
 
+class _Tasks:
+    """A batch of joblib, as a range of items or as single calls.
+
+    Attributes:
+        error: Why there are no results. `frames` has its traceback, if a task has raised it.
+    """
+
+    def __init__(self) -> None:
+        self.items: PushedRange | None = None
+        self.calls: list[CallFuture] = []
+        self.error: Exception | None = None
+        self.frames: list[traceback.FrameSummary] = []
+        self._results: list[Any] = []
+
+    def on_end(self, callback: Callable[[], object]) -> None:
+        """Call `callback()` when all tasks have ended, on any thread. A failure cancels the tasks after it."""
+        if self.items is not None:
+            self.items.on_end(callback)
+        else:
+            self._follow(callback, 0)
+
+    def _follow(self, callback: Callable[[], object], position: int) -> None:
+        for at in range(position, len(self.calls)):
+            if not self.calls[at].done():
+                self.calls[at].on_end(partial(self._follow, callback, at))
+                return
+            if self.calls[at].error is not None:
+                self.cancel()
+                break
+        callback()
+
+    def cancel(self) -> None:
+        if self.items is not None:
+            self.items.cancel()
+        for call in tuple(self.calls):
+            call.cancel()
+
+    def collect(self) -> None:
+        """Take the outcome of the tasks, which have ended. joblib keeps this object, so release their steps."""
+        items, self.items = self.items, None
+        calls, self.calls = self.calls, []
+        if self.error is not None:
+            return
+        try:
+            results = [call.result() for call in calls] if items is None else items.results()
+            self._results = list(chain.from_iterable(results))
+        except Exception as error:  # noqa: BLE001  # `result` raises it
+            self.error = error
+            frames = traceback.walk_tb(error.__traceback__)
+            theirs = [each for each in frames if not each[0].f_globals.get("__name__", "").startswith("mpreg_lab.")]
+            self.frames = traceback.StackSummary.extract(theirs)
+            for call in calls:
+                if not call.cancelled():
+                    call.exception()  # The end of an open run would raise those of the later tasks.
+
+    def result(self) -> list[Any]:
+        if self.error is not None:
+            raise self.error
+        return self._results
+
+
 class _Calls:
     """The batches of a Parallel call that have not ended.
 
@@ -283,24 +422,26 @@ class _Calls:
         self.ended = runtime.Event()
         self.ended.set()
         self._lock = runtime.Lock()
-        self._left: set[Future[Any]] = set()
+        self._left: set[_Tasks] = set()
         self._on_end: list[Callable[[], object]] = []
 
-    def add(self, call: Future[Any]) -> None:
+    def add(self, call: _Tasks) -> None:
         with self._lock:
             self._left.add(call)
             self.ended.clear()
 
-    def remove(self, call: Future[Any]) -> None:
-        """Note that a batch has ended, after joblib has submitted the next one."""
+    def remove(self, call: _Tasks) -> bool:
+        """Note that a batch has ended, after joblib has submitted the next one. Return whether it was the last."""
         with self._lock:
             self._left.discard(call)
-            if self._left and not call.cancelled() and call.exception() is None:
-                return
+            is_last = not self._left
+            if not is_last and call.error is None:
+                return False
             self.ended.set()
             callbacks, self._on_end = self._on_end, []
         for callback in callbacks:
             callback()
+        return is_last
 
     def on_end(self, callback: Callable[[], object]) -> None:
         with self._lock:
@@ -351,7 +492,7 @@ class _Shared:
 
 @wrapper
 class _Batch(_Shared):
-    """Tasks that run one after the other in a single step."""
+    """The function of a task that is a single call. In stored runs, it can have several tasks."""
 
     nesting_level = 1
     """The value for batches in stores that do not have their own."""
@@ -359,7 +500,7 @@ class _Batch(_Shared):
     def __init__(self, tasks: list[Task], nesting_level: int) -> None:
         super().__init__(tasks)
         self.nesting_level = nesting_level
-        self.__name__ = name_of(tasks[0][0], "task").strip("_")
+        self.__name__ = _name_of(tasks[0][0])
 
     @property
     def wrapped(self) -> tuple[Any, ...]:
@@ -378,13 +519,38 @@ class _Batch(_Shared):
         def put_back(value: Any) -> Any:
             return values[value] if type(value) is _Place else value
 
-        _in_task.set(True)  # in the context of this step
-        # The batches already use all slots of the cluster. More threads or processes would only compete with them.
-        with parallel_config(backend=SequentialBackend(nesting_level=self.nesting_level)):
+        with _as_task(self.nesting_level):
             return [
                 function(*map(put_back, args), **{name: put_back(value) for name, value in kwargs.items()})
                 for function, args, kwargs in self.value
             ]
+
+
+@wrapper
+def _task(function: Callable[..., Any], nesting_level: int, count: int, /, *values: Any, **keywords: None) -> list[Any]:
+    """Run a task that is an item. It has `count` positional arguments, followed by a value for each keyword."""
+    with _as_task(nesting_level):
+        if not keywords:
+            return [function(*values[:count])]
+        return [function(*values[:count], **dict(zip(keywords, values[count:], strict=False)))]
+
+
+def _as_task(nesting_level: int) -> AbstractContextManager[Any]:
+    _in_task.set(True)  # in the context of this step
+    # The tasks already use all slots of the cluster. More threads or processes would only compete with them.
+    return cast("AbstractContextManager[Any]", parallel_config(backend=SequentialBackend(nesting_level=nesting_level)))
+
+
+def _name_of(function: Any) -> str:
+    return name_of(function, "task").strip("_")
+
+
+def _shown_arguments(task: Task, batch_size: int) -> Mapping[str, ParameterValue]:
+    """Return what views show of a task."""
+    candidate = candidate_of(task[0], task[2])
+    if candidate is not None:
+        return candidate
+    return arguments_of(*task) if batch_size <= _MOST_DESCRIBED else {}
 
 
 def _identity(function: Any) -> tuple[int, ...]:

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from mpreg_lab.deprecation import warn_caller
+from mpreg_lab.workflow.wrappers import contents_of
 
 from .class_rules import rules_of
 from .copying import IMMUTABLE, StepMemo, are_immutable
@@ -123,7 +124,7 @@ def has_warned_of_draws(function: Any, run: str) -> bool:
 def unwrapped(function: Any) -> Any:
     """Return the function in a method or a partial function, or the class of an object that can be called."""
     while type(function) in (partial, MethodType):
-        function = function.func if type(function) is partial else function.__func__
+        function = contents_of(function)[0]
     return function if type(function) is FunctionType or isinstance(function, type) else type(function)
 
 

@@ -67,12 +67,8 @@ class Candidate(dict[str, ParameterValue]):
     """The parameters and the fold of a fit in a search of scikit-learn. All of them are shown."""
 
 
-def candidate_of(function: Callable[..., object], kwargs: Mapping[str, Any], count: int = 1) -> Candidate | None:
-    """Return what describes a call with which scikit-learn fits a candidate. None for other calls.
-
-    Args:
-        count: The number of fits that one step executes, beginning with this one.
-    """
+def candidate_of(function: Callable[..., object], kwargs: Mapping[str, Any]) -> Candidate | None:
+    """Return what describes a call with which scikit-learn fits a candidate. None for other calls."""
     is_fit = attribute_of(function, "__name__") == "_fit_and_score"
     if not is_fit or not str(attribute_of(function, "__module__")).startswith("sklearn."):
         return None
@@ -80,7 +76,7 @@ def candidate_of(function: Callable[..., object], kwargs: Mapping[str, Any], cou
     found = Candidate({name: column[0] for name, column in columns.items()})
     match kwargs.get("split_progress"):
         case (int(split), _):
-            found[FOLD] = split + 1 if count == 1 else f"{split + 1} (+{count - 1} more)"
+            found[FOLD] = split + 1
     return found
 
 

@@ -344,7 +344,10 @@ class StepKeys(dict[StepName, int]):
         """Whether one of these names is in use."""
         if not isinstance(names, ItemNames):
             return any(map(self.__contains__, names)) if self._lines else not self.keys().isdisjoint(names)
-        if any(overlap(names.positions, range(start, stop)) for start, stop, _ in self._lines.get(names.line, ())):
+        ranges = self._lines.get(names.line, [])
+        # They are in order and do not overlap, so only the last one that begins early enough can have such a name.
+        index = bisect(ranges, names.positions.stop - 1, key=_first)
+        if index and overlap(names.positions, range(*ranges[index - 1][:2])):
             return True
         if len(names) < len(self):
             return not self.keys().isdisjoint(names)

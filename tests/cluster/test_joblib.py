@@ -293,7 +293,7 @@ def test_the_tasks_are_a_fan_out_of_the_open_run(cluster: LocalCluster):
     assert run["double", 3] == [6]
     assert run.frame()["x"].tolist()[:5] == [0, 1, 2, 3, 4]
     assert run.record.title(StepName("double[3]")) == "double[3] (x=3)"
-    assert repr(run.workflow.steps[3].args) == "(double(3),)"
+    assert run.workflow.steps[3].args[1:] == (3,)
 
 
 @pytest.mark.slow
@@ -370,3 +370,57 @@ def test_arguments_with_getattr_are_not_asked_for_attributes(cluster: LocalClust
         found = Parallel(2)(delayed(dict)(kind(depth=1)) for kind in (Options, Tree))
 
     assert found == [{"depth": 1}] * 2
+
+
+@pytest.mark.parametrize("size", [1, 200_000], ids=["items", "single calls"])
+def test_n_jobs_limits_slow_tasks_that_were_sent_together(size: int):
+    running, most = [0], [0]
+    lock = threading.Lock()
+
+    def note(_: np.ndarray) -> None:
+        with lock:
+            running[0] += 1
+            most[0] = max(most[0], running[0])
+        time.sleep(0.4)  # Slow enough that a node would hand the rest of a batch back.
+        with lock:
+            running[0] -= 1
+
+    array = np.zeros(size)
+    with LocalCluster(2, slots=4) as cluster, parallel_config("mpreg", cluster=cluster):
+        Parallel(n_jobs=2, batch_size=3)([delayed(note)(array)] * 8)
+
+    assert most[0] <= 2
+
+
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.parametrize("size", [1, 200_000], ids=["items", "single calls"])
+def test_tasks_of_one_batch_have_their_own_arguments(size: int):
+    rows, array = [0], np.zeros(size)
+
+    def change(array: np.ndarray, i: int, *, rows: list[int]) -> tuple[int, int, list[int]]:
+        rows.append(i)
+        return len(array), i, rows
+
+    found = Parallel(batch_size=5, pre_dispatch="all")(delayed(change)(array, i, rows=rows) for i in range(20))
+
+    assert found == [(size, i, [0, i]) for i in range(20)]
+
+
+@pytest.mark.usefixtures("cluster")
+def test_tasks_of_one_batch_can_have_different_functions_and_keywords():
+    tasks = [delayed(dict)(), delayed(dict)(a=1), delayed(dict)(b=2), delayed(dict)({"c": 3}), delayed(abs)(-4)] * 8
+
+    assert Parallel(batch_size=5, pre_dispatch="all")(tasks) == [{}, {"a": 1}, {"b": 2}, {"c": 3}, 4] * 8
+
+
+@pytest.mark.parametrize("size", [1, 200_000], ids=["items", "single calls"])
+def test_an_error_concerns_one_task_of_a_batch(cluster: LocalCluster, size: int):
+    def work(_: np.ndarray, i: int) -> int:
+        return fail_at(i, 2)
+
+    array = np.zeros(size)
+    with cluster.open_run() as run, pytest.raises(ValueError, match="no data for 2"):
+        Parallel(batch_size=10, pre_dispatch="all")(delayed(work)(array, i) for i in range(10))
+
+    assert [name for name, step in run.record.steps.items() if step.status == "failed"] == ["work[2]"]
+    assert run.record.title(StepName("work[2]")) == "work[2] (i=2)"
