@@ -21,6 +21,5 @@ FAILING = {
         "submit processes dask websockets",
     ],
     "a_notice_appears_once_in_each_loop_and_not_at_a_line_of_the_package": [EVERYWHERE],
-    "figures_arrive_or_a_message_says_where_they_went": ["joblib processes threads dask"],
     "a_wrong_option_is_named_without_frames_of_the_package": [EVERYWHERE],
 }
