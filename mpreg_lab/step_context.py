@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
@@ -35,12 +35,15 @@ class CurrentStep:
         step: The name of the step in the workflow.
         attempt: The number of the attempt, from 1.
         node: The name of the node that runs the step.
+        seed: With `seed=`, a number below 2**32 for the function's own generators, which no other item of the loop
+            has. Otherwise None.
     """
 
     run: RunId
     step: StepName
     attempt: int
     node: NodeName
+    seed: int | None = field(default=None, repr=False)
 
     @property
     def key(self) -> str:
@@ -66,6 +69,8 @@ class CurrentStep:
 
 # Use a plain tuple, because the context is set for every step but rarely read.
 _now: ContextVar[tuple[RunId, StepName, int, NodeName, Reports | None] | None] = ContextVar("mpreg_step", default=None)
+_seed: ContextVar[tuple[object, int] | None] = ContextVar("mpreg_seed", default=None)
+"""The value of `_now` for the last step that had a seed, and that seed. Steps without one need not reset it."""
 
 
 def current_step() -> CurrentStep:
@@ -79,7 +84,13 @@ def current_step() -> CurrentStep:
         raise NoStepError(
             "current_step() was called outside a step. Call the function through a cluster: cluster.call('name', ...)"
         )
-    return CurrentStep(*now[:4])
+    given = _seed.get()
+    return CurrentStep(*now[:4], given[1] if given is not None and given[0] is now else None)
+
+
+def give_seed(seed: int) -> None:
+    """Set `CurrentStep.seed` for the current step."""
+    _seed.set((_now.get(), seed))
 
 
 def is_in_step() -> bool:
@@ -152,13 +163,19 @@ _LEND = "mpreg_lend"
 """The attribute of a thread. A thread-local object of this module would always belong to the default runtime."""
 
 
-def lend_while_waiting(lend: Lend | None) -> None:
+def lend_while_waiting(lend: Lend | None) -> Lend | None:
     """Register a callback that releases the slot of the calling thread while it waits for other steps.
 
     `lend()` is called when the wait begins. It returns a function, which is called when the wait ends. Without this, a
     cluster would deadlock if all slots waited for other steps. None removes the callback.
+
+    Returns:
+        The callback that it replaces.
     """
-    vars(runtime.current_thread())[_LEND] = lend
+    attributes = vars(runtime.current_thread())
+    replaced: Lend | None = attributes.get(_LEND)
+    attributes[_LEND] = lend
+    return replaced
 
 
 class release_slot:  # noqa: N801  # used like a function: with release_slot(): ...

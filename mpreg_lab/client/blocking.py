@@ -6,8 +6,8 @@ import asyncio
 import concurrent.futures
 import contextvars
 from collections import deque
-from collections.abc import Callable, Coroutine
-from contextlib import nullcontext
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, nullcontext
 from functools import partial, wraps
 from pathlib import Path
 from types import TracebackType
@@ -32,10 +32,12 @@ _OURS = tuple(
         Path(asyncio.__file__).parent,
         Path(concurrent.futures.__file__).parent,
         Path(asyncio.__file__).parents[1] / "bdb.py",
+        Path(asyncio.__file__).parents[1] / "contextlib.py",
         Path(asyncio.__file__).parents[1] / "threading.py",
     )
 )
 """The files whose frames are removed from tracebacks."""
+_IS_MISTAKE = "_mpreg_is_mistake"
 
 
 def hide_internal_frames(function: Callable[P, T]) -> Callable[P, T]:
@@ -108,10 +110,21 @@ async def in_a_thread(work: Callable[[], T]) -> T:
     return await asyncio.wrap_future(done)
 
 
+@contextmanager
+def checking_arguments() -> Iterator[None]:
+    """Mark a TypeError or ValueError as a mistake of the caller, so that `hide_internal_frames` removes all frames."""
+    try:
+        yield
+    except (TypeError, ValueError) as error:
+        vars(error)[_IS_MISTAKE] = True
+        raise
+
+
 def their_frames(error: BaseException) -> TracebackType | None:
     """Return the traceback that the caller should see. See `hide_internal_frames`."""
     frames = user_frames(error.__traceback__)
     known = isinstance(error, (MpregError, KeyboardInterrupt, TimeoutError, concurrent.futures.CancelledError))
+    known = known or _IS_MISTAKE in vars(error)
     return frames if frames is not None or known else error.__traceback__
 
 

@@ -10,7 +10,7 @@ import reprlib
 import sys
 from bdb import BdbQuit
 from collections.abc import Callable, Coroutine, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from importlib import metadata
 from os import PathLike
@@ -21,6 +21,7 @@ from typing import Any
 import msgspec
 
 from mpreg_lab import files, terminal
+from mpreg_lab.engine.seeds import Seed, seed_of, seeded
 from mpreg_lab.errors import (
     DebugError,
     NodeLostError,
@@ -68,6 +69,7 @@ class StepCall:
     exception: Exception | None = None
     versions: dict[str, str] = field(default_factory=dict)
     _sources: dict[str, str] = field(default_factory=dict)
+    _seed: Seed | None = None
 
     def __repr__(self) -> str:
         arguments = ", ".join(f"{name}={reprlib.repr(value)}" for name, value in self.arguments.items())
@@ -98,7 +100,7 @@ class StepCall:
             steps_through = True
             terminal.write(f"{_text(self.exception)}\nThe function may do the same here. It stops at its first line\n")
         enter_step(self.step.run, self.step.step, self.step.attempt, self.step.node)
-        with _shown(self._sources):
+        with _shown(self._sources), nullcontext() if self._seed is None else seeded(self._seed):
             try:
                 value = _call(self.function, args, kwargs, debugger if steps_through else None)
             except BdbQuit:
@@ -137,6 +139,7 @@ class StepCall:
             encodable(_sources_of(self.function)),
             _buffers(call),
             None if self.exception is None else _buffers(Payload(self.exception)),
+            seed=self._seed,
         )
         files.user_path(path).write_bytes(msgspec.msgpack.encode(file))
 
@@ -170,6 +173,7 @@ class _File(msgspec.Struct, frozen=True, tag="mpreg_lab failure"):
     call: _Buffers
     exception: _Buffers | None
     format: int = _FORMAT
+    seed: Seed | None = None
 
 
 def load_failure(path: str | PathLike[str]) -> StepCall:
@@ -197,7 +201,7 @@ def load_failure(path: str | PathLike[str]) -> StepCall:
             f"{path}: {exc}. Install what is missing. It was saved with {_differences(file.versions):.500}"
         ) from exc
     exception = None if file.exception is None else Payload.packed(*file.exception).value()
-    return StepCall(file.step, function, args, kwargs, exception, file.versions, file.sources)
+    return StepCall(file.step, function, args, kwargs, exception, file.versions, file.sources, file.seed)
 
 
 # --- the calls of a run -------------------------------------------------------------------------------------------
@@ -221,7 +225,10 @@ def call_of(
     function = function.load() if isinstance(function, StandIn) else function
     args = tuple([substitute(value, resolve) for value in step.args[step.function == SENT_FUNCTION :]])
     kwargs = {keyword: substitute(value, resolve) for keyword, value in step.kwargs.items()}
-    return StepCall(context, for_each_call(function) if CHUNK in kwargs else function, args, kwargs, exception)
+    if CHUNK in kwargs:
+        function = for_each_call(function)
+    seed = None if step.seed is None else seed_of(step.seed, step.seed_position, context.step)
+    return StepCall(context, function, args, kwargs, exception, _seed=seed)
 
 
 # --- calls --------------------------------------------------------------------------------------------------------

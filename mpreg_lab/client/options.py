@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 import difflib
+import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from typing import TYPE_CHECKING, Any
 
+from mpreg_lab import runtime
 from mpreg_lab.values.blocks import Parts
 from mpreg_lab.workflow.model import OPTION_DEFAULTS, Step, Workflow
 from mpreg_lab.workflow.step_options import SKIP, exceptions_in
 
-from .blocking import hide_internal_frames
+from .blocking import checking_arguments, hide_internal_frames
 from .futures import CallFuture
 from .loop.mapping import Mapping as MapCalls
 from .loop.mapping import MapResults
+from .loop.settings import LoopSettings, hint_for, jobs_among, settings_in
 from .submitter import Submitting
 
 if TYPE_CHECKING:
     from .loop.apply import PandasEngine
 
-_FIELDS = ("resources", *OPTION_DEFAULTS)
+_FIELDS = ("resources", *OPTION_DEFAULTS, *LoopSettings._fields)
 _SHORT = {"retry": "retries", "on": "node", "per_node": "limit_per_node"} | {
     field.removesuffix("_s"): field for field in _FIELDS if field.endswith("_s")
 }
@@ -35,23 +38,34 @@ class CallOptions(Executor):
 
     def __init__(self, client: Submitting, options: Mapping[str, Any], check: Callable[[], object]) -> None:
         self._client, self._check = client, check
-        self._options = _fields(options)
-        # `map` with `return_exceptions` needs no `on_error` for `max_failures`.
-        checked = Step("options()", "function", **{"on_error": SKIP, **self._options})
-        self._options = {field: getattr(checked, field) for field in self._options}
+        self._options, self._settings = _checked(options)
+        self._key = f"n_jobs {runtime.token_hex(4)}"
+        """The key of the limit that stands for `n_jobs`."""
+        self._positions = itertools.count()
+        """With a seed, the calls of `submit` are the items of a loop."""
 
+    @hide_internal_frames
     def options(self, **options: Any) -> CallOptions:
         """Return an executor with these options in addition."""
-        return CallOptions(self._client, self._options | _fields(options), self._check)
+        with checking_arguments():
+            added = _fields(options)
+        return CallOptions(self._client, self._given() | added, self._check)
 
     @hide_internal_frames
     def submit(self, fn: str | Callable[..., Any], /, *args: Any, **kwargs: Any) -> CallFuture:
         """Call a function without waiting for it. All keyword arguments go to the function. See Client.submit."""
         if isinstance(fn, Workflow):
             raise TypeError("options() are for calls of functions. In a workflow, give them to the steps")
+        with checking_arguments():
+            for name in ("desc", "progress", "star"):
+                if getattr(self._settings, name) != LoopSettings._field_defaults[name]:
+                    raise TypeError(f"{name}= is an option of map() and apply(). Leave it out for submit()")
         self._check()
         self._client.submitter.check_accepts_calls()
-        return self._client.submitter.submit_call(fn, args, kwargs, self._options)
+        options = self._with_jobs_as_limit()
+        if options.get("seed") is not None and options.get("seed_position") is None:
+            options = options | {"seed_position": next(self._positions)}
+        return self._client.submitter.submit_call(fn, args, kwargs, options)
 
     @hide_internal_frames
     def map(
@@ -68,8 +82,7 @@ class CallOptions(Executor):
         `timeout` is that of the whole `map`: see Client.map. Calls with a limit or a rate are not sent in
         batches, so `chunksize` has no effect on them.
         """
-        self._check()
-        self._client.submitter.check_accepts_calls()
+        options, settings = self._for_loop(is_buffered=buffersize is not None)
         return MapCalls(
             self._client.submitter,
             fn,
@@ -78,7 +91,8 @@ class CallOptions(Executor):
             chunksize=chunksize,
             buffersize=buffersize,
             return_exceptions=return_exceptions,
-            options=self._options,
+            options=options,
+            settings=settings,
         ).start()
 
     @hide_internal_frames
@@ -94,23 +108,77 @@ class CallOptions(Executor):
         """With this attribute, pandas accepts the executor as the `engine` of `DataFrame.apply` and `Series.map`."""
         from .loop.apply import PandasEngine  # It imports pandas.
 
-        return PandasEngine(self._start_parts)
+        return PandasEngine(self._start_parts, star=self._settings.star)
 
     @hide_internal_frames
     def _all(self, function: str | Callable[..., Any], iterables: Sequence[Iterable[Any]], **more: Any) -> list[Any]:
         """Return the list of the results of `map`. The caller waits, so large arguments need no copies."""
-        self._check()
-        self._client.submitter.check_accepts_calls()
-        loop = MapCalls(self._client.submitter, function, iterables, options=self._options, waits=True, **more)
+        options, settings = self._for_loop(is_buffered=False)
+        loop = MapCalls(
+            self._client.submitter, function, iterables, options=options, settings=settings, waits=True, **more
+        )
         return loop.start().rest()
 
     def _start_parts(self, function: Callable[..., Any], parts: Parts) -> MapResults:
+        options, settings = self._for_loop(is_buffered=False)
+        return MapCalls(self._client.submitter, function, parts, options=options, settings=settings, waits=True).start()
+
+    def _for_loop(self, *, is_buffered: bool) -> tuple[dict[str, Any], LoopSettings]:
+        """Return the options of the steps of a loop that begins now, and its settings."""
         self._check()
         self._client.submitter.check_accepts_calls()
-        return MapCalls(self._client.submitter, function, parts, options=self._options, waits=True).start()
+        with checking_arguments():
+            if self._options.get("seed_position") is not None:
+                raise TypeError("seed_position= would give all items the same numbers. Use it with submit()")
+        # The entry node counts the jobs of a run, so the loop must have exactly one, and have it to itself.
+        if is_buffered or self._client.submitter.open_run() is not None:
+            return self._with_jobs_as_limit(), self._settings._replace(n_jobs=None)
+        return self._options, self._settings._replace(n_jobs=self._jobs())
+
+    def _jobs(self) -> int | None:
+        """Return how many calls may run at once. None: as many as the cluster takes."""
+        n_jobs = self._settings.n_jobs
+        if n_jobs is None or n_jobs == -1:
+            return None
+        if n_jobs > 0:
+            return n_jobs
+        slots: int | None = getattr(self._client, "_max_workers", None)
+        with checking_arguments():
+            if slots is None:
+                raise ValueError(f"n_jobs={n_jobs} needs the size of the cluster. A Client takes -1 or more")
+        return jobs_among(n_jobs, slots)
+
+    def _with_jobs_as_limit(self) -> dict[str, Any]:
+        jobs = self._jobs()
+        if jobs is None:
+            return self._options
+        with checking_arguments():
+            if self._options.get("limit") is not None:
+                raise TypeError("n_jobs= and limit= cannot be combined for these calls. Remove one")
+        return self._options | {"limit": jobs, "limit_key": self._key}
+
+    def _given(self) -> dict[str, Any]:
+        defaults = LoopSettings._field_defaults
+        changed = {name: value for name, value in self._settings._asdict().items() if value != defaults[name]}
+        return self._options | changed
 
     def __repr__(self) -> str:
-        return f"CallOptions({', '.join(f'{name}={value!r}' for name, value in self._options.items())})"
+        return f"CallOptions({', '.join(f'{name}={value!r}' for name, value in self._given().items())})"
+
+
+def _checked(options: Mapping[str, Any]) -> tuple[dict[str, Any], LoopSettings]:
+    """Return the options of the steps by the names of their fields, and those of the loop.
+
+    Raises:
+        TypeError, ValueError, InvalidStepError: If an option is unknown or invalid.
+    """
+    with checking_arguments():
+        given = _fields(options)
+        settings = settings_in(given)
+    fields = {field: value for field, value in given.items() if field not in LoopSettings._fields}
+    # `map` with `return_exceptions` needs no `on_error` for `max_failures`.
+    checked = Step("options()", "function", **{"on_error": SKIP, **fields})
+    return {field: getattr(checked, field) for field in fields}, settings
 
 
 def _fields(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -126,7 +194,7 @@ def _fields(options: Mapping[str, Any]) -> dict[str, Any]:
             near = difflib.get_close_matches(name, [*_FIELDS, *_SHORT], 1)
             hint = f"Did you mean {near[0]!r}?" if near else f"Its options: {', '.join(_FIELDS)}."
             raise TypeError(
-                f"a call has no option {name!r}. {hint} "
+                f"a call has no option {name!r}. {hint_for(name) or hint} "
                 f"If it is an argument of the function, pass functools.partial(function, {name}=...)"
             )
         if field in found:

@@ -43,15 +43,16 @@ class Progress:
     Args:
         name: Empty for the function of the calls.
         grows: Whether the number of calls is unknown while a run accepts more.
+        is_shown: False: it only waits.
     """
 
-    def __init__(self, name: str = "", *, grows: bool = False) -> None:
+    def __init__(self, name: str = "", *, grows: bool = False, is_shown: bool = True) -> None:
         self._name, self._grows = name, grows
         self._state: tuple[tuple[RowRun, ...], Counts] = (), Counts()
         """The runs in progress, and the counts of those that have ended."""
         self._lock = runtime.Lock()
         self._last: Callable[[], RowRun | None] = lambda: None
-        self._place: Literal["notebook", "terminal", "nowhere"] | None = None
+        self._place: Literal["notebook", "terminal", "nowhere"] | None = None if is_shown else "nowhere"
         self._began: tuple[float, int] | None = None
         """When the first wait began, and how many calls had ended by then."""
         self._drawn_s: float | None = None

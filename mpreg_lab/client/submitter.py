@@ -282,6 +282,7 @@ class Submitter:
         waits: bool = False,
         keeps_names: bool = False,
         batch_size: int = 0,
+        n_jobs: int = 0,
     ) -> Placed | None:
         """Add the steps of a workflow to a run. Return None if it accepts no more. A `flush` must follow.
 
@@ -291,7 +292,7 @@ class Submitter:
             listen: Returns the function that is called with the key of each step when it has ended.
             waits: Whether the caller does not modify the arguments until the steps have ended.
             keeps_names: Whether steps that represent results of other runs are added under their own names.
-            batch_size: See NewSteps.
+            batch_size, n_jobs: See NewSteps.
         """
         self.loop.check_not_here(doing, waits=waits)
         check_arguments(plan.workflow.steps)
@@ -339,6 +340,7 @@ class Submitter:
                 fresh=tuple([names[name] for name in plan.fresh if name in names]),
                 together=True,
                 batch_size=batch_size,
+                n_jobs=n_jobs,
                 cache_keys={names[name]: key for name, key in plan.cache_keys.items()},
             )
 
@@ -394,7 +396,9 @@ class Submitter:
             return blocks_of_parts(calls, is_pickled=is_pickled)
         return blocks_of(calls, pack_objects)
 
-    def add_items(self, run: RowRun, items: Items, context: CallerContext, batch_size: int) -> range | None:
+    def add_items(
+        self, run: RowRun, items: Items, context: CallerContext, batch_size: int, n_jobs: int = 0
+    ) -> range | None:
         """Add a step for each item. See `RowQueue.add_items`."""
         step = items.step
         objects = self._prepare((step,), uses_earlier=False, doing="map()")
@@ -413,6 +417,7 @@ class Submitter:
             together=True,
             each=Each(items.names.line, items.names.positions.start, tuple(items.blocks.blocks)),
             batch_size=batch_size,
+            n_jobs=n_jobs,
         )
         return uninterrupted(run.queue.add_items)(items, new, context)
 

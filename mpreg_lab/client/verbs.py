@@ -154,11 +154,13 @@ class Verbs(Executor, ABC):
             return_exceptions=return_exceptions,
         ).start()
 
+    @hide_internal_frames
     def options(self, **options: Any) -> CallOptions:
         """Return an executor whose calls have options: `options(limit=5, retries=3).map(fetch, urls)`.
 
         The options are `resources` and the fields of Step after it. Their names in the notation work too, such as
-        `timeout` for `timeout_s`. See docs/batches.md.
+        `timeout` for `timeout_s`. See docs/batches.md. Loops also take `n_jobs`, `desc`, `progress` and `star`: see
+        docs/loops.md.
 
         Raises:
             TypeError: If there is no such option.

@@ -8,13 +8,16 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
-from mpreg_lab.client.blocking import hide_internal_frames
+from mpreg_lab.client.blocking import checking_arguments, hide_internal_frames
+from mpreg_lab.client.loop.settings import jobs_among, settings_in
 from mpreg_lab.engine import unfinished_imports
 from mpreg_lab.engine.program import program
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.system import IN_BROWSER, after_fork
+from mpreg_lab.system.machine import usable_processors
 
 from .node_start import early_template
+from .spec import MAX_NODES
 
 if TYPE_CHECKING:
     from mpreg_lab.client.options import CallOptions
@@ -23,6 +26,8 @@ if TYPE_CHECKING:
 
 _kept: list[LocalCluster] = []
 """The cluster that was started here. It would stop if nothing referred to it."""
+_size = [0]
+"""The most nodes that a loop has asked of it. It grows only beyond that, so that `scale` by the user stays."""
 _starting = runtime.Lock()
 
 
@@ -45,16 +50,19 @@ def parallel_map(
         more_items: Further arguments of the function, as for `map`.
         chunksize: See Client.map.
         return_exceptions: Whether the exception of a failed call takes the place of its result.
-        options: The options of each call, such as `retries`, `timeout` or `cache`. See Client.options.
+        options: `n_jobs` limits the calls at once as in joblib, and is the number of processes to start. `star=True`
+            unpacks each item into arguments. `desc` names the progress line, and `progress=False` hides it. The
+            others hold for each call, such as `seed`, `retries`, `timeout` or `cache`. See Client.options.
 
     Raises:
         Exception: The exception of the first item that has failed. The other calls are cancelled.
     """
-    if not callable(function) and not isinstance(function, str):
-        raise TypeError(f"parallel_map(function, items) needs the function first, not {type(function).__name__}")
+    with checking_arguments():
+        if not callable(function) and not isinstance(function, str):
+            raise TypeError(f"parallel_map(function, items) needs the function first, not {type(function).__name__}")
     sizes = {} if chunksize is None else {"chunksize": chunksize}
     with ExitStack() as afterwards:
-        executor = _cluster(afterwards).options(**options)
+        executor = _executor(afterwards, options)
         return executor._all(function, (items, *more_items), return_exceptions=return_exceptions, **sizes)
 
 
@@ -68,33 +76,55 @@ def apply(data: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any)
         return _cluster(afterwards).apply(data, function, *args, **kwargs)
 
 
+@hide_internal_frames
 def options(**options: Any) -> CallOptions:
     """Return an executor whose calls have options: `options(retries=2).apply(table, function, axis=1)`.
 
     It uses the same cluster as `parallel_map`. See `Client.options`.
     """
-    return _cluster(ExitStack()).options(**options)
+    return _executor(ExitStack(), options)
 
 
-def _cluster(afterwards: ExitStack) -> Launched:
-    """Return the cluster for a loop. `afterwards` ends with the loop."""
+def _executor(afterwards: ExitStack, options: dict[str, Any]) -> CallOptions:
+    with checking_arguments():
+        n_jobs = settings_in(options).n_jobs
+    cluster = _cluster(afterwards, n_jobs)
+    if n_jobs is not None and n_jobs < -1 and cluster in _kept:
+        # It can have fewer or more nodes than there are processors.
+        options = options | {"n_jobs": jobs_among(n_jobs, usable_processors())}
+    return cluster.options(**options)
+
+
+def _cluster(afterwards: ExitStack, n_jobs: int | None = None) -> Launched:
+    """Return the cluster for a loop. The automatic one gets a node for each job. `afterwards` ends with the loop."""
+    processors = usable_processors()
+    nodes = min(jobs_among(n_jobs or -1, processors), MAX_NODES)
     if program.is_here:
         unfinished_imports.note()  # Also for the file of a job, which is executed without an import.
     else:
         unfinished_imports.warn_of_repetition()
     has_processors = not IN_BROWSER and not is_in_step() and program.is_here  # On a node, they are in use already.
     with _starting, ExitStack() as starting:
-        if has_processors and "mpreg_lab.cluster.base_cluster" not in sys.modules:
+        if has_processors and nodes == processors and "mpreg_lab.cluster.base_cluster" not in sys.modules:
             # No cluster can be running. The nodes import the package while this process does.
             starting.enter_context(early_template())
         from .local import AUTOMATIC, LocalCluster, running_clusters
 
         for cluster in reversed(running_clusters()):
-            if not cluster._is_inherited:
-                return cluster
+            if cluster._is_inherited:
+                continue
+            if has_processors and cluster in _kept and nodes > _size[0]:
+                if nodes > len(cluster.nodes):
+                    cluster.scale(nodes)
+                _size[0] = nodes
+            return cluster
         if has_processors:
-            _kept[:] = [LocalCluster(-1, name=AUTOMATIC, processes=True)]
+            # The slots of a cluster of full size, because nodes can be added later.
+            slots = max(1, processors // MAX_NODES)
+            _kept[:] = [LocalCluster(nodes, name=AUTOMATIC, processes=True, slots=slots)]
+            _size[0] = nodes
         else:
+            _size[0] = MAX_NODES
             _kept[:] = [LocalCluster(1, name=AUTOMATIC)]
         if runtime.is_exiting():  # Nothing else would stop it, and save its runs.
             afterwards.callback(_kept[0].stop)

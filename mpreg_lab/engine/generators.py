@@ -71,7 +71,8 @@ def begin_seeding(seeding: Seeding) -> None:
             warnings.warn(
                 f"steps {other[0]!r} and {step!r} seed the global generator of {module} and run at the same time in "
                 f"one process. They share it, so their results depend on timing. Create a generator in each step: "
-                f"{remedy}. Or use LocalCluster(..., processes=True, slots=1)",
+                f"{remedy}. Or use LocalCluster(..., processes=True, slots=1). Or remove the seeding, and give the "
+                "loop a seed=",
                 RuntimeWarning,
                 stacklevel=1,
             )

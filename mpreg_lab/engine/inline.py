@@ -39,6 +39,7 @@ from mpreg_lab.workflow.scheduler import (
 
 from .driver import Driver
 from .invoke import Arguments, arguments_of, invoke_async, is_of_function
+from .seeds import seed_of
 
 HERE = NodeName("here")
 """The name of the only node."""
@@ -141,7 +142,8 @@ class InlineRun:
                 function = function if called is None else called
                 piece = replace(piece, step=replace(step, args=args, kwargs=kwargs))
             wait = None if step.timeout_s is None else partial(self._until_aborted, piece)
-            value = await invoke_async(function, self._arguments(piece), self._id, step.name, wait=wait)
+            seed = None if step.seed is None else seed_of(step.seed, step.seed_position, step.name)
+            value = await invoke_async(function, self._arguments(piece), self._id, step.name, wait=wait, seed=seed)
         except asyncio.CancelledError:
             if (piece.key, piece.attempt) in self._aborted:
                 return False

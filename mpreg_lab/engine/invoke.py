@@ -12,6 +12,7 @@ import sys
 import traceback
 from collections.abc import Awaitable, Callable, Collection
 from contextvars import Context, ContextVar
+from functools import partial
 from typing import Any, NoReturn
 
 from mpreg_lab.errors import RemoteError
@@ -22,12 +23,13 @@ from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.chunks import CHUNK, Caught, await_each_call, for_each_call
 from mpreg_lab.workflow.model import follow, substitute
 from mpreg_lab.workflow.record import Failure
-from mpreg_lab.workflow.wrappers import WRAPPER_CODE
+from mpreg_lab.workflow.wrappers import WRAPPER_CODE, user_function
 
 from .caller_context import awaited_in
 from .generators import begin_seeding, end_seeding, seeding_of
 from .interrupt import interruptible
 from .output import failure
+from .seeds import Seed, call_seeded, enter_async
 from .shared_connections import use_connections
 
 Arguments = tuple[Any, dict[str, Any]]
@@ -68,6 +70,7 @@ def invoke(  # each step pays for keywords
     observe: Observe | None = None,
     interrupt_key: object = None,
     capture: Capture | None = None,
+    seed: Seed | None = None,
 ) -> Any:
     """Call a function on this thread. Return its result in a form that the function can no longer modify.
 
@@ -84,6 +87,8 @@ def invoke(  # each step pays for keywords
     release = use_connections(args[0] if is_sent else function)
     if kwargs and CHUNK in kwargs:
         function = for_each_call(function, _caught, is_sent)
+    if seed is not None:
+        function = partial(call_seeded, function, seed, True)
     try:
         if seeding is not None:
             variables.run(begin_seeding, seeding)
@@ -120,6 +125,7 @@ async def invoke_async(
     observe: Observe | None = None,
     wait: Callable[[Awaitable[Any]], Awaitable[Any]] | None = None,
     capture: Capture | None = None,
+    seed: Seed | None = None,
 ) -> Any:
     """Like `invoke`, but await the result of the function if it is awaitable.
 
@@ -130,6 +136,13 @@ async def invoke_async(
     args, kwargs = arguments
     observed = None if observe is None else observe(function)
     seeding = seeding_of(function, run, step)
+    if seed is not None:
+        if variables is not None:
+            variables.run(enter_async, seed)
+        elif inspect.iscoroutinefunction(user_function(function)):
+            enter_async(seed)
+        else:
+            function = partial(call_seeded, function, seed, False)
     try:
         if seeding is not None:
             begin_seeding(seeding)

@@ -134,6 +134,10 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     """If the step fails: "raise" fails the run, "skip" leaves its result out, and any other value replaces it."""
     max_failures: int | float | None = None
     """How many steps of its fan-out may fail with `on_error`. Below 1: which share of them. None: all."""
+    seed: int | None = None
+    """With its position, it decides the random numbers of the step. None: nothing is seeded."""
+    seed_position: int | None = None
+    """The position for `seed`. None: that of the step in its fan-out or loop, and otherwise 0."""
 
     if TYPE_CHECKING:
 
@@ -164,6 +168,8 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
             rate_key: str | None = None,
             on_error: Any = RAISE,
             max_failures: float | None = None,
+            seed: int | None = None,
+            seed_position: int | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -212,6 +218,9 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
         for field in ("jitter", "rate", "rate_per_s"):  # Messages accept neither True nor the numbers of NumPy.
             if type(given := getattr(self, field)) not in (int, float, type(None)):
                 force_setattr(self, field, float(given))
+        for field in ("seed", "seed_position"):
+            if (given := getattr(self, field)) is not None:
+                force_setattr(self, field, int(given))
         for field, main in _ONLY_WITH.items():
             if getattr(self, field) != OPTION_DEFAULTS[field] and getattr(self, main) == OPTION_DEFAULTS[main]:
                 raise _wrong(self.name, field, f"given together with {main}", getattr(self, field))
@@ -232,6 +241,7 @@ _ONLY_WITH = {
     "rate_per_s": "rate",
     "rate_key": "rate",
     "max_failures": "on_error",
+    "seed_position": "seed",
 }
 _options_of = attrgetter(*OPTION_DEFAULTS)
 _NO_OPTIONS = tuple(OPTION_DEFAULTS.values())

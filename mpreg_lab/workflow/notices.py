@@ -31,6 +31,7 @@ class NoticeKind(StrEnum):
     CHANGED_PROCESS = "changed process"
     NOT_CACHED = "not cached"
     MISALIGNED = "misaligned"
+    SHARED_GENERATORS = "shared generators"
 
 
 class Notice(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -41,6 +41,7 @@ from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
 from .batch_sizes import are_alike, can_be_batched
 from .columns import RepeatedStep, are_all, compact, fill, keys_where, read, write
 from .fallbacks import OUR_FAULT, Batches, LeftOutError
+from .job_limit import JobLimit
 from .model import Step
 from .plan import EARLIER_RESULT, Earlier, Plan, Reuse, reusable
 from .ranges import Column, RangeValues, Same, ranges_of, within
@@ -305,6 +306,8 @@ class Added(_Event, frozen=True):
     """The size of the batches of these steps. 0: it follows from their durations."""
     most_in_batch: int = sys.maxsize
     """A limit for that size, because the arguments of items are large."""
+    n_jobs: int = 0
+    """How many steps or batches of the run may be on nodes at once. 0: any number."""
 
 
 class Supplied(_Event, frozen=True):
@@ -449,6 +452,7 @@ class RunScheduler:
         self._journal_of = journal_of
         self._given_sizes: list[tuple[range, int]] = []
         self._most_in_batch = sys.maxsize
+        self._jobs: JobLimit | None = None
         self._large: set[FunctionName] = set()  # functions that have returned a large result
         self._slowed_s = -math.inf  # when a batch was last handed back, because its steps had become slower
         self._room = 0  # how many steps can join the one that was just placed
@@ -496,6 +500,11 @@ class RunScheduler:
     def demands(self) -> Mapping[Demand, Iterable[int]]:
         """The steps that wait for a free slot, by their demand."""
         return self._ready_steps.queues
+
+    @property
+    def has_all_jobs(self) -> bool:
+        """Whether `n_jobs` allows no further step now."""
+        return self._jobs is not None and self._jobs.is_reached()
 
     @property
     def due_s(self) -> float | None:
@@ -996,6 +1005,8 @@ class RunScheduler:
         self._left += count
         self._extend(table.repeated(0, count))
         self._awaited.update(event.awaited)
+        if event.n_jobs and self._jobs is None:
+            self._jobs = JobLimit(event.n_jobs, self._is_sent)
         if event.batch_size:
             self._given_sizes.append((range(first, first + count), event.batch_size))
         self._most_in_batch = min(self._most_in_batch, event.most_in_batch)
@@ -1136,6 +1147,8 @@ class RunScheduler:
 
     def _place(self, key: int, now_s: float) -> bool:
         """Send a step and the rest of its chain to a node. Return False if all suitable nodes are busy."""
+        if self._jobs is not None and self._jobs.is_reached():
+            return False
         if self.results.lost and self._compute_inputs_again(key, now_s):
             return True
         step = self._steps[key]
@@ -1211,6 +1224,8 @@ class RunScheduler:
         keys = keys or self._take_alike(queue, first.step, room)
         if not keys:
             return
+        if self._jobs is not None:
+            self._jobs.extend(keys)
         self._mark_sent(keys, first.node, now_s)
         self.record.changed_many(keys, now_s)
         self._batcher.began_many(first.node, first.step, keys)
@@ -1415,6 +1430,8 @@ class RunScheduler:
         return tuple(followers)
 
     def _send(self, key: int, node: NodeName, now_s: float, then: tuple[Execute, ...] = ()) -> Execute:
+        if self._jobs is not None:
+            self._jobs.begin(key)
         self._attempt[key] += 1
         self._node[key] = node
         self._is_sent[key] = True
@@ -1632,6 +1649,9 @@ class RunScheduler:
         return self._attempt[key] == attempt and self._is_sent[key] is out and not self._table.status[key].ended
 
     def _take_todo(self, now_s: float) -> list[Execute | Abort]:
+        if self._jobs is not None and self._ready_steps.queues and not self._jobs.is_reached():
+            # No Freed event comes for them, because no node has refused them.
+            self._place_waiting(set(self._ready_steps.queues), sys.maxsize, now_s)
         while self._newly_ready:
             self._place_new(now_s)
         if not self._left and not self.is_open and self.record.duration_s is None:

@@ -11,6 +11,7 @@ import os
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from numbers import Integral
 from typing import Any
 
 RAISE, SKIP = "raise", "skip"
@@ -124,6 +125,13 @@ def _count(field: str, least: int = 0) -> OptionValue:
     return OptionValue(field, "n", f"a whole number, {least} or more", accepts)
 
 
+def _seed(field: str) -> OptionValue:
+    def accepts(value: object) -> bool:
+        return isinstance(value, Integral) and not isinstance(value, bool) and 0 <= int(value) < 1 << 63
+
+    return OptionValue(field, "n", "a whole number from 0 to 2**63 - 1", accepts)
+
+
 def _is_between(value: object, low: float, high: float) -> bool:
     return isinstance(value, (int, float)) and not isinstance(value, bool) and low < value < high
 
@@ -229,6 +237,13 @@ STEP_OPTIONS: dict[str, StepOption] = {
                 lambda value: (type(value) is int and value >= 0) or _is_between(value, 0, 1),
             )
         },
+    ),
+    "seed": StepOption(
+        "Give the step random numbers that depend only on n and on its position in its fan-out. This holds for the "
+        "global generators of `random`, NumPy and PyTorch, and for `current_step().seed`. With `position`, it gets "
+        "the numbers of that item.",
+        _seed("seed"),
+        {"position": _seed("seed_position")},
     ),
     "cache": StepOption(
         "Reuse the result of an equal step that ran before, and store this one. With `ttl`, a stored result is used "

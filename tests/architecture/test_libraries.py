@@ -20,7 +20,7 @@ MAY_NAME = {
     *("values.class_rules", "engine.caller_context", "engine.process_settings", "node.execution.process_state"),
     # They have tables of names, with rows for several libraries.
     *("browser", "system.paths", "engine.generators", "engine.output", "values.indirect_parts", "values.payload"),
-    *("values.lazy_attributes", "values.reducers"),
+    *("values.lazy_attributes", "values.reducers", "engine.seeds"),
     *("engine.tracking.hooks", "engine.tracking.named", "engine.tracking.watch"),
     # They recognize a public class, usually the array of NumPy.
     *("client.cache_check", "client.kept_arguments", "cluster.joblib_backend", "cluster.sending.variables"),

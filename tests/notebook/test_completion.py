@@ -39,7 +39,7 @@ class Known(KnownNames):
 
 OFFERS = Known({"text": "", "chunks": []})
 
-OPTIONS = "retry timeout wait_for limit rate on_error cache always_run on"
+OPTIONS = "retry timeout wait_for limit rate on_error seed cache always_run on"
 QUOTED = '"csv" "gpu" "gpu-large"'
 NODES = '"ingest" "work"'
 

@@ -67,7 +67,7 @@ def shift_tab(kernel: BlockingKernelClient, marked: str) -> str:
         ('%%mpreg_workflow -o run\na = parse(text) @ "csv" | on("w‸")', ["work"]),
         (
             "%%mpreg_workflow\na = parse(text) | ‸",
-            ["retry", "timeout", "wait_for", "limit", "rate", "on_error", "cache", "always_run", "on"],
+            ["retry", "timeout", "wait_for", "limit", "rate", "on_error", "seed", "cache", "always_run", "on"],
         ),
         ("%%mpreg_workflow\n# pa‸", []),
         ('%%mpreg_workflow\na = parse("te‸")', []),

@@ -21,5 +21,4 @@ FAILING = {
         "submit processes dask websockets",
     ],
     "a_notice_appears_once_in_each_loop_and_not_at_a_line_of_the_package": [EVERYWHERE],
-    "a_wrong_option_is_named_without_frames_of_the_package": [EVERYWHERE],
 }

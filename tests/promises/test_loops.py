@@ -176,6 +176,22 @@ def test_repeated_draws_from_a_generator_inside_an_object_are_named(loop):
     check_draws(loop, source)
 
 
+@promise(without=NO_OPTIONS)
+def test_with_a_seed_the_draws_of_an_item_depend_only_on_the_seed_and_its_position(loop):
+    source = """
+        import random
+        import numpy as np
+        import mpreg_lab
+        def work(item): return f"{random.random()} {np.random.random()} {mpreg_lab.current_step().seed}"
+    """
+    work = loop.define(source)
+
+    draws = loop(work, FEW, seed=42)
+
+    assert loop(work, ITEMS, seed=42)[: len(FEW)] == draws
+    assert len(set(" ".join(draws + loop(work, FEW, seed=43)).split())) == 2 * 3 * len(FEW)
+
+
 # --- settings ---
 
 

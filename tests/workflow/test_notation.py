@@ -345,7 +345,7 @@ LOOP = "loops are not allowed here. To call a function repeatedly, write name = 
 MAGIC = "magics, shell commands and ? are not allowed in a workflow. Use a separate cell"
 OPTIONS = (
     "retry(n, backoff=s, jitter=share, on=errors), timeout(s), wait_for(s), limit(n, per_node=True, key=name), "
-    "rate(n, per=s, key=name), on_error(value, max_failures=n), "
+    "rate(n, per=s, key=name), on_error(value, max_failures=n), seed(n, position=n), "
     'cache(ttl=s, only=True, files=paths), always_run() or on("node")'
 )
 BRACKETS = "@ and | belong to the call, inside the brackets: [function(x) @ ... for x in xs]"

@@ -19,9 +19,11 @@ from pandas.api.typing import DataFrameGroupBy, SeriesGroupBy
 from mpreg_lab.values.blocks import Parts
 from mpreg_lab.values.error_pickling import notes_of
 from mpreg_lab.values.items import Item
-from mpreg_lab.workflow.wrappers import wrapper
+from mpreg_lab.workflow.model import OPTION_DEFAULTS
+from mpreg_lab.workflow.wrappers import layers_of, wrapper
 
 from .mapping import MapResults
+from .settings import LoopSettings, hint_for
 from .table_parts import parts_of_groups, parts_of_pieces, parts_of_rows, parts_of_values
 
 Function = Callable[..., Any]
@@ -48,10 +50,12 @@ class PandasEngine:
 
     Args:
         start: Starts the loop of a function over items, with its options.
+        star: Whether the function receives the parts of each item as its arguments.
     """
 
-    def __init__(self, start: Callable[[Function, Parts], MapResults]) -> None:
+    def __init__(self, start: Callable[[Function, Parts], MapResults], *, star: bool = False) -> None:
         self._start = start
+        self._star = star
 
     def like_pandas(self, data: Any, function: Function, /, *args: Any, **kwargs: Any) -> Any:
         """Return `data.apply(function, *args, **kwargs)`."""
@@ -65,6 +69,8 @@ class PandasEngine:
         given = inspect.signature(data.apply).bind(function, *args, **kwargs).arguments
         if given.get("engine") is not None:
             raise TypeError("apply() has no engine=, because the cluster is the engine. Leave it out")
+        if self._star:
+            function = partial(_starred, function)
 
         def method(function: Function) -> Any:
             return data.apply(function, *args, **kwargs)
@@ -103,6 +109,8 @@ class PandasEngine:
         skip_na: bool,
     ) -> Any:
         """Implement `Series.map`."""
+        if self._star:
+            func = partial(_starred, func)
         method = partial(data.map, na_action="ignore" if skip_na else None)
         return self._values(data, method, _bound(func, args, kwargs))
 
@@ -196,6 +204,7 @@ class PandasEngine:
             notes = [_GO_ON.format(kind=kind) if "return_exceptions" in note else note for note in notes_of(error)]
             if (position := results.failed) is not None:
                 notes.append(f"while the function was applied to the {kind} {_plain(label_at(position))!r:.80}")
+            notes += _misplaced_options(function, error)
             BaseException.__setattr__(error, "__notes__", notes)
             raise
         if float in map(type, values):
@@ -206,6 +215,19 @@ class PandasEngine:
         for position in results.left_out:
             values.insert(position, stand_in)
         return _Results(values, results.left_out)
+
+
+def _misplaced_options(function: Function, error: Exception) -> list[str]:
+    """Return a hint if the function has refused a keyword that was meant for the loop."""
+    keywords = [name for layer in layers_of(function) if type(layer) is partial for name in layer.keywords]
+    for name in keywords if isinstance(error, TypeError) else ():
+        if f"unexpected keyword argument {name!r}" not in str(error):
+            continue
+        if name in LoopSettings._fields or name in OPTION_DEFAULTS:
+            return [f"apply() passes keywords to the function. For the option, write options({name}=...).apply(...)"]
+        if hint := hint_for(name):
+            return [f"apply() passes keywords to the function. Its own belong in options(...).apply(...). {hint}"]
+    return []
 
 
 def _recorded(method: Method, stand_in: Function) -> list[Any]:
@@ -260,6 +282,11 @@ def _bound(function: Function, args: Sequence[Any], kwargs: Mapping[str, Any]) -
 @wrapper
 def _with_arguments(function: Function, /, *args: Any, **kwargs: Any) -> Any:
     return function(args[-1], *args[:-1], **kwargs)
+
+
+@wrapper
+def _starred(function: Function, item: Any, /, *args: Any, **kwargs: Any) -> Any:
+    return function(*item, *args, **kwargs)
 
 
 @wrapper

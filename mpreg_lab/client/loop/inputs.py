@@ -55,6 +55,26 @@ def read_arguments(iterables: Sequence[Iterable[Any]]) -> FlatArguments:
     return FlatArguments(values, width)
 
 
+def unpacked(items: Sequence[Any], first: int) -> list[FlatArguments]:
+    """Return the arguments of calls with `star=True`. Consecutive items of the same length stay together.
+
+    Args:
+        first: The position of the first item.
+    """
+    calls = []
+    for position, item in enumerate(items, first):
+        try:
+            values = iter(item)
+        except TypeError:
+            message = f"with star=True, each item must be a tuple of arguments, but item {position} is {item!r:.40}"
+            raise TypeError(message) from None
+        calls.append(tuple(values))
+        if not calls[-1]:
+            raise ValueError(f"with star=True, each item needs at least one argument, but item {position} is empty")
+    groups = itertools.groupby(calls, len)
+    return [FlatArguments(list(itertools.chain.from_iterable(group)), width) for width, group in groups]
+
+
 def snapshot_of(items: list[tuple[Any, ...]], *, is_pickled: bool) -> Payload | None:
     """Return the arguments of calls in a form that later changes do not reach.
 

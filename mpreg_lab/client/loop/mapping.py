@@ -24,7 +24,7 @@ from mpreg_lab import runtime, terminal
 from mpreg_lab.client.advice import advise
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.arguments import is_small
-from mpreg_lab.client.blocking import hide_internal_frames, their_frames
+from mpreg_lab.client.blocking import checking_arguments, hide_internal_frames, their_frames
 from mpreg_lab.client.call_runs import MOST_CALLS, without_arguments
 from mpreg_lab.client.futures import futures_in
 from mpreg_lab.client.progress import Progress
@@ -47,9 +47,10 @@ from mpreg_lab.workflow.record import StepStatus
 from mpreg_lab.workflow.step_options import RAISE, SKIP
 from mpreg_lab.workflow.wrappers import name_of
 
-from .inputs import read_arguments, steady
+from .inputs import read_arguments, steady, unpacked
 from .items import Items
 from .map_run import MapRun
+from .settings import DEFAULT_SETTINGS, LoopSettings
 
 MAP_TIMEOUT = "the next result was not available in time, so the remaining calls were cancelled"
 
@@ -120,6 +121,7 @@ class Mapping:
 
     Args:
         waits: Whether the caller leaves the items unchanged until all calls have ended.
+        settings: Its `n_jobs` must not be negative.
     """
 
     def __init__(
@@ -134,11 +136,16 @@ class Mapping:
         return_exceptions: bool = False,
         options: dict[str, Any] | None = None,
         waits: bool = False,
+        settings: LoopSettings = DEFAULT_SETTINGS,
     ) -> None:
-        _check_size("chunksize", chunksize, least=0)  # as in `len(items) // 100`
+        with checking_arguments():
+            _check_size("chunksize", chunksize, least=0)  # as in `len(items) // 100`
+            if buffersize is not None:
+                _check_size("buffersize", buffersize)
+            if settings.star and not isinstance(iterables, Parts) and len(iterables) != 1:
+                raise TypeError(f"star=True needs one iterable of tuples, not {len(iterables)} iterables")
         chunksize = max(1, chunksize)
-        if buffersize is not None:
-            _check_size("buffersize", buffersize)
+        self._settings = settings
         self.owner = RunOwner(client.aio)
         self._client, self._function, self._context = client, function, CallerContext()
         self._until_s = None if timeout is None else runtime.monotonic() + timeout
@@ -165,7 +172,7 @@ class Mapping:
         self._notes: set[str] = set()
         self._size = length_of_shortest(iterables) if self._max_failures else None
         self._open_run = client.open_run()
-        self._progress = Progress(self._name, grows=buffersize is not None)
+        self._progress = Progress(settings.desc or self._name, grows=buffersize is not None, is_shown=settings.progress)
         self._run: RowRun | None = None
         self._first_run = None if self._open_run is None else self._open_run.id
         self._group = StepName(self._name)
@@ -230,7 +237,7 @@ class Mapping:
                     key += 1
                 self._rows.popleft()
                 self._passed += len(keys)
-                if isinstance(run, MapRun) and not self._rows:
+                if isinstance(run, MapRun) and not self._rows and self._settings.progress:
                     advise(run.record, self._packed_s)
             if self._error is not None:
                 raise self._error
@@ -294,6 +301,15 @@ class Mapping:
             self.close()
 
     def _add(self, calls: FlatArguments | Parts) -> None:
+        if self._settings.star and isinstance(calls, FlatArguments):
+            with checking_arguments():
+                groups = unpacked(calls.values, self._count)
+            for group in groups:
+                self._add_calls(group)
+        else:
+            self._add_calls(calls)
+
+    def _add_calls(self, calls: FlatArguments | Parts) -> None:
         if calls and not self._add_items(calls):
             arguments = calls.arguments() if isinstance(calls, Parts) else calls
             for first in range(0, len(arguments), MAX_STEPS):
@@ -323,7 +339,7 @@ class Mapping:
         run = self._next_run()
         names = ItemNames(self._group, range(self._count, self._count + len(packed)))
         items = Items(self._step(function), names, packed, calls.width, originals)
-        keys = self._client.add_items(run, items, self._context, self._batch_size)
+        keys = self._client.add_items(run, items, self._context, self._batch_size, self._settings.n_jobs or 0)
         if keys is None:
             return False
         if isinstance(run, MapRun):
@@ -346,7 +362,13 @@ class Mapping:
                 steps = list(map(with_futures_as_references, steps))
             plan = validate(Workflow(steps))
             placed = self._client.add_plan(
-                run, plan, self._context, "map()", waits=self._waits, batch_size=self._batch_size
+                run,
+                plan,
+                self._context,
+                "map()",
+                waits=self._waits,
+                batch_size=self._batch_size,
+                n_jobs=self._settings.n_jobs or 0,
             )
             if placed is not None:
                 break

@@ -181,8 +181,8 @@ def warn_of_generator(user: str, name: str, value: Any) -> None:
     if is_generator_class(type(value)) and not any(value is each for each in library_generators().values()):
         warnings.warn_explicit(
             f"{user} uses the random generator {name!r} of the program. Each node has a copy of it, so steps can "
-            "receive the same numbers. Create the generator in the function, from a seed that is an argument: "
-            "np.random.default_rng(seed)",
+            "receive the same numbers. Give the loop a seed=, and create the generator in the function: "
+            "np.random.default_rng(mpreg_lab.current_step().seed)",
             UserWarning,
             __file__,
             0,

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 from mpreg_lab import runtime
 from mpreg_lab.engine.assignments import assignments
 from mpreg_lab.engine.program import program
+from mpreg_lab.engine.seeds import seed_of
 from mpreg_lab.engine.tracking import Inputs
 from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
 from mpreg_lab.protocol.messages import Caching, Call
@@ -359,6 +360,9 @@ def read_arguments(
     for name in kwargs if sees_order else sorted(kwargs):
         named[f"argument {name!r}"] = kwargs[name]
         shown.append(f"argument `{name}`")
+    if call.seed is not None:  # Like an argument, it differs between the items of a loop.
+        named["the seed"] = tuple(seed_of(*call.seed, call.step))
+        shown.append("the seed")
     found, values, described = {}, [], []
     for (name, given), title in zip(named.items(), shown, strict=True):
         inputs: list[tuple[StepName, Fingerprint]] = []

@@ -230,7 +230,18 @@ class EntryRun:
         needed = {*new.wanted, *new.needed} if reuse else ()
         now_s = self._driver.now_s
         added = Added(
-            now_s, steps, new.needs, new.together, reuse, needed, new.awaited, failed, refused, new.batch_size, most
+            now_s,
+            steps,
+            new.needs,
+            new.together,
+            reuse,
+            needed,
+            new.awaited,
+            failed,
+            refused,
+            new.batch_size,
+            most,
+            new.n_jobs,
         )
         self._driver.feed([added])
         self._measure(reuse)
@@ -313,11 +324,12 @@ class EntryRun:
     @property
     def demands(self) -> Collection[Demand]:
         """The requirements of the steps that wait for a free slot."""
-        return self._scheduler.demands.keys()
+        # At its `n_jobs`, a run must not make others wait behind it. Its scheduler goes on by itself.
+        return () if self._scheduler.has_all_jobs else self._scheduler.demands.keys()
 
     def use_slots(self, demand: Demand, most: int) -> bool:
         """Place up to `most` steps that wait for a slot. Return False if all nodes that can run them are busy."""
-        if demand not in self._scheduler.demands:
+        if demand not in self.demands:
             return True
         before = self._scheduler.placed
         self._driver.feed([Freed(self._driver.now_s, demand, most)])

@@ -271,7 +271,7 @@ class RunCalls:
             step = rows.steps[key]
             caching = self._caching(key, step) if step.cache or step.always_run else None
             # An item has the options of the first call, and the reasons of a cached step name its inputs.
-            is_alike = caching == first.caching and not (needs and caching)
+            is_alike = caching == first.caching and _seed_of(step) == first.seed and not (needs and caching)
             if is_alike and list(results.shared_with(key)) == shared and not (needs and self._fallbacks):
                 own = item_for(self._arguments[key], needs, self._value_of, name)
             items.append(own or b"")
@@ -333,6 +333,7 @@ class RunCalls:
             (self._fallbacks and fallbacks_for(self._scheduler.record.table, self._rows.needs[key])) or None,
             self._shortened_before(key) if self._fallbacks else (),
             is_temporary,
+            _seed_of(step),
         )
 
     def _shortened_before(self, key: int) -> Shortened:
@@ -544,6 +545,10 @@ class RunCalls:
 
     def _name(self, key: int) -> StepName:
         return self._rows.steps[key].name
+
+
+def _seed_of(step: Step) -> tuple[int, int | None] | None:
+    return None if step.seed is None else (step.seed, step.seed_position)
 
 
 def _keys_of(item: Execute) -> Sequence[int]:

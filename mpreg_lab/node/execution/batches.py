@@ -65,6 +65,7 @@ class BatchCalls(Sequence[Call]):
 
     def __init__(self, first: Call, batch: CallBatch) -> None:
         self.function = first.function
+        self.seed = first.seed
         self.caching = first.caching
         self.batch = batch
         self.keys = batch.keys
@@ -117,6 +118,7 @@ class BatchCalls(Sequence[Call]):
             caching=self.caching,
             fetches=self._first.fetches if refers else (),
             submitted=self._first.submitted,
+            seed=self.seed,
         )
 
     def load(self) -> None:
@@ -229,6 +231,8 @@ def _make_quick_calls(
     The loop runs once for each item of a `map`. It is one piece with local variables, because a further call or
     attribute would cost as much as a brief item.
     """
+    if calls.seed is not None:
+        return position  # Seeding takes longer than the preparation of a call.
     items = calls.items
     if items is None or calls.needs_copies or (first := _shared_function(job, calls.batch)) is None:
         calls.needs_copies = True

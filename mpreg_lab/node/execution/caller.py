@@ -18,6 +18,7 @@ from mpreg_lab.engine.caller_context import context_of
 from mpreg_lab.engine.invoke import Arguments, end_child, invoke, invoke_async, is_of_function, reportable
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture_with
+from mpreg_lab.engine.seeds import seed_of
 from mpreg_lab.errors import NodeLostError, NotCachedError, UnknownFunctionError, UnserialisableResultError
 from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.functions import Function
@@ -144,6 +145,7 @@ class Caller:
                 None if self.process_state is None else self._changed_variables.before,
                 attempt_of(job.run, call) if self.interrupts else None,
                 partial(capture, job, call) if self._captures and job.pack and cached is None else None,
+                None if call.seed is None else seed_of(*call.seed, call.step),
             )
             return self.returned(job, call, value, began_s, printed, cached)
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
@@ -179,6 +181,7 @@ class Caller:
                 share=self.shares_values,
                 observe=None if self.process_state is None else self._changed_variables.before,
                 capture=partial(capture, job, call) if self._captures and job.pack and cached is None else None,
+                seed=None if call.seed is None else seed_of(*call.seed, call.step),
             )
             return self.returned(job, call, value, began_s, printed, cached)
         except asyncio.CancelledError as error:
