@@ -1,4 +1,4 @@
-"""`cluster.options(...)`: the options of steps for `submit` and `map`, apart from the arguments of the function."""
+"""`cluster.options(...)`: the options of steps for `submit`, `map` and `apply`, apart from their arguments."""
 
 from __future__ import annotations
 

@@ -132,9 +132,9 @@ class Verbs(Executor, ABC):
             fn: The name of a registered function, or any callable.
             iterables: The arguments: the first call gets the first item of each.
             timeout: The maximum time until the last result, in seconds.
-            chunksize: How many calls a node receives together. 1: it follows from their durations.
-            buffersize: The maximum number of steps whose results have not been yielded. The iterables are then read as
-                the results are used, and can be endless. None: they are read at once.
+            chunksize: How many calls a node receives together, each as a step. 1: it follows from their durations.
+            buffersize: At most so many items, times `chunksize`, have results that were not yielded. The iterables are
+                then read as the results are used, and can be endless. None: they are read at once.
             return_exceptions: Whether to yield the exception of a failed call in place of its result, and go on.
 
         Raises:
