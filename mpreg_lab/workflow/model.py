@@ -99,7 +99,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     backoff_s: float = 0.0
     """Seconds before the first retry. Doubled for each further retry."""
     timeout_s: float | None = None
-    """The time limit of an attempt in seconds, from when the step is sent to a node. None: no limit."""
+    """The time limit of an attempt in seconds, from its start. None: no limit."""
     node: NodeName | None = None
     """The only node that may run the step. None: any suitable node."""
     wait_for_s: float | None = None

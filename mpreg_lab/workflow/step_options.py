@@ -195,8 +195,7 @@ STEP_OPTIONS: dict[str, StepOption] = {
         },
     ),
     "timeout": StepOption(
-        "Limit each attempt to s seconds. The time counts from when the step is sent to a node, and on Dask from when "
-        "a worker takes it. An attempt that takes longer fails.",
+        "Limit each attempt to s seconds. The time counts from its start. An attempt that takes longer fails.",
         _seconds("timeout_s"),
     ),
     "wait_for": StepOption(

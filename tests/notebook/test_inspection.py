@@ -54,8 +54,8 @@ PLACES = {
     "a = parse(x)  # bare‸": None,
     "a = parse(x) | on(‸": 'Option:    on("node")\nDocstring: Run the step on this node only.',
     "a = parse(x) | tim‸eout(5)": "Option:    timeout(s)\n"
-    "Docstring: Limit each attempt to s seconds. The time counts from when the step is sent to a node, "
-    "and on Dask from when a worker takes it. An attempt that takes longer fails.",
+    "Docstring: Limit each attempt to s seconds. The time counts from its start. "
+    "An attempt that takes longer fails.",
     "a = ret‸ry(x)": "Signature: retry(x)\nDocstring: <no docstring>\nNodes:     c\nType:      function of the cluster",
 }
 
