@@ -539,8 +539,6 @@ class Executor:
         """Report a plain success together with the others of its batch. Return False if it is none."""
         if type(outcome) is not CallReturned or outcome.printed or outcome.value is None or job.since_s is None:
             return False
-        if outcome.cached:
-            return False  # The scheduler takes these only singly.
         if (outcome.usage is not None and outcome.usage.set_ups) or self.caller.shares_values:
             return False
         if (brief := brief_in(outcome.value)) is ...:
