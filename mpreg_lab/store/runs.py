@@ -238,7 +238,7 @@ class Store:
             found: list[LoadedRun] = []
             if db is not None:
                 for run in self._loaded(db, "WHERE writer <> ? ORDER BY number DESC LIMIT ?", writer, most_runs):
-                    most_steps -= len(run.record.table)
+                    most_steps -= run.record.table.weight
                     if found and most_steps < 0:
                         break
                     found.append(run)

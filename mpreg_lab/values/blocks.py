@@ -10,6 +10,7 @@ import copy
 import pickle
 from bisect import bisect
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from enum import StrEnum
 from itertools import accumulate, chain, repeat
 from typing import Annotated, Any, NamedTuple
@@ -113,7 +114,8 @@ class Blocks:
         """
         (block,), offset = self.covering(range(position, position + 1))
         if block.value.is_loaded or (may_load and block.kind is BlockKind.PLAIN):
-            return as_payload(self[position], *first)
+            with suppress(Exception):  # pandas may refuse to create a row. The call then tries again, and fails.
+                return as_payload(self[position], *first)
         return Payload.packed(*Payload(_InBlock(block, offset, first)).pack())
 
 

@@ -39,10 +39,12 @@ class _Results(NamedTuple):
     Attributes:
         values: One for each item. pandas must not see a gap, so a good result stands in for those that are left out.
         left_out: The positions of the items that have failed with `on_error="skip"`.
+        replaced: Those of the items whose result is the value of `on_error`.
     """
 
     values: list[Any]
     left_out: list[int]
+    replaced: list[int]
 
 
 class PandasEngine:
@@ -138,6 +140,8 @@ class PandasEngine:
             values = table.to_numpy()
             rows = pd.DataFrame(values, table.index, dtype=values.dtype)
         results = self._loop(function, parts_of_rows(rows, raw=raw), table, "row", table.index.__getitem__)
+        if results.replaced:
+            _align_replaced(results, raw=raw)
         # A subclass can do more with the results. geopandas makes a GeoSeries of shapes.
         if raw or expands or isinstance(results.values[0], pd.Series) or type(table) is not pd.DataFrame:
             return _without(_replayed(method, results.values), results.left_out)
@@ -179,12 +183,15 @@ class PandasEngine:
             return method(function)
         labels = [group.name for group in groups]
         parts = parts_of_groups(groups, labels)
-        values, left_out = self._loop(called, parts, grouped.obj, "group", labels.__getitem__, width=2)
-        if left_out and not _has_row_for_each(values, grouped):
+        values, left_out, _ = self._loop(called, parts, grouped.obj, "group", labels.__getitem__, width=2)
+        if left_out and _are_joined(values, grouped):
             for position in left_out:
-                values[position] = values[position].iloc[:0]
-            left_out = []
-        return _without(_replayed(method, values), left_out)
+                if values[position] is not None:
+                    values[position] = values[position].iloc[:0]
+            return _replayed(method, values)
+        found = _replayed(method, values)
+        rows = len(found) // len(values)
+        return _without(found, [position * rows + row for position in left_out for row in range(rows)])
 
     def _loop(
         self,
@@ -196,7 +203,7 @@ class PandasEngine:
         width: int = 1,
     ) -> _Results:
         if not parts:
-            return _Results([], [])
+            return _Results([], [], [])
         results = self._start(function, Parts(parts, width, data))
         try:
             values = results.rest()
@@ -214,7 +221,7 @@ class PandasEngine:
         stand_in = values[0] if values else None
         for position in results.left_out:
             values.insert(position, stand_in)
-        return _Results(values, results.left_out)
+        return _Results(values, results.left_out, results.replaced)
 
 
 def _misplaced_options(function: Function, error: Exception) -> list[str]:
@@ -248,12 +255,35 @@ def _replayed(method: Method, results: Iterable[Any]) -> Any:
     return method(lambda *_, **__: take())
 
 
-def _has_row_for_each(results: list[Any], grouped: Any) -> bool:
-    """Whether pandas makes one row of the result for each group. Otherwise, it joins the rows of these results."""
-    first = results[0]
-    if isinstance(first, pd.Series) and isinstance(grouped, DataFrameGroupBy):
-        return all(isinstance(result, pd.Series) and result.index.equals(first.index) for result in results)
-    return not isinstance(first, pd.Series | pd.DataFrame)
+def _are_joined(results: list[Any], grouped: Any) -> bool:
+    """Whether pandas joins the rows of these results. Otherwise, each group has equally many rows in the result."""
+    if not isinstance(grouped, DataFrameGroupBy):
+        return isinstance(results[0], pd.Series | pd.DataFrame)
+    given = [result for result in results if result is not None]
+    if given and isinstance(given[0], pd.Series):
+        return not all(isinstance(result, pd.Series) and result.index.equals(given[0].index) for result in given)
+    return bool(given) and isinstance(given[0], pd.DataFrame)
+
+
+def _align_replaced(results: _Results, *, raw: bool) -> None:
+    """Let the values of `on_error` fit in with the results of the other rows.
+
+    pandas takes the shape from the first result, and NumPy also the type: it would turn NaN into some integer.
+    """
+    values = results.values
+    replaced = set(results.replaced)
+    good: Any = next((value for position, value in enumerate(values) if position not in replaced), None)
+    fallback = values[results.replaced[0]]
+    if not pd.api.types.is_scalar(fallback) or not (raw or isinstance(good, pd.Series)):
+        return
+    if fallback is None:
+        fallback = np.nan
+    filled = np.full(np.shape(good), fallback, dtype=object if isinstance(fallback, str) else None)
+    for position in replaced:
+        values[position] = pd.Series(filled, good.index) if isinstance(good, pd.Series) else filled
+    if raw:
+        kind = np.result_type(np.asarray(good), filled)
+        values[0] = np.asarray(values[0], object if kind.kind in "SU" else kind)
 
 
 def _without(result: Any, positions: list[int], axis: int = 0) -> Any:

@@ -109,6 +109,11 @@ class MapResults(Iterator[Any]):
         """The positions of the items so far that have failed with `on_error="skip"`. Empty with `buffersize`."""
         return self._mapping.left_out
 
+    @property
+    def replaced(self) -> list[int]:
+        """The same for the items whose result is the value of `on_error`."""
+        return self._mapping.replaced
+
     def close(self) -> None:
         """Cancel the calls whose results have not been yielded."""
         self._mapping.cancel_and_wait()
@@ -167,6 +172,7 @@ class Mapping:
         self._failures = 0
         self.failed: int | None = None
         self.left_out: list[int] = []
+        self.replaced: list[int] = []
         self._passed = 0
         """The number of items before those in `_rows`."""
         self._notes: set[str] = set()
@@ -443,12 +449,10 @@ class Mapping:
             fallback is not None or (table.status[key] is StepStatus.SKIPPED and step.max_failures is None)
         ):
             return [error]
-        if fallback is not None and not fallback.is_left_out:
-            return [deepcopy(fallback.value)]
         if fallback is not None:
             if self._buffered is None:  # An endless map would collect them forever.
-                self.left_out.append(position)
-            return []
+                (self.left_out if fallback.is_left_out else self.replaced).append(position)
+            return [] if fallback.is_left_out else [deepcopy(fallback.value)]
         if table.status[key] is StepStatus.FAILED:
             self.failed = position
         if table.status[key] is StepStatus.FAILED and step.on_error == RAISE:

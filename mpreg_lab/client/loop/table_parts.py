@@ -19,6 +19,8 @@ from mpreg_lab.values.items import Item, ToCopy
 from mpreg_lab.values.sizes import estimated_bytes
 
 _MOST_ITEMS = 8192
+_REWRITES_MISSING = pd.__version__.startswith("2.")
+"""Whether `concat` can turn one kind of missing value into another."""
 
 
 class _WithNans:
@@ -148,6 +150,8 @@ def _joined(pieces: list[Any]) -> Any:
     if any(type(piece.index) is not type(index) or getattr(piece.index, "freq", None) for piece in pieces):
         return None
     joined = pd.concat(pieces)
+    if _REWRITES_MISSING and any(pd.isna(values).any() for values in _object_columns(joined).values()):
+        return None
     has_same_types = np.array_equal(joined.dtypes, first.dtypes) and joined.index.dtype == index.dtype
     return joined if has_same_types and type(joined.index) is type(index) else None
 

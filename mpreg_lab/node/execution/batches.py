@@ -30,7 +30,7 @@ from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, CallFail
 from mpreg_lab.step_context import set_step
 from mpreg_lab.system import after_fork
 from mpreg_lab.values.blocks import BlockKind, Blocks
-from mpreg_lab.values.copying import Memo, are_immutable, copied_arguments, copied_result
+from mpreg_lab.values.copying import Memo, are_immutable, copied, copied_arguments, copied_result
 from mpreg_lab.values.differences import check_arguments, received
 from mpreg_lab.values.items import Brief, Item, ToCopy, arguments_in, as_payload, brief_of, may_have_objects
 from mpreg_lab.values.payload import Payload
@@ -102,8 +102,12 @@ class BatchCalls(Sequence[Call]):
 
     def _arguments_at(self, position: int) -> Payload:
         first = () if self.batch.shared is None else (Ref(self.batch.shared),)
-        if self.items is not None and (type(self.items) is list or runtime.current_thread() is self._thread):
+        if type(self.items) is list:
             return as_payload(self.items[position], *first)
+        if self.items is not None and runtime.current_thread() is self._thread:
+            with suppress(Exception):  # See below.
+                # The row of a table is only valid until the next one is read, and a call is kept for longer.
+                return as_payload(copied(tuple(self.items[position])), *first)
         # The event loop asks for calls too, and must not create rows. The call loads its item, and reports errors.
         return self._blocks.arguments(self.batch.skipped + position, first, may_load=True)
 

@@ -38,9 +38,15 @@ def rules_for(kind: type) -> Rules | None:
 
 
 def rows_of(table: Any) -> Iterator[Any]:
-    """Yield what `table.apply(function, axis=1)` passes to the function: the same Series, with each row in turn."""
+    """Yield what `table.apply(function, axis=1)` passes to the function: the same Series, with each row in turn.
+
+    The function can change the rows, and with them the table.
+    """
     frame_apply = sys.modules["pandas.core.apply"].frame_apply
-    rows: Iterator[Any] = frame_apply(table, func=len, axis=1, args=(), kwargs={}).series_generator
+    applier = frame_apply(table, func=len, axis=1, args=(), kwargs={})
+    if not table._mgr.any_extension_types:
+        applier.values.flags.writeable = True  # pandas 3 protects a table of one type.
+    rows: Iterator[Any] = applier.series_generator
     return rows
 
 
