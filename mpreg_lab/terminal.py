@@ -26,7 +26,6 @@ _DRAWN = {
 }
 """Replacements for the symbols of text views. Each is one character, so that columns stay aligned."""
 _SYMBOLS = re.compile("[\u2016\u2190-\u27ff]|(?<=\\d )\N{MICRO SIGN}(?=s\\b)")
-_NOTE = re.compile("not cached: .*\n")
 _NO_NOTEBOOK = (
     "figures that calls draw are only shown in a notebook. Here, save them with savefig() and close them, "
     "or return them"
@@ -68,11 +67,6 @@ def without_repeats(printed: str, notes: set[str]) -> str:
     The set also counts figures. One note takes the place of all that are not shown.
     """
 
-    def first(found: re.Match[str]) -> str:
-        is_new = found[0] not in notes
-        notes.add(found[0])
-        return found[0] if is_new else ""
-
     def figure(found: re.Match[str]) -> str:
         if _TOO_MANY in notes or _NO_NOTEBOOK in notes:
             return ""
@@ -85,7 +79,7 @@ def without_repeats(printed: str, notes: set[str]) -> str:
 
     if FIGURE_MARK in printed:
         printed = FIGURE.sub(figure, printed)
-    return without_notices(_NOTE.sub(first, printed), lambda notice: is_repeat(notice, notes))
+    return without_notices(printed, lambda notice: is_repeat(notice, notes))
 
 
 def _show_figure(image: str) -> None:

@@ -150,7 +150,9 @@ def _counts(run: RowRun) -> Counts:
     total = len(table)  # First, so that a call which is added meanwhile does not count as done.
     left, failed = min(total, run.queue.left), len(table.failure) + len(table.because)
     cancelled = table.status.count(StepStatus.CANCELLED) if not left else 0
-    return Counts(max(0, total - left - failed - cancelled), failed, cancelled, left)
+    done = max(0, total - left - failed - cancelled)
+    cached = table.status.count(StepStatus.CACHED) if table.cache else 0
+    return Counts(done, failed, cancelled, left, min(done, cached))
 
 
 def _place() -> Literal["notebook", "terminal", "nowhere"]:

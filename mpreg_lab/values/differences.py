@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import dis
 import pickle
-import re
-import warnings
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from contextvars import ContextVar
@@ -15,11 +13,13 @@ from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from mpreg_lab.deprecation import warn_caller
+from mpreg_lab.workflow.notices import Notice, NoticeKind, is_repeat, without_notices
 from mpreg_lab.workflow.wrappers import contents_of
 
 from .class_rules import rules_of
 from .copying import IMMUTABLE, StepMemo, are_immutable
 from .reducers import CopyWarning, attributes_of, restored_generators
+from .step_warnings import warn_of_step
 
 _Arguments = tuple[Any, dict[str, Any]]
 
@@ -64,7 +64,7 @@ def warn_of_uncopied(memo: StepMemo) -> None:
 def warn_once(value: Any, text: str) -> None:
     """Warn about an object that steps share, unless there was a warning about it before."""
     if _is_new(value):
-        _warn(text)
+        warn_of_step(NoticeKind.SHARED_VALUE, (type(value).__qualname__,), text, CopyWarning)
 
 
 def check_arguments(function: Callable[..., Any], run: str, step: str) -> None:
@@ -84,9 +84,13 @@ def check_arguments(function: Callable[..., Any], run: str, step: str) -> None:
         for name in _compared_names(function.__code__):
             marker = function.__globals__.get(name)
             if (type(marker), _marker_state(marker)) in watched.markers and _is_first(run, name):
-                _warn(
+                warn_of_step(
+                    NoticeKind.COMPARED_COPY,
+                    (function.__qualname__, name),
                     f"{function.__name__}() compares a value with the object {name}, but its argument is a copy, "
-                    "which is a different object. Use a member of an Enum, a string or None as the marker"
+                    "which is a different object. Use a member of an Enum, a string or None as the marker",
+                    CopyWarning,
+                    function,
                 )
 
 
@@ -99,20 +103,22 @@ def generators_in_arguments() -> list[Any]:
 def warn_of_repeats(function: Any, run: str) -> None:
     """Warn that steps have drawn from their own copies of one generator, once for each function in a run."""
     if _is_first(run, ("random", identity_of(function))):
-        _warn(
+        _warn_of_random(
+            function,
             f"several steps of {_name_of(function)}() have drawn the same random numbers, because each has a copy of a "
             "random generator in its arguments or in the object that it calls. Give each step its own: rng.spawn(n), "
-            "or a seed"
+            "or a seed",
         )
 
 
 def warn_of_draws(function: Any, run: str, variable: str) -> None:
     """Like `warn_of_repeats`, for a generator that the steps of a node share."""
     if _is_first(run, ("random", identity_of(function))):
-        _warn(
+        _warn_of_random(
+            function,
             f"{_name_of(function)}() draws from a random generator in {variable!r}. Each node has a copy of it, so "
             "steps can draw the same random numbers. Create or seed the generator in the function, with a seed that "
-            "is an argument"
+            "is an argument",
         )
 
 
@@ -148,23 +154,19 @@ def warn_again(printed: str, notes: set[str] | None = None) -> str:
         notes: What other steps of the run have printed. Warnings are added, and not repeated. None: Python leaves out
             those that the same line has caused before.
     """
-    if CopyWarning.__name__ not in printed:
-        return printed
-    for text in _PRINTED.findall(printed):
-        if notes is None:
-            warn_caller(text, CopyWarning, repeats=False)
-        elif text not in notes:
-            notes.add(text)
-            warn_caller(text, CopyWarning)
-    return _PRINTED.sub("", printed)
+
+    def warn(notice: Notice) -> bool:
+        if notice.category != CopyWarning.__name__:
+            return False
+        if notes is None or not is_repeat(notice, notes):
+            warn_caller(notice.text, CopyWarning, repeats=notes is not None)
+        return True
+
+    return without_notices(printed, warn)
 
 
-_PRINTED = re.compile(r"^.*differences\.py:0: CopyWarning: (.*)\n", re.MULTILINE)
-
-
-def _warn(text: str) -> None:
-    # Without a registry, because a node process would then print it only for its first run.
-    warnings.warn_explicit(" ".join(text.split()), CopyWarning, __file__, 0, __name__)
+def _warn_of_random(function: Any, text: str) -> None:
+    warn_of_step(NoticeKind.REPEATED_DRAWS, (_name_of(function),), text, CopyWarning, unwrapped(function))
 
 
 class _Watched(NamedTuple):

@@ -66,7 +66,7 @@ def test_the_line_counts_cached_items_and_says_once_that_the_cache_needs_a_store
     expect(lab.output(3).locator(".mpreg-wait")).to_contain_text("slow: 3 of 3 done")
     expect(lab.output(3).locator(".mpreg-saved-note")).to_contain_text("slow: 3 of 3 done")
     assert "the cache ends with the kernel" in saved_text(lab, 1)
-    assert "slow: 5 of 5 done" in saved_text(lab, 2)
+    assert "slow: 5 of 5 done (2 cached)" in saved_text(lab, 2)
     assert "kernel" not in saved_text(lab, 2)
     assert "does not have the end" not in saved_text(lab, 3)
 

@@ -5,8 +5,9 @@ import sys
 import warnings
 
 import msgspec
+import pytest
 
-from mpreg_lab import terminal
+from mpreg_lab import LocalCluster, Step, Workflow, parse_workflow, terminal
 from mpreg_lab.engine.output import LIMIT, capture, install, uninstall
 from mpreg_lab.protocol.codec import encode
 from mpreg_lab.protocol.messages import CallReturned
@@ -14,6 +15,11 @@ from mpreg_lab.values.step_warnings import warn_of_step
 from mpreg_lab.workflow.notices import NOTICE_MARK, Notice, NoticeKind, notices_in
 
 NOTICE = Notice(NoticeKind.NOT_CACHED, ("db",), "some words")
+CELL = """
+found = []
+def note(x):
+    found.append(x)
+"""
 
 
 def test_a_repeat_is_known_by_its_data_and_not_by_its_words(capsys):
@@ -53,3 +59,20 @@ def test_a_warning_is_kept_after_more_output_than_the_limit():
 
     (notice,) = notices_in(printed.take())
     assert (notice.values, notice.file, notice.line) == (("f", "v"), __file__, show.__code__.co_firstlineno)
+
+
+@pytest.mark.slow
+def test_each_run_has_the_notice_once_at_the_function_of_the_user():
+    notebook = {"__name__": "__main__"}
+    exec(compile(CELL, "<cell>", "exec"), notebook)
+    workflow = parse_workflow("notes = [note(x) for x in range(8)]", notebook).workflow
+    with LocalCluster(2, processes=True, slots=1) as cluster:
+        cluster.register(notebook["note"])
+        for _ in range(2):
+            steps = cluster.run(workflow).record.steps.values()
+
+            found = {(each.kind, each.values, each.file, each.line) for step in steps for each in step.notices}
+            (printed,) = [step.printed for step in steps if step.printed]
+            assert found == {("changed variable", ("note", "found"), "<cell>", 3)}
+            assert printed.startswith("<cell>:3: RuntimeWarning: 'found' has changed")
+        assert not cluster.run(Workflow([Step("note", "note", (0,))])).record.steps["note"].notices

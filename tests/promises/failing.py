@@ -8,11 +8,6 @@ EVERYWHERE = ""
 APPLY = "values rows groups"
 
 FAILING = {
-    "a_change_of_a_global_variable_arrives_or_is_named": [
-        "method processes dask",
-        "lambda partial method websockets",
-        "groups websockets",
-    ],
     "repeated_draws_from_a_global_generator_are_named": [
         "fan_out dask",
         "submit websockets",
@@ -20,5 +15,5 @@ FAILING = {
     "repeated_draws_from_a_generator_inside_an_object_are_named": [
         "submit processes dask websockets",
     ],
-    "a_notice_appears_once_in_each_loop_and_not_at_a_line_of_the_package": [EVERYWHERE],
+    "a_notice_appears_once_in_each_loop_and_not_at_a_line_of_the_package": ["submit"],
 }

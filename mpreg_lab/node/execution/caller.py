@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.caller_context import context_of
-from mpreg_lab.engine.invoke import Arguments, end_child, invoke, invoke_async, is_of_function, reportable
+from mpreg_lab.engine.invoke import Arguments, Observe, end_child, invoke, invoke_async, is_of_function, reportable
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture_with
 from mpreg_lab.engine.seeds import seed_of
@@ -34,9 +34,11 @@ from mpreg_lab.values.payload import CannotTravelError, Handed, Payload, check_s
 from mpreg_lab.values.sizes import SCALARS
 from mpreg_lab.workflow.chunks import WithCaught
 from mpreg_lab.workflow.fallbacks import aligns, check_lengths, kinds_outside_function, with_fallbacks
+from mpreg_lab.workflow.notices import Notice, NoticeKind
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 from mpreg_lab.workflow.retries import asked_delay_s, kinds_of
+from mpreg_lab.workflow.text import whole
 
 from .cached_call import CachedCall
 from .changed_variables import ChangedVariables
@@ -142,7 +144,7 @@ class Caller:
                 variables,
                 call.function == SENT_FUNCTION,
                 self.shares_values,
-                None if self.process_state is None else self._changed_variables.before,
+                self._observer(job, call),
                 attempt_of(job.run, call) if self.interrupts else None,
                 partial(capture, job, call) if self._captures and job.pack and cached is None else None,
                 None if call.seed is None else seed_of(*call.seed, call.step),
@@ -179,7 +181,7 @@ class Caller:
                 call.step,
                 variables=variables,
                 share=self.shares_values,
-                observe=None if self.process_state is None else self._changed_variables.before,
+                observe=self._observer(job, call),
                 capture=partial(capture, job, call) if self._captures and job.pack and cached is None else None,
                 seed=None if call.seed is None else seed_of(*call.seed, call.step),
             )
@@ -194,6 +196,14 @@ class Caller:
             if cached is not None:
                 cached.end()
             self.leave(job, call)
+
+    def _observer(self, job: Job, call: Call) -> Observe | None:
+        """Return what watches the variables of a function. None: they are those of the program, and no copies."""
+        if self.process_state is not None:
+            return self._changed_variables.before
+        if job.pack and call.function == SENT_FUNCTION:
+            return self._changed_variables.before_if_copied
+        return None
 
     def enter(self, job: Job, call: Call, printed: Printed) -> Context:
         """Give a step the settings of its caller. Return its context variables, which no other step has."""
@@ -302,7 +312,8 @@ class Caller:
             cached.keep(payload)
             lookup = cached.lookup()
             if cached.problem:
-                printed.write(f"not cached: {cached.problem}\n")
+                problem = whole(cached.problem)
+                printed.add_notice(Notice(NoticeKind.NOT_CACHED, (problem,), f"not cached: {problem}"))
         if job.pack and (usage is not None or payload.size_bytes > INLINE_BYTES):
             usage = usage or Usage()
             usage.out_bytes = payload.size_bytes
