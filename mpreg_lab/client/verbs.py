@@ -71,6 +71,7 @@ class Verbs(Executor, ABC):
             run = self.submitter.start(keeping(workflow, keep), timeout, started, "run()", waits=True)
             run.join()
         mark_when_awaited(self.submitter, workflow, run).join()
+        run.show_figures()
         advise(run.record)
         return run.wait() if check else run
 

@@ -2,6 +2,7 @@
 
 import pickle
 import sys
+import threading
 from types import SimpleNamespace
 
 import numpy as np
@@ -10,8 +11,11 @@ import pytest
 
 import mpreg_lab
 from mpreg_lab import LocalCluster, parse_workflow
+from mpreg_lab.client.loop.mapping import Mapping
 from mpreg_lab.errors import DebugError
 from mpreg_lab.notebook import NotebookFrontend
+
+HELD = threading.Event()
 
 
 def invert(number):
@@ -96,3 +100,59 @@ def test_the_exception_can_be_pickled_with_the_text_of_its_notes(cluster):
 def test_another_exception_is_refused(function):
     with pytest.raises(DebugError, match="this ValueError is another one"):
         function(ValueError())
+
+
+@pytest.mark.parametrize("entrance", ["parallel_map", "map"])
+def test_the_results_before_a_failed_item_can_be_had(cluster, entrance):
+    error = failure(ENTRANCES[entrance], cluster, [1, 2, 3, 0])
+
+    assert mpreg_lab.results_so_far(error) == {0: 6, 1: 3, 2: 2}
+
+
+def test_the_results_of_apply_have_their_labels(cluster):
+    error = failure(cluster.apply, pd.Series({"a": 1, "b": 2, "c": 0}), invert)
+
+    pd.testing.assert_series_equal(mpreg_lab.results_so_far(error), pd.Series({"a": 6, "b": 3}))
+
+
+def test_large_results_can_be_had(cluster):
+    error = failure(mpreg_lab.parallel_map, lambda size: np.ones(size) * invert(size), [500_000, 400_000, 0])
+
+    assert {position: len(each) for position, each in mpreg_lab.results_so_far(error).items()} == {
+        0: 500_000,
+        1: 400_000,
+    }
+
+
+@pytest.mark.parametrize("kind", [KeyError, KeyboardInterrupt])
+def test_results_after_the_awaited_item_can_be_had(cluster, monkeypatch, kind):
+    def end_wait(mapping, run, key):
+        done = threading.Event()
+        run.queue.listen(2, lambda _: done.set())
+        assert run.queue.has_ended(2) or done.wait(30)
+        raise kind
+
+    def work(item):
+        return item or HELD.wait(30)
+
+    HELD.clear()
+    monkeypatch.setattr(Mapping, "_wait", end_wait)
+    try:
+        with pytest.raises(kind) as raised:
+            mpreg_lab.parallel_map(work, [0, 5, 7])
+        found = mpreg_lab.results_so_far(raised.value)
+    finally:
+        HELD.set()
+
+    assert found[2] == 7
+    assert 0 not in found
+
+
+@pytest.mark.parametrize(
+    ("entrance", "advice"),
+    [("parallel_map", "parallel_map(..., "), ("map", ": map(..., "), ("apply", ".apply(...)")],
+)
+def test_the_advice_is_in_the_words_of_the_entrance(cluster, entrance, advice):
+    (note,) = [note for note in failure(ENTRANCES[entrance], cluster, [1, 0]).__notes__ if "on_error" in note]
+
+    assert advice in note

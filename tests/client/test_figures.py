@@ -57,7 +57,7 @@ def cluster():
 
 def fan_out(cluster, function, items):
     cluster.register(function, name="work")
-    cluster.run(parse_workflow("drawn = [work(item) for item in items]", {"items": items}).workflow).show_figures()
+    cluster.run(parse_workflow("drawn = [work(item) for item in items]", {"items": items}).workflow)
 
 
 def submit(cluster, function, items):

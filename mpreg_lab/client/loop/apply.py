@@ -16,6 +16,7 @@ import numpy as np
 import pandas as pd
 from pandas.api.typing import DataFrameGroupBy, SeriesGroupBy
 
+from mpreg_lab.client.failed_items import ItemNote, ResultsNote, results_note
 from mpreg_lab.values.blocks import Parts
 from mpreg_lab.values.error_pickling import notes_of
 from mpreg_lab.values.items import Item
@@ -206,9 +207,9 @@ class PandasEngine:
             return _Results([], [], [])
         results = self._start(function, Parts(parts, width, data))
         try:
-            values = results.rest()
-        except Exception as error:
-            notes = [_GO_ON.format(kind=kind) if "return_exceptions" in note else note for note in notes_of(error)]
+            values = results.rest(_GO_ON.format(kind=kind))
+        except (Exception, KeyboardInterrupt) as error:
+            notes = [_in_words_of_pandas(note, label_at) for note in notes_of(error)]
             if (position := results.failed) is not None:
                 notes.append(f"while the function was applied to the {kind} {_plain(label_at(position))!r:.80}")
             notes += _misplaced_options(function, error)
@@ -224,7 +225,22 @@ class PandasEngine:
         return _Results(values, results.left_out, results.replaced)
 
 
-def _misplaced_options(function: Function, error: Exception) -> list[str]:
+def _in_words_of_pandas(note: str, label_at: Callable[[int], Any]) -> str:
+    """Return a note of the loop as one of `apply`, whose items have labels."""
+    if isinstance(note, ItemNote):
+        return f"the item: {note.get()}"  # Without the label, which is a further argument of the step.
+    if isinstance(note, ResultsNote):
+        return results_note(partial(_with_labels, note.get, label_at))
+    return note
+
+
+def _with_labels(results: Callable[[], dict[int, Any]], label_at: Callable[[int], Any]) -> pd.Series[Any]:
+    found = results()
+    values = np.fromiter(found.values(), object, len(found))  # pandas would take lists and tables apart.
+    return pd.Series(values, pd.Index([label_at(position) for position in found])).infer_objects()
+
+
+def _misplaced_options(function: Function, error: BaseException) -> list[str]:
     """Return a hint if the function has refused a keyword that was meant for the loop."""
     keywords = [name for layer in layers_of(function) if type(layer) is partial for name in layer.keywords]
     for name in keywords if isinstance(error, TypeError) else ():

@@ -26,6 +26,7 @@ from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.arguments import is_small
 from mpreg_lab.client.blocking import checking_arguments, hide_internal_frames, their_frames
 from mpreg_lab.client.call_runs import MOST_CALLS, without_arguments
+from mpreg_lab.client.failed_items import results_note, set_note
 from mpreg_lab.client.futures import futures_in
 from mpreg_lab.client.progress import Progress
 from mpreg_lab.client.rows import RowRun
@@ -47,6 +48,7 @@ from mpreg_lab.workflow.record import StepStatus
 from mpreg_lab.workflow.step_options import RAISE, SKIP
 from mpreg_lab.workflow.wrappers import name_of
 
+from .finished import finished_results
 from .inputs import read_arguments, steady, unpacked
 from .items import Items
 from .map_run import MapRun
@@ -64,6 +66,9 @@ _MOST_PACKED_BYTES = 32 << 20
 _LOADED_AT_ONCE = 1024
 _KEPT_BYTES = 1024
 """A run keeps results up to this size after they were yielded."""
+_GO_ON_IN_ONE_LINE = (
+    "to get the results of the other items: parallel_map(..., return_exceptions=True), or on_error=None"
+)
 _GO_ON = "to get the results of the other items: map(..., return_exceptions=True), or options(on_error=None).map(...)"
 
 
@@ -84,20 +89,31 @@ class MapResults(Iterator[Any]):
         try:
             return next(self._results)
         except (Exception, KeyboardInterrupt) as error:
+            if not isinstance(error, StopIteration):
+                self._mapping.offer_results(error, [])
             error.with_traceback(their_frames(error))  # as in `hide_internal_frames`, which each item would pay for
             raise
 
     @hide_internal_frames
-    def rest(self) -> list[Any]:
-        """Return the results that have not been yielded. Faster than `list`, which asks for each of them."""
+    def rest(self, go_on: str = _GO_ON_IN_ONE_LINE) -> list[Any]:
+        """Return all results, if none has been yielded. Faster than `list`, which asks for each of them.
+
+        Args:
+            go_on: The advice for a failed item, in the words of the caller's entrance.
+        """
+        self._mapping.go_on = go_on
         found: list[Any] = []
-        while True:
-            found += reversed(self._arrived)
-            self._arrived.clear()
-            try:
+        try:
+            while True:
+                found += reversed(self._arrived)
+                self._arrived.clear()
                 found.append(next(self._results))
-            except StopIteration:
-                return found
+        except StopIteration:
+            return found
+        except (Exception, KeyboardInterrupt) as error:
+            self._mapping.offer_results(error, found)
+            self._results.close()  # An interrupt between two results has not passed through it.
+            raise
 
     @property
     def failed(self) -> int | None:
@@ -173,6 +189,9 @@ class Mapping:
         self.failed: int | None = None
         self.left_out: list[int] = []
         self.replaced: list[int] = []
+        self.go_on = _GO_ON
+        self._all_rows: list[tuple[RowRun, range]] = []
+        """Empty with a buffer, because an endless map would collect them forever."""
         self._passed = 0
         """The number of items before those in `_rows`."""
         self._notes: set[str] = set()
@@ -386,6 +405,8 @@ class Mapping:
     def _added(self, run: RowRun, keys: range) -> None:
         """Let new steps begin, as members of the fan-out."""
         self._rows.append((run, keys))
+        if self._buffered is None:
+            self._all_rows.append((run, keys))
         self._count += len(keys)
         if isinstance(run, MapRun):
             run.record.items = ItemNames(self._group, range(self._first_in_run, self._count))
@@ -420,6 +441,11 @@ class Mapping:
         return len(run.table) >= MOST_CALLS or run.packed_bytes >= _MOST_PACKED_BYTES
 
     # --- results ---
+
+    def offer_results(self, error: BaseException, first: list[Any]) -> None:
+        """Let `results_so_far` find the results in the exception that ends the loop. See `finished_results`."""
+        if self._all_rows:
+            set_note(error, results_note(partial(finished_results, self._all_rows, first, self.left_out)))
 
     @hide_internal_frames
     def _wait(self, run: RowRun, key: int) -> None:
@@ -456,7 +482,7 @@ class Mapping:
         if table.status[key] is StepStatus.FAILED:
             self.failed = position
         if table.status[key] is StepStatus.FAILED and step.on_error == RAISE:
-            add_note(error, _GO_ON)
+            add_note(error, self.go_on)
         self.cancel_and_wait()
         raise run.with_own_traceback(error)
 
