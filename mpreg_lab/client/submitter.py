@@ -91,6 +91,8 @@ class Submitter:
         self._calls_run: Callable[[], CallsRun | None] = lambda: None
         self._choosing = runtime.Lock()
         self.is_shut_down = False
+        self.needs_rows: Callable[[set[type]], bool] | None = None
+        """Returns whether items of these classes must stay out of blocks, because the cluster places them itself."""
         self.cluster: Callable[[], object] = lambda: None
         """Returns the cluster that stops when nothing refers to it. Calls keep it, as with other executors."""
         self.outputs: deque[list[str]] = deque(maxlen=_MOST_OUTPUTS)
@@ -388,6 +390,8 @@ class Submitter:
             self._prepare((replace(step, args=(*step.args, objects)),), uses_earlier=False, doing="map()")
 
         def pack_objects(items: list[tuple[Any, ...]]) -> Payload | None:
+            if self.needs_rows is not None and self.needs_rows({type(value) for item in items for value in item}):
+                return None
             send_classes()
             return snapshot_of(items, is_pickled=is_pickled)
 

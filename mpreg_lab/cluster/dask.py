@@ -131,6 +131,7 @@ class DaskCluster(BaseCluster):
         self._open(
             self._launch(), PoolWatch(self.name, launcher), listen, by_code=not launcher.by_reference, cache=cache
         )
+        self._client.submitter.needs_rows = launcher.inspect_items
 
     async def _launch(self) -> None:
         self._launcher.registry = self._registry

@@ -6,6 +6,7 @@ import asyncio
 import sys
 import warnings
 import zlib
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, nullcontext, suppress
 from types import FunctionType
@@ -107,6 +108,8 @@ class DaskLauncher(Launcher):
         self._inspected: dict[FunctionName, tuple[Registration, bool]] = {}
         self._classes = WeakKeyDictionary[type, bool]()
         self._argument_types = WeakSet[type]()
+        self._item_types = deque[type]()
+        """The classes of packed items whose libraries have not been compared."""
         self._warned: set[tuple[str, str]] = set()
 
     async def open(self) -> None:
@@ -498,6 +501,11 @@ class DaskLauncher(Launcher):
                 return True
         return False
 
+    def inspect_items(self, classes: set[type]) -> bool:
+        """Like `need_worker`, before the items of a loop are packed. The pool cannot see them later. For any thread."""
+        self._item_types.extend([kind for kind in classes if kind not in self._classes and not self.by_reference])
+        return self.need_worker(classes)
+
     def warn_of_worker(self, step: StepName) -> None:
         """Say once that a step runs in the worker."""
         if not self.by_reference and not self.in_worker:
@@ -511,7 +519,8 @@ class DaskLauncher(Launcher):
 
     async def compare_libraries_of(self, values: Iterable[Any]) -> None:
         """Compare the libraries that define the classes of arguments."""
-        if kinds := [kind for kind in set(map(type, values)) if kind not in self._argument_types]:
+        of_items = [self._item_types.popleft() for _ in range(len(self._item_types))]
+        if kinds := [kind for kind in {*map(type, values), *of_items} if kind not in self._argument_types]:
             self._argument_types.update(kinds)
             await self._compare({name.partition(".")[0] for name in map(module_of, kinds) if is_library(name)})
 

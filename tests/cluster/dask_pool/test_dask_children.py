@@ -361,6 +361,7 @@ def test_the_objects_of_dask_work_in_functions_methods_and_arguments(cluster, cl
     assert cluster.submit(Place()).result() == "node-1"
     assert cluster.submit(lambda place: place(), Place()).result() == "node-1"
     assert cluster.submit(lambda rate: rate.get() + 1, variable).result() == 8
+    assert list(cluster.map(lambda rate: rate.get() + 2, [variable] * 2)) == [9, 9]
 
 
 @in_the_worker
