@@ -180,7 +180,7 @@ def _target(options: argparse.Namespace, offered: Offered | None) -> _Target:
     if options.connect:
         return Client(options.connect, token=token_of(options), tls=tls_of(options))
     if options.dask is not None:
-        directory: Literal["here", "worker"] = "worker" if options.worker_directory else "here"
+        directory: Literal["job", "worker"] = "worker" if options.worker_directory else "job"
         return DaskCluster(options.dask, name="run", store=options.store, directory=directory)
     given = getattr(offered.module, "nodes", None) if offered else None
     nodes = -1 if options.processes else 3

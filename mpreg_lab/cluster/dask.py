@@ -58,8 +58,9 @@ class DaskCluster(BaseCluster):
         cache: Whether only outdated steps and calls run, as for LocalCluster. Their files are those of the workers.
         memory_limit: The memory of each launched worker, in bytes or as text such as "600MB". None: Dask chooses it.
         directory: Where steps begin. "here": in the working directory of this program, and only on workers that have
-            it. "worker": in that of their worker, until this program changes its own. None: the same, with a warning
-            if the two are different folders.
+            it. "job": the same, but the other workers run steps too, which fail if they use a relative path. "worker":
+            in that of their worker, until this program changes its own. None: the same, with a warning if the two are
+            different folders.
         in_worker: Whether all steps run in the process of their worker, as plain tasks do, and not in a child. They
             then see what `client.run` or a plugin has set up there.
 
@@ -85,7 +86,7 @@ class DaskCluster(BaseCluster):
         store: str | PathLike[str] | Store | None = None,
         cache: bool = False,
         memory_limit: int | float | str | None = None,
-        directory: Literal["here", "worker"] | None = None,
+        directory: Literal["here", "job", "worker"] | None = None,
         in_worker: bool = False,
     ) -> None:
         require("dask", "distributed", what="a DaskCluster")
@@ -94,9 +95,9 @@ class DaskCluster(BaseCluster):
         from .dask_pool.local_workers import LocalWorkers
         from .dask_pool.watch import PoolWatch
 
-        if directory not in ("here", "worker", None):
+        if directory not in ("here", "job", "worker", None):
             raise ClusterSpecError(
-                f'directory must be "here" or "worker", not {directory!r:.60}. For another one, call os.chdir first'
+                f'directory must be "here", "job" or "worker", not {directory!r:.60}. For another one, call os.chdir'
             )
         address, own_security = scheduler_of(where)
         limit_bytes = None if memory_limit is None else memory_limit_bytes(memory_limit)

@@ -111,3 +111,35 @@ def test_the_job_runs_in_its_directory_on_workers_of_dask_that_were_started_in_a
 
         assert job.returncode == 0, job.stdout + job.stderr
         assert [path.name for path in elsewhere.iterdir()] == ["revenue.csv"]
+
+
+@pytest.mark.slow
+@pytest.mark.dask
+def test_workers_that_lack_the_directory_of_a_job_run_it_unless_it_uses_relative_paths(
+    shops: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+):
+    def run(steps: str) -> subprocess.CompletedProcess[str]:
+        # All processes here see the same folders, so the job claims to be in one that does not exist.
+        (shops / "steps.py").write_text(f"{steps}\n{claim}")
+        options = "--functions", str(shops / "steps.py"), "--cache", "--store", str(shops / "runs")
+        command = [*words("mpreg-lab run"), str(shops / "nightly.mpreg"), *options, "--dask", address]
+        return subprocess.run(command, cwd=shops, capture_output=True, text=True, check=False)
+
+    claim = "import os, sys\nif '--dask' in sys.argv:\n    os.getcwd = lambda: '/absent'\n"
+    elsewhere = tmp_path_factory.mktemp("workers")
+    monkeypatch.chdir(elsewhere)
+    with DaskCluster(2, processes=True) as workers:
+        address = workers._launcher._address
+        absolute = STEPS.replace('"data"', repr(str(shops / "data")))
+        job = run(absolute.replace('"revenue.csv"', repr(str(shops / "revenue.csv"))))
+
+        assert job.returncode == 0, job.stdout + job.stderr
+        assert (shops / "revenue.csv").read_text().split() == ["shop,revenue", "east,250", "north,250", "west,250"]
+        assert job.stderr.count("lacks the job's directory") == 1
+
+        for steps, path in ((STEPS, "data"), (absolute, "revenue.csv")):
+            job = run(steps)
+
+            assert job.returncode == 1, job.stdout + job.stderr
+            assert f"relative path {path!r}" in job.stdout
+    assert not [*elsewhere.iterdir()]

@@ -27,6 +27,7 @@ from mpreg_lab.cluster.launcher import Location
 from mpreg_lab.engine import pools
 from mpreg_lab.engine.process_settings import Follower
 from mpreg_lab.engine.program import program
+from mpreg_lab.engine.tracking import refuse_relative_paths
 from mpreg_lab.engine.usage import measure_process
 from mpreg_lab.errors import ClusterError, MpregError
 from mpreg_lab.node.execution import journal
@@ -41,7 +42,7 @@ from mpreg_lab.values.module_state import Place
 
 from . import in_worker
 from .agent.pipe import STARTED, Pipe
-from .directories import ANYWHERE, is_same, mark_of
+from .directories import ANYWHERE, REMEDY, is_same, mark_of
 from .own_modules import ProgramFinder, Source
 from .session import Post, Session, _Task
 
@@ -96,7 +97,8 @@ class ChildSession(Session):
         """What the program has changed: the directory, the import path, variables and the umask."""
         self._mark: Sequence[Any] = ()
         """That of the program's directory."""
-        self._stays_here = False
+        self._rule: str | None = None
+        """The argument `directory` of DaskCluster."""
         self._other_directory = ""
         """Where steps begin, if that is not the program's directory and the program has not been told."""
         self._is_worker_there = True
@@ -126,7 +128,7 @@ class ChildSession(Session):
         super()._on_start(number, dropped)
 
     def _call_in_worker(self, task: _Task, call: Any, package: tuple[str, str] = ("", "")) -> Any:
-        if self._stays_here and not self._is_worker_there:
+        if self._rule == "here" and not self._is_worker_there:
             raise ClusterError(
                 f"this step runs in its Dask worker, which has another working directory: {self._start.directory}. "
                 f"Start the workers in {self._own[0]}. {ANYWHERE}"
@@ -160,10 +162,16 @@ class ChildSession(Session):
         start, (directory, added, variables, umask) = self._start, self._own
         environment = {name: start.environment.get(name) for name in names} | variables
         path = *[entry for entry in added if entry not in start.import_path], *start.import_path
-        self._state.relocate(directory or start.directory, path, environment, start.umask if umask is None else umask)
         self._is_worker_there = is_same(self._mark, mark_of(start.directory))
         is_there = self._is_worker_there if directory is None else is_same(self._mark, mark_of(directory))
-        self._refuses = self._stays_here and not is_there
+        if self._rule == "job":
+            if not is_there:
+                directory = None
+                is_there = self._is_worker_there
+            reason = f"its Dask worker lacks the job's directory {self._own[0]}, and is in {start.directory}. {REMEDY}"
+            refuse_relative_paths("" if is_there else start.directory, reason)
+        self._state.relocate(directory or start.directory, path, environment, start.umask if umask is None else umask)
+        self._refuses = self._rule == "here" and not is_there
         self._other_directory = "" if is_there else directory or start.directory
 
     def _ask(self, name: str) -> Source | None:
@@ -208,12 +216,12 @@ class ChildSession(Session):
         return ""
 
     def _order_relocate(self, *changes: Any) -> tuple[bool, bool]:
-        directory, added, variables, umask, settings, self._mark, self._stays_here = changes
+        directory, added, variables, umask, settings, self._mark, self._rule = changes
         before, self._own = self._own[2], (directory, added, dict(variables), umask)
         self._relocate(before)
         self._settings.apply(_for_this_machine(settings))
         is_there = not self._other_directory
-        exists = directory is None or Path(directory).is_dir()
+        exists = directory is None or self._rule == "job" or Path(directory).is_dir()
         if not exists:
             self._other_directory = ""  # The program has a message of its own for this.
         return exists, is_there

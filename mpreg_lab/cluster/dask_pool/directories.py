@@ -11,10 +11,8 @@ from typing import Any
 from mpreg_lab.values.hashing import digest_of
 
 _MOST_NAMES = 1000
-ANYWHERE = (
-    'If the steps use no relative paths, let them begin in that of the worker: DaskCluster(..., directory="worker"), '
-    "or --worker-directory for a job"
-)
+ANYWHERE = 'If the steps use no relative paths, let them begin in that of the worker: DaskCluster(directory="worker")'
+REMEDY = "Use absolute paths, or pass --worker-directory if the files of the worker are meant"
 
 
 def mark_of(directory: str) -> tuple[Any, ...]:

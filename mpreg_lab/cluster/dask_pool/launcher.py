@@ -36,6 +36,7 @@ from mpreg_lab.values.parts import Parts, variables_of
 from mpreg_lab.workflow.wrappers import contents_of
 
 from .connection import Connection, host, is_in_process
+from .directories import REMEDY
 from .in_worker import uses_worker
 from .local_workers import LocalWorkers
 from .members import BUILTIN_INFOS, WorkerHandle
@@ -287,7 +288,16 @@ class DaskLauncher(Launcher):
             self._node.background.spawn(answer(self.all_workers[address]))
 
     def _on_elsewhere(self, _: Connection, address: str, directory: str) -> None:
-        if self._directory is None and (worker := self.all_workers.get(address)) is not None:
+        if (worker := self.all_workers.get(address)) is None:
+            return
+        if self._directory == "job":
+            self._warn_once(
+                "directory",
+                f"{worker} lacks the job's directory, so its steps begin in {directory}. They fail if they use a "
+                "relative path. In os.path.exists, Path.resolve, subprocesses and native libraries, such a path means "
+                f"a file of the worker. {REMEDY}",
+            )
+        elif self._directory is None:
             self._warn_once(
                 "directory",
                 f"{worker} begins steps in its directory {directory}, which is not the notebook's. Relative paths mean "

@@ -84,7 +84,7 @@ class WorkerHandle(Handle):
         self.problems: dict[FunctionName, str] = {}
         self.running = self.ended = self.restarts = 0
         self.is_ready = self.is_retiring = self.is_unguarded = False
-        self._stays_here = directory == "here"
+        self._rule = directory
         self.backlog: asyncio.Future[None] | None = None
         self.usage: Usage | None = None
         self.gauge = Gauge()
@@ -221,7 +221,7 @@ class WorkerHandle(Handle):
     async def relocate(self, location: Location) -> None:
         """Send what the program has changed since it created its cluster. Workers have their own values of the rest."""
         start, now = self._start, Location.here()
-        directory = now.directory if self._stays_here or now.directory != start.directory else None
+        directory = now.directory if self._rule in ("here", "job") or now.directory != start.directory else None
         changes = (
             directory,
             [entry for entry in now.import_path if entry not in start.import_path],
@@ -232,9 +232,9 @@ class WorkerHandle(Handle):
         if changes == self._changes:
             return
         self._changes = changes
-        exists, is_ours = await self.call("relocate", *changes, mark_of(now.directory), self._stays_here)
+        exists, is_ours = await self.call("relocate", *changes, mark_of(now.directory), self._rule)
         self.wrong_directory = ""
-        if self._stays_here and not is_ours:
+        if self._rule == "here" and not is_ours:
             self.wrong_directory = f"it lacks the working directory {directory}, or has another one there. {ANYWHERE}"
         elif not exists:
             self._warn(self, f"lacks the notebook's working directory {directory}, so steps begin in /")

@@ -5,14 +5,24 @@ the call does through Python (`hooks.py`) and through libraries that open files 
 `duckdb.py`). `ledger.py` turns this into states, `states.py` compares them with the file system, and `digests.py`
 avoids reading a file twice. `memoized.py` and `kept.py` add the files behind values that earlier calls have left in
 memory. `companions.py` knows formats of several files, `remote.py` checks URLs, and `unseen.py` finds what is not
-tracked.
+tracked. `relative_paths.py` refuses paths that would mean other files than the program's.
 """
 
 from .digests import keep_digests_in
 from .hooks import runs_elsewhere
 from .kept import KeptFiles
 from .ledger import Inputs
+from .relative_paths import RelativePathRefused, refuse_relative_paths
 from .states import file_changes
 from .watch import FileWatch
 
-__all__ = ["FileWatch", "Inputs", "KeptFiles", "file_changes", "keep_digests_in", "runs_elsewhere"]
+__all__ = [
+    "FileWatch",
+    "Inputs",
+    "KeptFiles",
+    "RelativePathRefused",
+    "file_changes",
+    "keep_digests_in",
+    "refuse_relative_paths",
+    "runs_elsewhere",
+]

@@ -19,7 +19,14 @@ from mpreg_lab.engine.invoke import Arguments, Observe, end_child, invoke, invok
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture_with
 from mpreg_lab.engine.seeds import seed_of
-from mpreg_lab.errors import NodeLostError, NotCachedError, UnknownFunctionError, UnserialisableResultError
+from mpreg_lab.engine.tracking import RelativePathRefused
+from mpreg_lab.errors import (
+    ClusterError,
+    NodeLostError,
+    NotCachedError,
+    UnknownFunctionError,
+    UnserialisableResultError,
+)
 from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.functions import Function
 from mpreg_lab.node.state_lock import StateLock
@@ -364,6 +371,9 @@ class Caller:
         if os.getpid() != self._process:
             end_child(error)
         ran_s = runtime.monotonic() - began_s
+        if isinstance(error, RelativePathRefused):
+            error = ClusterError(str(error)).with_traceback(error.__traceback__)
+            is_ours = True
         self.explain(error)
         exception, description = reportable(error, (__file__, *files))
         return CallFailed(

@@ -456,5 +456,5 @@ def test_a_folder_is_recognized_through_a_link_and_on_another_machine(tmp_path):
 
     assert [directories.is_same(first, other) for other in (link, second, absent)] == [True, False, False]
     assert [directories.is_same(first, far(other)) for other in (first, second, parent)] == [True, True, False]
-    with pytest.raises(ClusterSpecError, match='"here" or "worker"'):
+    with pytest.raises(ClusterSpecError, match='"here", "job" or "worker"'):
         DaskCluster(1, directory=tmp_path)

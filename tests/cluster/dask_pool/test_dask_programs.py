@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import importlib
 import json
+import multiprocessing.pool
 import os
+import re
 import shutil
 import signal
 import subprocess
 import sys
 import sysconfig
+import tempfile
 import time
 import warnings
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import chdir, suppress
 from pathlib import Path
 
 import distributed
@@ -227,9 +230,68 @@ def test_steps_that_cannot_begin_in_the_directory_of_the_program_are_refused(pro
             cluster.submit(lambda: distributed.get_worker().name).result()
         with monkeypatch.context() as patch:
             patch.setattr(os, "getcwd", lambda: str(tmp_path / "absent"))
-            with pytest.raises(RoutingError, match=r"lacks the working directory .*absent.*--worker-directory"):
+            with pytest.raises(RoutingError, match=r"lacks the working directory .*absent.*directory=.worker"):
                 cluster.call("echo", 1)
         assert cluster.call("echo", 1) == 1
+
+
+@pytest.mark.filterwarnings("ignore:step .* needs its Dask worker", "ignore:worker .* lacks the job's directory")
+def test_the_steps_of_a_job_fail_only_for_relative_paths_where_its_directory_is_missing(
+    programs, tmp_path, monkeypatch
+):
+    def use(code):
+        return eval(code, {name: importlib.import_module(name) for name in modules} | {"folder": str(tmp_path)})
+
+    def swallow():
+        with suppress(Exception):
+            Path("scheduler.json").read_text()
+
+    def in_own_directory():
+        with tempfile.TemporaryDirectory() as folder, chdir(folder):
+            Path("inner").mkdir()
+            return Path("inner/file").write_text("text")
+
+    def in_pool():
+        with multiprocessing.pool.ThreadPool(1) as pool:
+            return pool.map(os.listdir, ["site-packages"])
+
+    modules = ("os", "glob", "pathlib", "shutil", "sqlite3")
+    refused = {
+        "open('new', 'w')": "new",
+        "os.listdir()": ".",
+        "[*os.walk('data')]": "data",
+        "os.makedirs('new')": "new",
+        "glob.glob('*.csv')": "*.csv",
+        "[*pathlib.Path('data').rglob('*')]": "data",
+        "shutil.copy(f'{folder}/file', 'new')": "new",
+        "sqlite3.connect('new')": "new",
+    }
+    allowed = {
+        "pathlib.Path(folder, 'file').read_text()": "text",
+        "glob.glob('f*', root_dir=folder)": ["file"],
+        "[names for _, _, names, _ in os.fwalk(folder)]": [["file"], []],
+        "sqlite3.connect(':memory:').close()": None,
+    }
+    (tmp_path / "file").write_text("text")
+    (tmp_path / "inner").mkdir()
+    programs.start_worker("far")
+    monkeypatch.setattr(os, "getcwd", lambda: str(tmp_path / "absent"))
+    with DaskCluster(programs.address, directory="job") as cluster:
+        cluster.register(os.listdir)
+        for code, path in refused.items():
+            with pytest.raises(ClusterError, match=rf"path '{re.escape(path)}'.*lacks.*absent.*--worker-directory"):
+                cluster.submit(use, code).result()
+        for function in (swallow, in_pool):
+            with pytest.raises(ClusterError, match="relative path"):
+                cluster.submit(function).result()
+        with pytest.raises(ClusterError, match="relative path 'data'"):
+            list(cluster.map(os.listdir, [str(tmp_path)] * 50 + ["data"], chunksize=51))
+        with pytest.raises(ClusterError, match="relative path 'data'"):
+            cluster.run(Workflow([Step("names", "listdir", ("data",), on_error="skip")]))
+        assert {code: cluster.submit(use, code).result() for code in allowed} == allowed
+        assert cluster.submit(in_own_directory).result() == 4
+        assert cluster.submit(lambda: distributed.get_worker().name).result() == "far"
+    assert not (programs.folder / "new").exists()
 
 
 @pytest.mark.filterwarnings("ignore:step .* needs its Dask worker")
