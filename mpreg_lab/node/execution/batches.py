@@ -84,6 +84,9 @@ class BatchCalls(Sequence[Call]):
     def __len__(self) -> int:
         return len(self.keys)
 
+    def __iter__(self) -> Iterator[Call]:  # That of Sequence would ask the blocks for an item after their last one.
+        return map(self.__getitem__, range(len(self)))
+
     @overload
     def __getitem__(self, position: int) -> Call: ...
     @overload
