@@ -23,7 +23,7 @@ _OF_METHODS = (staticmethod, classmethod, property, functools.cached_property, M
 _LARGE_BYTES = 1_000_000
 _MODULE_NAMES = frozenset(("__name__", "__file__", "__package__", "__path__"))
 shown_warnings: dict[Any, Any] = {}
-"""The warnings about generators since the last cluster has started. Its nodes warn in later runs."""
+"""The warnings about variables since the last cluster has started. Its nodes warn in later runs."""
 
 
 def namesake(function: Any) -> Any:
@@ -148,14 +148,20 @@ def _warn_of_variables(function: FunctionType) -> None:
     if ("hash" in names.names or "__subclasses__" in names.names) and not is_library(known.get("__name__")):
         _warn_of_process(function)
     for name in sorted((names.variables.keys() & known.keys()) - {*code.co_freevars}):
-        warn_of_generator(f"{function.__name__}()", name, known[name])
+        warn_of_generator(f"{function.__name__}()", name, known[name], function)
         # Changes in place are observed on the nodes. Variables that are None at first are created on first use.
         if name in names.assigned and type(known[name]) in (int, float):
-            warnings.warn(
+            _warn_at(
+                function,
                 f"{function.__name__}() changes the global variable {name!r}. Each node has a copy of it: later calls "
                 "on this node see the changes, but other nodes and the notebook do not. Return the new values instead",
-                stacklevel=1,
             )
+
+
+def _warn_at(function: FunctionType, text: str) -> None:
+    """Warn at the first line of a function. The line that has sent it may be on another thread."""
+    code = function.__code__
+    warnings.warn_explicit(text, UserWarning, code.co_filename, code.co_firstlineno, __name__, shown_warnings)
 
 
 def _warn_of_process(function: FunctionType) -> None:
@@ -163,29 +169,28 @@ def _warn_of_process(function: FunctionType) -> None:
     names = mentions(function.__code__)
     uses_hash = "hash" in names.variables and "hash" not in (*function.__globals__, *function.__code__.co_freevars)
     if uses_hash and function.__name__ != "__hash__" and not os.environ.get("PYTHONHASHSEED", "").isdigit():
-        warnings.warn(
+        _warn_at(
+            function,
             f"{function.__name__}() uses hash(). For texts, bytes and dates, it gives other numbers on the nodes than "
             "in the notebook, and after each restart. Use zlib.crc32(text.encode())",
-            stacklevel=1,
         )
     if "__subclasses__" in names.names:
-        warnings.warn(
+        _warn_at(
+            function,
             f"{function.__name__}() uses __subclasses__(). A node has only the classes that it has received or "
             "imported, so some can be missing. Keep the classes in a list or a dict",
-            stacklevel=1,
         )
 
 
-def warn_of_generator(user: str, name: str, value: Any) -> None:
+def warn_of_generator(user: str, name: str, value: Any, function: FunctionType | None = None) -> None:
     """Warn if a variable of which each node receives a copy is a random generator."""
     if is_generator_class(type(value)) and not any(value is each for each in library_generators().values()):
-        warnings.warn_explicit(
+        text = (
             f"{user} uses the random generator {name!r} of the program. Each node has a copy of it, so steps can "
             "receive the same numbers. Give the loop a seed=, and create the generator in the function: "
-            "np.random.default_rng(mpreg_lab.current_step().seed)",
-            UserWarning,
-            __file__,
-            0,
-            __name__,
-            shown_warnings,
+            "np.random.default_rng(mpreg_lab.current_step().seed)"
         )
+        if function is None:
+            warnings.warn_explicit(text, UserWarning, "<step>", 0, __name__, shown_warnings)
+        else:
+            _warn_at(function, text)

@@ -22,7 +22,7 @@ from IPython.extensions.autoreload import ModuleReloader
 from sklearn.linear_model import LinearRegression
 
 from mpreg_lab import Client, DaskCluster, LocalCluster, Ref, Step, Workflow
-from mpreg_lab.cluster.sending import module_files
+from mpreg_lab.cluster.sending import module_files, variables
 from mpreg_lab.cluster.sending.versions import FunctionVersions
 from mpreg_lab.errors import UnknownFunctionError
 from mpreg_lab.types import FunctionName, StepName
@@ -271,13 +271,14 @@ def test_local_variables_and_attributes_with_the_name_of_a_global_one_cause_no_w
 def test_a_function_that_changes_a_global_variable_is_a_warning(processes: LocalCluster):
     notebook = Notebook(seen=[], net=pd.Series([1]), total=0)
     notebook.run("def quiet(): net.add(1)\ndef add(): seen.append(1)\ndef count():\n    global total\n    total += 1")
-    with pytest.warns(UserWarning, match=r"count\(\) changes the global variable 'total'"):
+    with pytest.warns(UserWarning, match=r"count\(\) changes the global variable 'total'") as said:
         processes.register(notebook.names["count"])
     for name in ("quiet", "add"):
         processes.register(notebook.names[name])
     steps = processes.run(Workflow([Step("quiet", "quiet"), Step("add", "add")])).record.steps
 
     assert steps["quiet"].printed == ""
+    assert said[0].filename != variables.__file__
     assert "'seen' has changed while add() ran" in steps["add"].printed
 
 
