@@ -107,7 +107,7 @@ def warn_of_repeats(function: Any, run: str) -> None:
             function,
             f"several steps of {_name_of(function)}() have drawn the same random numbers, because each has a copy of a "
             "random generator in its arguments or in the object that it calls. Give each step its own: rng.spawn(n), "
-            "or a seed",
+            "or give the loop a seed=, and create it in the function from mpreg_lab.current_step().seed",
         )
 
 
@@ -117,8 +117,8 @@ def warn_of_draws(function: Any, run: str, variable: str) -> None:
         _warn_of_random(
             function,
             f"{_name_of(function)}() draws from a random generator in {variable!r}. Each node has a copy of it, so "
-            "steps can draw the same random numbers. Create or seed the generator in the function, with a seed that "
-            "is an argument",
+            "steps can draw the same random numbers. Give the loop a seed=, and create the generator in the function "
+            "from mpreg_lab.current_step().seed",
         )
 
 
