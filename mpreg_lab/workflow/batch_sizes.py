@@ -12,7 +12,7 @@ BATCH_S = 0.15
 """The duration of a batch. Sending it and its results takes about a millisecond."""
 MOST_STEPS = 16_384
 _SHORTEST_S = 0.01
-"""Batches do not shrink further at the end of a loop. Their messages would take longer than the wait for them."""
+"""A slot gets a share that is as brief as this at once. More messages would take longer than the wait for it."""
 _GROWTH = 8
 _LONGEST_STEP_S = 0.03
 _LONGEST_IN_CHAIN_S = 0.0005
@@ -62,6 +62,6 @@ class BatchSizes:
         if mean_s > (_LONGEST_IN_CHAIN_S if in_chain else _LONGEST_STEP_S):
             return 1
         per_s = 1 / (mean_s or 1e-9)
-        of_share = max(share / 2, _SHORTEST_S * per_s)
+        of_share = max(share / 2, min(share, _SHORTEST_S * per_s))
         # They grow with the number of calls that were measured, because a few brief ones prove little.
         return max(1, int(min(BATCH_S * per_s, MOST_STEPS, _GROWTH * calls, of_share)))
