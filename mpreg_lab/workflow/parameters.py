@@ -48,6 +48,20 @@ def parameters_of(
     return {name: column for name, column in found.items() if column is not None}
 
 
+def parameters_of_calls(
+    function: Callable[..., object] | None, positional: Sequence[Sequence[Any]], keywords: Mapping[str, Sequence[Any]]
+) -> dict[str, tuple[ParameterValue, ...]]:
+    """Return the arguments that differ between calls of a function, given the values of each argument."""
+    try:
+        names = [] if function is None else list(signature_of(function).parameters)
+    except (ValueError, TypeError):  # some built-in functions
+        names = []
+    columns = dict(keywords)
+    for name, values in zip(names, positional, strict=False):
+        columns.setdefault(name, values)
+    return {name: values for name, values in parameters_of(columns).items() if len(set(values)) > 1}
+
+
 def arguments_of(
     function: Callable[..., object], args: Sequence[object], kwargs: Mapping[str, object]
 ) -> dict[str, ParameterValue]:

@@ -25,7 +25,6 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.types import FunctionName, NodeName, StepName
 
-from .attributes import signature_of
 from .limits import MAX_STEPS as MAX_STEPS
 from .model import SENT_FUNCTION as SENT_FUNCTION
 from .model import (
@@ -40,7 +39,7 @@ from .model import (
     with_references,
 )
 from .names import normal_name
-from .parameters import parameters_of
+from .parameters import parameters_of_calls
 from .record import RunRecord, StepRecord, StepTable
 from .text import plain
 from .wrappers import name_of
@@ -320,14 +319,9 @@ def _arguments(
     shape = first.function, len(first.args), first.kwargs.keys()
     if any((step.function, len(step.args), step.kwargs.keys()) != shape for step in steps):
         return {}
-    try:
-        names = [] if function is None else list(signature_of(function).parameters)
-    except (ValueError, TypeError):  # some built-in functions
-        names = []
-    columns: dict[str, Sequence[Any]] = {key: [step.kwargs[key] for step in steps] for key in first.kwargs}
-    for position, name in enumerate(names[: len(first.args) - sent]):
-        columns.setdefault(name, [step.args[position + sent] for step in steps])
-    return {name: values for name, values in parameters_of(columns).items() if len(set(values)) > 1}
+    positional = [[step.args[position] for step in steps] for position in range(sent, len(first.args))]
+    keywords = {key: [step.kwargs[key] for step in steps] for key in first.kwargs}
+    return parameters_of_calls(function, positional, keywords)
 
 
 REGISTER = "Register it where the cluster was started: @cluster.function"

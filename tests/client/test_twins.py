@@ -48,6 +48,7 @@ NOT_BLOCKING: dict[type, set[str]] = {
         "arrived_results",
         "as_completed",
         "print_output",
+        "show_figures",
         "ref",
         "single_result",
         "to_python",

@@ -141,6 +141,13 @@ def test_a_fan_out_in_python_has_the_arguments_as_parameters(cluster):
     assert cluster.runs[-1].frame()[["x", "k"]].values.tolist() == [[1, 3], [2, 4]]
 
 
+@pytest.mark.parametrize(("count", "has_parameters"), [(1000, True), (1001, False)])
+def test_only_a_short_map_describes_its_items(cluster, count, has_parameters):
+    list(cluster.map(lambda depth: depth, range(count)))
+
+    assert ("depth" in cluster.runs[-1].frame()) == has_parameters
+
+
 def test_a_growing_run_keeps_the_fan_outs_of_its_workflows(cluster):
     with cluster.open_run("grid") as run:
         cluster.run(parse_workflow(GRID, {}).workflow)

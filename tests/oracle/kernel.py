@@ -33,7 +33,6 @@ from IPython.utils.capture import capture_output
 from traitlets.config import Config
 
 from .describe import describe
-from .override import overridden
 from .reruns import BrokenPromiseError, check_plan
 
 _HANGS_S = 180 if sys.platform == "win32" else 30  # In Wine, the import of a library can take a minute.
@@ -165,6 +164,8 @@ def _error_text(error: BaseException) -> str:
 
 def main(folder: Path) -> None:
     """Run the programs in `programs.json`. Add a line to `results` before each program, and one after it."""
+    from .override import overridden  # `search` copies it here.
+
     programs = json.loads((folder / "programs.json").read_text())
     del os.environ["PYTHONHASHSEED"]  # Users do not set it, so nodes must not inherit it.
     notebook = Notebook()

@@ -33,7 +33,7 @@ from mpreg_lab.client.rows import RowRun
 from mpreg_lab.client.submitter import Submitter, with_futures_as_references, with_keys
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.loop_thread import on_node_loop
-from mpreg_lab.types import StepName
+from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.values.blocks import BlockKind, Blocks, Parts, size_of
 from mpreg_lab.values.differences import warn_again
 from mpreg_lab.values.items import FlatArguments
@@ -41,7 +41,8 @@ from mpreg_lab.values.payload import add_note
 from mpreg_lab.values.unpickling import load_plain
 from mpreg_lab.workflow.fallbacks import FEWEST_FOR_SHARE, are_too_many
 from mpreg_lab.workflow.limits import MAX_STEPS, length_of_shortest
-from mpreg_lab.workflow.model import Step, Workflow
+from mpreg_lab.workflow.model import Group, Step, Workflow
+from mpreg_lab.workflow.parameters import parameters_of_calls
 from mpreg_lab.workflow.plan import SENT_FUNCTION, validate
 from mpreg_lab.workflow.ranges import ItemNames
 from mpreg_lab.workflow.record import StepStatus
@@ -57,6 +58,8 @@ from .settings import DEFAULT_SETTINGS, LoopSettings
 MAP_TIMEOUT = "the next result was not available in time, so the remaining calls were cancelled"
 
 _CANCEL_S = 1.0
+_MOST_DESCRIBED = 1000
+"""The items of a longer loop are only known by their positions. Describing them takes longer than sending them."""
 _REFILLS = 16
 """A buffer is refilled in so many parts."""
 _MOST_IN_BATCH = 100_000
@@ -369,7 +372,7 @@ class Mapping:
             return False
         if isinstance(run, MapRun):
             run.packed_bytes += sum(map(size_of, blocks))
-        self._added(run, keys)
+        self._added(run, keys, calls)
         return True
 
     def _add_rows(self, calls: FlatArguments) -> None:
@@ -400,19 +403,30 @@ class Mapping:
             if run.queue.cancelled or run.refusal is not None:
                 raise run.refusal or CancelledError()
             self._run = self._open_run = None
-        self._added(run, placed.own)
+        self._added(run, placed.own, calls)
 
-    def _added(self, run: RowRun, keys: range) -> None:
+    def _added(self, run: RowRun, keys: range, calls: FlatArguments | Parts) -> None:
         """Let new steps begin, as members of the fan-out."""
         self._rows.append((run, keys))
         if self._buffered is None:
             self._all_rows.append((run, keys))
         self._count += len(keys)
-        if isinstance(run, MapRun):
+        is_whole = self._buffered is None and len(keys) == self._count and not self._settings.star
+        if is_whole and isinstance(calls, FlatArguments) and len(keys) <= _MOST_DESCRIBED:
+            run.queue.add_groups([self._described(calls)])
+        elif isinstance(run, MapRun):
             run.record.items = ItemNames(self._group, range(self._first_in_run, self._count))
         else:
             run.queue.add_members(self._group, {run.table.names[key]: {} for key in keys})
         run.queue.flush()
+
+    def _described(self, calls: FlatArguments) -> Group:
+        """Return the fan-out of all calls, with the arguments that differ between them as its parameters."""
+        function = self._function
+        called = self.owner.function(FunctionName(function)) if isinstance(function, str) else function
+        positional = [calls.values[position :: calls.width] for position in range(calls.width)]
+        names = ItemNames(self._group, range(len(calls)))
+        return Group(self._group, tuple(names), parameters_of_calls(called, positional, {}))
 
     def _next_run(self) -> RowRun:
         """Return the run for further calls. An endless map begins new ones, so that the tables stay small."""
