@@ -27,14 +27,14 @@ from mpreg_lab.protocol.messages import Each, NewSteps
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.values.blocks import Block, Parts, blocks_of, blocks_of_parts
-from mpreg_lab.values.copying import SubmittedMemo, copied_arguments
+from mpreg_lab.values.copying import SubmittedMemo, copied_arguments, is_handle_class
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.chunks import shape_of
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow, references, with_references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, named_groups, validate, with_sent_functions
-from mpreg_lab.workflow.wrappers import name_of
+from mpreg_lab.workflow.wrappers import contents_of, name_of
 
 from .aio import OTHER_CLUSTER, AsyncClient, RunOwner, with_saved_results
 from .arguments import are_plain, check_arguments, check_wholly, have_plain_arguments, shared_arguments
@@ -408,7 +408,7 @@ class Submitter:
         objects = self._prepare((step,), uses_earlier=False, doing="map()")
         sent = with_sent_functions(_unchecked_plan(step), objects).workflow.steps[0] if objects else step
         # As the argument of two steps, the function is sent only once.
-        shared = shared_arguments((sent, sent), SubmittedMemo(), run.queue.unique, self.aio._may_share)[1]
+        shared = shared_arguments((sent, sent), SubmittedMemo(), run.queue.unique, self._may_share_function)[1]
         if len(shared) != len(sent.args):
             return None
         self._capture((sent,), [argument.value for argument in shared])
@@ -419,11 +419,16 @@ class Submitter:
             shapes=((len(sent.args) + items.width, ()),),
             shared=shared,
             together=True,
-            each=Each(items.names.line, items.names.positions.start, tuple(items.blocks.blocks)),
+            each=Each(items.names.line, items.names.positions.start, tuple(items.blocks.blocks), items.stays_whole),
             batch_size=batch_size,
             n_jobs=n_jobs,
         )
         return uninterrupted(run.queue.add_items)(items, new, context)
+
+    def _may_share_function(self, function: Payload) -> bool:
+        """Whether a large function of items should move to shared memory. Those of joblib only refer to arrays."""
+        refers = any(is_handle_class(type(value)) for value in contents_of(function.value()))
+        return not refers and self.aio._may_share(function)
 
     # --- for both ---
 

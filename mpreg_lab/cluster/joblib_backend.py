@@ -1,7 +1,8 @@
 """The joblib backend "mpreg": `joblib.Parallel`, and with it scikit-learn, runs its tasks on a cluster.
 
-Each task is a step. A batch of joblib becomes a range of items, as in `map`. Tasks that have large arguments or their
-own functions, like those of scikit-learn, become single calls. Either way, the result of a step is a list of one value.
+Each task is a step. A batch of joblib becomes a range of items, as in `map`. A large array that all its tasks have
+at the same place is a part of their function. Tasks that have other large arguments or their own functions, like those
+of scikit-learn, become single calls. Either way, the result of a step is a list of one value.
 """
 
 from __future__ import annotations
@@ -14,11 +15,12 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain
+from itertools import chain, repeat
 from multiprocessing import current_process
+from operator import is_
 from types import MethodType
 from typing import Any, cast
-from weakref import WeakValueDictionary, proxy
+from weakref import WeakValueDictionary, proxy, ref
 
 from joblib.parallel import (
     AutoBatchingMixin,
@@ -38,13 +40,17 @@ from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.errors import MpregError, NoStepError, RunCancelledError
 from mpreg_lab.step_context import current_step, release_slot
 from mpreg_lab.types import StepName
+from mpreg_lab.values import shared_memory
 from mpreg_lab.values.blocks import LARGEST_BYTES
 from mpreg_lab.values.copying import StepMemo, copied
 from mpreg_lab.values.differences import warn_of_uncopied
 from mpreg_lab.values.handles import is_mapped
 from mpreg_lab.values.items import SCALARS, FlatArguments
 from mpreg_lab.values.libraries import imported, module_of
+from mpreg_lab.values.moved_values import MovedValue, NoRoomError
 from mpreg_lab.values.payload import Payload, Separate, add_note
+from mpreg_lab.values.stand_in import StandIn, as_buffers
+from mpreg_lab.values.unpickling import loads
 from mpreg_lab.view.values import short_text
 from mpreg_lab.workflow.model import ParameterValue, Step
 from mpreg_lab.workflow.parameters import arguments_of, candidate_of
@@ -196,18 +202,31 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         width = len(values) // len(tasks)
         # Packing refuses larger items anyway, but only after it has read one.
         checked = values[:width] if self._max_nbytes > LARGEST_BYTES else values
-        large += filter(None, map(self._find_large, checked))
-        if large:
+        found = list(map(self._find_large, checked))
+        large += filter(None, found)
+        arrays = _common_arrays(found, values, width) if large else {}
+        if arrays is None:
             return None
+        for place in arrays:
+            values[place::width] = [None] * len(tasks)
+        new_bytes = sum([each.take_bytes() for each in large])
         client = self._cluster._client.submitter
         self._prepare(function)
-        common = partial(_task, function, self._inner_level, len(args), **dict.fromkeys(kwargs))
+        keywords = dict.fromkeys(kwargs)
+        if arrays:
+            shared = len(arrays), *arrays, *arrays.values()
+            common = partial(_task_with_arrays, function, self._inner_level, len(args), *shared, **keywords)
+        else:
+            common = partial(_task, function, self._inner_level, len(args), **keywords)
         name = _name_of(function)
         run = self._open_run()
         group = StepName(name) if run is None else self._group_in(run, name)
-        options = self._options(tasks)
+        # A limit sends each item alone. It is only needed where the entry node would do so anyway.
+        options = {} if self._travels_whole else self._options(tasks)
         step = Step(group, SENT_FUNCTION, (client.offered(common),), **client.with_cache(options))
-        items = self._loop.add(step, FlatArguments(values, width), run)
+        items = self._loop.add(
+            step, FlatArguments(values, width), run, stays_whole=self._is_limited, new_bytes=new_bytes
+        )
         if items is not None and run is not None:
             shown = [_shown_arguments(task, len(tasks)) for task in tasks]
             run.queue.add_members(group, dict(zip(items.names, shown, strict=True)))
@@ -255,6 +274,11 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         return {"limit": 1, "limit_key": f"n_jobs {runtime.token_hex(4)}"}
 
     @property
+    def _travels_whole(self) -> bool:
+        """Whether a range of items reaches a node of this cluster's own as one piece."""
+        return not self._cluster._client.submitter.caches and not isinstance(self._cluster, DaskCluster)
+
+    @property
     def _inner_level(self) -> int:
         return int(self.nesting_level or 0) + 1
 
@@ -296,12 +320,28 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         size_bytes = value.nbytes if is_array else Payload(value).size_bytes if self._remote else 0
         if size_bytes < self._max_nbytes:
             return None
-        source = _Shared(value) if is_array else value
+        found = _Large(value, _Shared(value) if is_array else value)
+        if is_array and self._travels_whole:
+            self._share(found)
         if self._remote:
             with self._group("data"):
-                source = self._cluster.submit("echo", source)
-        found = self._large[id(value)] = _Large(value, source)
+                found.source = self._cluster.submit("echo", found.source)
+        self._large[id(value)] = found
         return found
+
+    def _share(self, array: _Large) -> None:
+        """Let an array be a part of the function of items, if each batch then carries only a reference to it."""
+        if self._remote:
+            # The class of a subclass would have to be sent. A node that has joined may be on another machine.
+            if module_of(type(array.value)) != "numpy" or self._cluster._launcher.joined:
+                return
+            head, buffers = Payload(array.source).pack()
+            try:
+                array.moved = MovedValue([head], buffers, None, shared_memory.written)
+            except NoRoomError:
+                return
+            array.source = _Moved(array.value, array.moved)
+        array.in_function = array.source
 
     def retrieve_result_callback(self, out: _Tasks) -> Any:
         """Return the results of a batch, or raise the exception of a task."""
@@ -463,6 +503,38 @@ class _Large:
     """The argument. The reference prevents another object from getting the same id."""
     source: Any
     """What represents it in calls: its future on a node, or itself if the nodes are in this process."""
+    in_function: _Shared | None = None
+    """What represents it in the function of items. None: its tasks need calls of their own."""
+    moved: MovedValue | None = None
+    """Its copy in shared memory."""
+    is_counted: bool = False
+
+    def take_bytes(self) -> int:
+        """Return the size of an array the first time, and then 0."""
+        if self.is_counted:
+            return 0
+        self.is_counted = True
+        return int(self.value.nbytes)
+
+
+def _common_arrays(found: list[_Large | None], values: list[Any], width: int) -> dict[int, _Shared] | None:
+    """Return the large arguments of a batch by their places. None unless they are arrays that all tasks have there.
+
+    Args:
+        found: The entry for each of the first values.
+        values: The arguments of all tasks, of which each has `width`.
+    """
+    if len(values) == width:
+        return None  # Nothing shows that other tasks have them too.
+    arrays: dict[int, _Shared] = {}
+    for at, large in enumerate(found):
+        if large is None or at % width in arrays:
+            continue
+        place = at % width
+        if large.in_function is None or not all(map(is_, values[place::width], repeat(large.value))):
+            return None
+        arrays[place] = large.in_function
+    return arrays
 
 
 class _Place(int):
@@ -488,6 +560,29 @@ class _Shared:
 
     def __init__(self, value: Any) -> None:
         self.value = value
+
+
+class _Moved(_Shared, StandIn):
+    """An array that has a copy in shared memory, so messages carry only its place. It is unpickled as `_Shared`."""
+
+    code = ()
+
+    def __init__(self, array: Any, moved: MovedValue) -> None:
+        super().__init__(array)
+        self._moved = ref(moved)  # An open run keeps its steps for longer than the copy is needed.
+
+    def load(self) -> _Shared:
+        return _Shared(self.value)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        moved = self._moved()
+        if moved is None:
+            return _Shared, (self.value,)
+        return _load_moved, tuple(as_buffers(moved.read()))
+
+
+def _load_moved(head: Any, *buffers: Any) -> Any:
+    return loads((head, buffers), list)
 
 
 @wrapper
@@ -533,6 +628,18 @@ def _task(function: Callable[..., Any], nesting_level: int, count: int, /, *valu
         if not keywords:
             return [function(*values[:count])]
         return [function(*values[:count], **dict(zip(keywords, values[count:], strict=False)))]
+
+
+@wrapper
+def _task_with_arrays(
+    function: Callable[..., Any], nesting_level: int, count: int, /, *given: Any, **keywords: None
+) -> list[Any]:
+    """Same as `_task`. The values are preceded by a number of arrays, their places among them, and the arrays."""
+    shared, *rest = given
+    values = rest[2 * shared :]
+    for place, array in zip(rest[:shared], rest[shared : 2 * shared], strict=True):
+        values[place] = _read_only(array.value)
+    return _task(function, nesting_level, count, *values, **keywords)
 
 
 def _as_task(nesting_level: int) -> AbstractContextManager[Any]:

@@ -97,6 +97,11 @@ def are_immutable(values: Iterable[Any]) -> bool:
     return IMMUTABLE.issuperset(map(type, values))
 
 
+def is_handle_class(kind: type) -> bool:
+    """Whether a class belongs to the clients and clusters of this package. Its objects are never copied."""
+    return any(str(base.__module__).startswith(("mpreg_lab.client.", "mpreg_lab.cluster.")) for base in kind.__mro__)
+
+
 def copied(value: Any, memo: Memo | None = None) -> Any:
     """Return a value that its new owner may modify: a copy, unless the value is immutable or cannot be copied.
 
@@ -259,7 +264,7 @@ def _find_copier(kind: type) -> _Copier:
     package = package_of(kind)
     if issubclass(kind, (type, Enum, ModuleType)) or package in ("typing", "weakref") or is_resource_class(kind):
         return share
-    if any(str(base.__module__).startswith(("mpreg_lab.client.", "mpreg_lab.cluster.")) for base in kind.__mro__):
+    if is_handle_class(kind):
         return share  # A copy of a cluster would be another connection to it.
     if kind is Registration or (package, kind.__name__) == ("random", "SystemRandom"):
         return share

@@ -27,6 +27,7 @@ from mpreg_lab.cluster.joblib_backend import MpregBackend
 from mpreg_lab.errors import NoClusterError, NodeLostError, RunCancelledError
 from mpreg_lab.frames import current_frames
 from mpreg_lab.types import StepName
+from mpreg_lab.values import shared_memory
 from tests.cluster.launching import ON_DASK, launched
 from tests.cluster.ledger import until
 
@@ -385,9 +386,8 @@ def test_n_jobs_limits_slow_tasks_that_were_sent_together(size: int):
         with lock:
             running[0] -= 1
 
-    array = np.zeros(size)
     with LocalCluster(2, slots=4) as cluster, parallel_config("mpreg", cluster=cluster):
-        Parallel(n_jobs=2, batch_size=3)([delayed(note)(array)] * 8)
+        Parallel(n_jobs=2, batch_size=3)(delayed(note)(np.zeros(size)) for _ in range(8))
 
     assert most[0] <= 2
 
@@ -395,13 +395,14 @@ def test_n_jobs_limits_slow_tasks_that_were_sent_together(size: int):
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.parametrize("size", [1, 200_000], ids=["items", "single calls"])
 def test_tasks_of_one_batch_have_their_own_arguments(size: int):
-    rows, array = [0], np.zeros(size)
+    rows = [0]
 
     def change(array: np.ndarray, i: int, *, rows: list[int]) -> tuple[int, int, list[int]]:
         rows.append(i)
         return len(array), i, rows
 
-    found = Parallel(batch_size=5, pre_dispatch="all")(delayed(change)(array, i, rows=rows) for i in range(20))
+    tasks = (delayed(change)(np.zeros(size), i, rows=rows) for i in range(20))
+    found = Parallel(batch_size=5, pre_dispatch="all")(tasks)
 
     assert found == [(size, i, [0, i]) for i in range(20)]
 
@@ -418,9 +419,44 @@ def test_an_error_concerns_one_task_of_a_batch(cluster: LocalCluster, size: int)
     def work(_: np.ndarray, i: int) -> int:
         return fail_at(i, 2)
 
-    array = np.zeros(size)
     with cluster.open_run() as run, pytest.raises(ValueError, match="no data for 2"):
-        Parallel(batch_size=10, pre_dispatch="all")(delayed(work)(array, i) for i in range(10))
+        Parallel(batch_size=10, pre_dispatch="all")(delayed(work)(np.zeros(size), i) for i in range(10))
 
     assert [name for name, step in run.record.steps.items() if step.status == "failed"] == ["work[2]"]
     assert run.record.title(StepName("work[2]")) == "work[2] (i=2)"
+
+
+@pytest.mark.parametrize("size", [200_000, shared_memory.SHARED_BYTES // 8 + 1])
+def test_tasks_that_share_large_arrays_are_items(cluster: LocalCluster, monkeypatch: Any, size: int):
+    first, second = np.arange(float(size)), -np.arange(400_000.0)[::2]
+    single, copies = [], []
+    written = shared_memory.written
+    monkeypatch.setattr(shared_memory, "written", lambda parts: copies.append(1) or written(parts))
+    add_calls = MpregBackend._add_calls
+    monkeypatch.setattr(MpregBackend, "_add_calls", lambda *args: single.append(1) or add_calls(*args))
+
+    def read(i: int, x: np.ndarray, *, y: np.ndarray, rows: list[int]) -> tuple[Any, ...]:
+        rows.append(i)
+        return x[i], y[i], x.flags.writeable or y.flags.writeable, rows
+
+    gc.collect()
+    before = shared_memory.held_bytes()
+    rows = [0]
+    found = Parallel(batch_size=10, pre_dispatch="all")(delayed(read)(i, first, y=second, rows=rows) for i in range(80))
+
+    assert found == [(i, -2 * i, False, [0, i]) for i in range(80)]
+    assert len(copies) <= 2
+    assert bool(single) == isinstance(cluster, DaskCluster)
+    until(lambda: gc.collect() >= 0 and shared_memory.held_bytes() <= before)
+
+
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.parametrize("stretch", [1, 7, 20])
+@pytest.mark.parametrize("max_nbytes", ["1M", 1000])
+def test_each_task_of_a_batch_has_its_own_large_array(stretch: int, max_nbytes: Any):
+    arrays = [np.full(200_000, float(i)) for i in range(3)]
+    tasks = (delayed(np.take)(arrays[i // stretch % 3], i) for i in range(40))
+
+    found = Parallel(batch_size=5, pre_dispatch="all", max_nbytes=max_nbytes)(tasks)
+
+    assert found == [i // stretch % 3 for i in range(40)]

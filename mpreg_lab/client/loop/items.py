@@ -22,6 +22,7 @@ class Items:
         step: What their steps have in common. Its arguments precede those of each item.
         width: The number of arguments that each item has.
         originals: The caller's own arguments. None: the blocks have copies that are as good.
+        stays_whole: See Each.
     """
 
     step: Step
@@ -29,6 +30,7 @@ class Items:
     blocks: Blocks
     width: int
     originals: Sequence[tuple[Any, ...]] | None = None
+    stays_whole: bool = False
 
     def step_at(self, position: int) -> Step:
         """Return the step of an item, with its arguments."""

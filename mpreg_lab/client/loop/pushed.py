@@ -52,11 +52,15 @@ class PushedLoop:
         self._count = 0
         self._notes: set[str] = set()
 
-    def add(self, step: Step, calls: FlatArguments, shown_in: OpenRun | None) -> PushedRange | None:
+    def add(
+        self, step: Step, calls: FlatArguments, shown_in: OpenRun | None, *, stays_whole: bool, new_bytes: int
+    ) -> PushedRange | None:
         """Add an item for each call. One node receives them together. None: each call needs a row of its own.
 
         Args:
             step: What the calls have in common. It has the name of their fan-out.
+            stays_whole: See Each.
+            new_bytes: The size of the large values in `step` that no earlier step has.
         """
         blocks = self._client.pack_items(step, calls)
         if blocks is None:
@@ -65,13 +69,13 @@ class PushedLoop:
             run: RowRun
             if shown_in is None:
                 run = self._own_run(step.name)
-                run.packed_bytes += sum(map(size_of, blocks))
+                run.packed_bytes += sum(map(size_of, blocks)) + new_bytes
                 names = ItemNames(step.name, range(self._count, self._count + len(calls)))
                 self._count += len(calls)
             else:
                 run = shown_in
                 names = run.names_of_items(step.name, len(calls))
-            items = Items(step, names, Blocks(blocks), calls.width)
+            items = Items(step, names, Blocks(blocks), calls.width, stays_whole=stays_whole)
             keys = self._client.add_items(run, items, self._context, batch_size=len(calls))
         if keys is None:
             return None

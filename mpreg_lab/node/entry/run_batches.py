@@ -42,7 +42,16 @@ class ItemArguments:
         """Return the batch for the items from this position on, which have these keys."""
         blocks, skipped = self._blocks.covering(range(position, position + len(keys)))
         line, start = self._each.line, self._each.first + position
-        return CallBatch(spans_of(keys), tuple(blocks), skipped, line, start, calls={0: first}, shared=self._shared)
+        return CallBatch(
+            spans_of(keys),
+            tuple(blocks),
+            skipped,
+            line,
+            start,
+            calls={0: first},
+            shared=self._shared,
+            stays_whole=self._each.stays_whole,
+        )
 
 
 def most_in_batch(each: Each) -> int:

@@ -30,7 +30,7 @@ from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, CallFail
 from mpreg_lab.step_context import set_step
 from mpreg_lab.system import after_fork
 from mpreg_lab.values.blocks import BlockKind, Blocks
-from mpreg_lab.values.copying import Memo, are_immutable, copied, copied_arguments, copied_result
+from mpreg_lab.values.copying import Memo, are_immutable, copied, copied_arguments, copied_result, is_handle_class
 from mpreg_lab.values.differences import check_arguments, received
 from mpreg_lab.values.items import Brief, Item, ToCopy, arguments_in, as_payload, brief_of, may_have_objects
 from mpreg_lab.values.payload import Payload
@@ -363,9 +363,7 @@ def _has_no_state(function: object) -> bool:
         return True
     if type(function) is partial:
         values = (*function.args, *function.keywords.values())
-        return _has_no_state(function.func) and all(
-            are_immutable((value,)) and _is_no_method(value) for value in values
-        )
+        return _has_no_state(function.func) and all(map(_is_own_copy, values))
     if kind is BuiltinFunctionType:
         return isinstance(getattr(function, "__self__", None), ModuleType | type | None)
     return (
@@ -374,8 +372,10 @@ def _has_no_state(function: object) -> bool:
     )
 
 
-def _is_no_method(value: object) -> bool:
-    return type(value) is not BuiltinFunctionType or _has_no_state(value)
+def _is_own_copy(value: object) -> bool:
+    if type(value) is BuiltinFunctionType:
+        return _has_no_state(value)
+    return are_immutable((value,)) or is_handle_class(type(value))
 
 
 def _arguments(memo: Memo, item: Item, first: tuple[Any, ...]) -> tuple[Any, dict[str, Any]]:

@@ -422,7 +422,8 @@ class Executor:
                 is_slow = running is not None and now_s - running[1] >= _SLOW_IN_BATCH_S
                 if is_slow or now_s - calls.began_s >= _LONG_BATCH_S:
                     self._take_done(job, calls)
-                    self._split(job, calls)
+                    if not calls.batch.stays_whole:
+                        self._split(job, calls)
                 if not is_slow:
                     advancing += 1
                     continue
