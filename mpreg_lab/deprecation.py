@@ -15,14 +15,15 @@ def warn_deprecated(what: str, *, instead: str) -> None:
     warnings.warn(f"{what} is deprecated. Use {instead} instead", DeprecationWarning, stacklevel=_caller()[1])
 
 
-def warn_caller(text: str, category: type[Warning] = UserWarning, *, repeats: bool = True) -> None:
+def warn_caller(text: str, category: type[Warning] = UserWarning, *, repeats: bool = True, module: str = "") -> None:
     """Issue a warning for the same caller.
 
     Args:
         repeats: Whether Python shows it each time, also for the same line.
+        module: What filters see as its module. Empty: that of the caller.
     """
     frame = _caller()[0] or sys._getframe()
-    module = frame.f_globals.get("__name__", "")
+    module = module or frame.f_globals.get("__name__", "")
     registry = None if repeats else frame.f_globals.setdefault("__warningregistry__", {})
     warnings.warn_explicit(text, category, frame.f_code.co_filename, frame.f_lineno, module, registry)
 

@@ -18,7 +18,7 @@ issued: ContextVar[Notice | None] = ContextVar("mpreg_notice", default=None)
 def warn_of_step(
     kind: NoticeKind, values: tuple[str, ...], text: str, category: type[Warning], function: Any = None
 ) -> None:
-    """Issue a warning, to which filters apply.
+    """Issue a warning, to which filters apply. Its module is ours, so that "error" does not end a step on a node.
 
     Args:
         function: The function of the user, at whose first line the warning is.
@@ -36,6 +36,6 @@ def warn_of_step(
             warnings.warn_explicit(text, category, file, line, __name__)
         else:
             # Each copy of a value would repeat it. For the other kinds, the callers decide.
-            warn_caller(text, category, repeats=kind is not NoticeKind.INCOMPLETE_COPY)
+            warn_caller(text, category, repeats=kind is not NoticeKind.INCOMPLETE_COPY, module=__name__)
     finally:
         issued.reset(token)

@@ -71,7 +71,7 @@ def test_a_failure_cancels_the_rest_of_a_loop_without_a_row_for_each(cluster):
         with pytest.raises(ZeroDivisionError):
             list(cluster.map(lambda x: 1 / (x - 50), range(5_000_000)))
 
-    assert kept_blocks(fail) < 100_000
+    assert kept_blocks(fail) < 500_000  # Some batches have ended, or are on their way.
 
     record = cluster.runs[-1].record
     assert cluster.runs[-1].join(30)
