@@ -70,6 +70,7 @@ def test_any_error_of_the_module_has_the_exit_code_2_and_names_its_line(folder, 
     messages = {
         "KEY = {}['absent']": "KeyError: 'absent' (job_steps.py, line 1)",
         "import sys\nsys.exit(0)": "SystemExit: 0 (job_steps.py, line 2)",
+        "import asyncio\nraise asyncio.CancelledError(1)": "CancelledError: 1 (job_steps.py, line 2)",
         "import mpreg_lab\nmpreg_lab.current_step()": "NoStepError",
         "def nodes():\n    return 1 / 0": "ZeroDivisionError: division by zero (job_steps.py, line 2)",
         "FUNCTIONS = [lambda: 1]": "Assign it to a variable",

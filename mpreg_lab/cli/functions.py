@@ -72,7 +72,9 @@ def loading(name: str) -> Iterator[None]:
         yield
     except AssignmentError as exc:
         raise UsageError(str(exc)) from exc
-    except (Exception, SystemExit) as exc:
+    except KeyboardInterrupt:
+        raise
+    except BaseException as exc:
         frames = traceback.extract_tb(exc.__traceback__)
         lines = [frame for frame in frames if frame.name in ("<module>", "nodes")]
         where = f" ({Path(lines[0].filename).name}, line {lines[0].lineno})" if lines else ""
