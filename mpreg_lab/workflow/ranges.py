@@ -237,10 +237,6 @@ class Column(Sequence[T]):
         """The keys of the rows that were last written one by one."""
         return list(self._single)
 
-    def count_single(self) -> int:
-        """Return the number of rows that were written one by one."""
-        return len(self._single)
-
     def pieces(self, keys: range) -> Iterator[tuple[range, Sequence[T]]]:
         """Yield consecutive parts of a range with their values. A row that was written singly is a part of its own."""
         start = keys.start
