@@ -12,7 +12,7 @@ from mpreg_lab.client.blocking import checking_arguments, hide_internal_frames
 from mpreg_lab.client.loop.settings import jobs_among, settings_in
 from mpreg_lab.engine import unfinished_imports
 from mpreg_lab.engine.program import program
-from mpreg_lab.step_context import is_in_step
+from mpreg_lab.step_context import is_in_step, release_slot
 from mpreg_lab.system import IN_BROWSER, after_fork
 from mpreg_lab.system.machine import usable_processors
 
@@ -104,7 +104,9 @@ def _cluster(afterwards: ExitStack, n_jobs: int | None = None) -> Launched:
     else:
         unfinished_imports.warn_of_repetition()
     has_processors = not IN_BROWSER and not is_in_step() and program.is_here  # On a node, they are in use already.
-    with _starting, ExitStack() as starting:
+    with ExitStack() as starting:
+        with release_slot():  # The step that is starting the cluster may need the turn of this one: see `seed=`.
+            starting.enter_context(_starting)
         if has_processors and nodes == processors and "mpreg_lab.cluster.base_cluster" not in sys.modules:
             # No cluster can be running. The nodes import the package while this process does.
             starting.enter_context(early_template())

@@ -4,6 +4,7 @@ import multiprocessing
 import os
 import subprocess
 import sys
+import warnings
 
 import pytest
 
@@ -254,3 +255,14 @@ def test_the_newest_cluster_can_be_of_either_kind():
         with LocalCluster(1) as newer:
             assert find_cluster() is newer
         assert find_cluster() is dask
+
+
+def test_items_with_a_seed_can_all_ask_for_the_first_cluster_of_their_node():
+    def outer(item):
+        return parallel_map(abs, [-item])
+
+    # The one that starts it passes its turn to the others meanwhile.
+    with LocalCluster(1, processes=True, slots=8) as cluster, warnings.catch_warnings(action="ignore"):
+        found = list(cluster.options(seed=1).map(outer, range(16), timeout=120))
+
+    assert found == [[item] for item in range(16)]
