@@ -40,11 +40,17 @@ _OURS = tuple(
 _IS_MISTAKE = "_mpreg_is_mistake"
 
 
+class NoteOfStep(str):
+    """A note that marks an exception as that of a step, whose cause is not in the frames of this package."""
+
+    __slots__ = ()
+
+
 def hide_internal_frames(function: Callable[P, T]) -> Callable[P, T]:
     """Decorator that removes the frames of this package from the tracebacks of exceptions.
 
-    If no other frames exist, the traceback is removed from errors of this package, interrupts, timeouts and
-    cancelled calls, and kept for other exceptions.
+    If no other frames exist, the traceback is removed from errors of this package, errors of steps, interrupts,
+    timeouts and cancelled calls, and kept for other exceptions.
     """
 
     @wraps(function)
@@ -125,6 +131,8 @@ def their_frames(error: BaseException) -> TracebackType | None:
     frames = user_frames(error.__traceback__)
     known = isinstance(error, (MpregError, KeyboardInterrupt, TimeoutError, concurrent.futures.CancelledError))
     known = known or _IS_MISTAKE in vars(error)
+    notes = getattr(error, "__notes__", None)
+    known = known or (isinstance(notes, list) and any(isinstance(note, NoteOfStep) for note in notes))
     return frames if frames is not None or known else error.__traceback__
 
 

@@ -19,7 +19,7 @@ from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.wrappers import contents_of
 
-from .blocking import hide_internal_frames
+from .blocking import NoteOfStep, hide_internal_frames
 
 if TYPE_CHECKING:
     from .debug import StepCall
@@ -48,7 +48,7 @@ class ItemNote(_Note):
     __slots__ = ()
 
 
-class DebugNote(_Note):
+class DebugNote(_Note, NoteOfStep):
     """`get` returns the call that has failed."""
 
     __slots__ = ()

@@ -156,3 +156,18 @@ def test_the_advice_is_in_the_words_of_the_entrance(cluster, entrance, advice):
     (note,) = [note for note in failure(ENTRANCES[entrance], cluster, [1, 0]).__notes__ if "on_error" in note]
 
     assert advice in note
+
+
+@pytest.mark.parametrize(
+    "loop",
+    [
+        lambda: mpreg_lab.parallel_map(int, ["x"]),
+        lambda: mpreg_lab.apply(pd.Series(["x"]), int),
+        lambda: mpreg_lab.apply(pd.DataFrame({"a": [1]}), invert, axis=1, n_jobs=2),
+    ],
+)
+def test_an_error_without_frames_of_the_function_shows_none_of_the_package(cluster, loop):
+    with pytest.raises((TypeError, ValueError)) as raised:
+        loop()
+
+    assert {str(entry.path) for entry in raised.traceback.filter(raised)} == {__file__}
