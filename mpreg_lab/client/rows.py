@@ -300,11 +300,19 @@ class RowRun(Run):
                     self._refuse(key, loaded_error(payload))
                 elif self._record.status is RunStatus.CANCELLED:
                     continue  # RunDone has the cause.
+            elif status is StepStatus.SKIPPED and self._awaits_exception(table.because.get(key), outcomes):
+                continue  # It raises the exception of that step.
             elif status.succeeded:
                 self._keep(key, row, payload)
             if table.fallback and (replacement := self._replacement(key)) is not None:
                 self._keep(key, row, replacement)
             self._end_step(key)
+
+    def _awaits_exception(self, name: StepName | None, outcomes: Mapping[int, Payload | None]) -> bool:
+        """Whether a step has failed, and its exception comes with RunDone. That happens after a reconnection."""
+        key = -1 if name is None else self.queue.keys[name]
+        has_failed = key >= 0 and self._record.table.status[key] is StepStatus.FAILED
+        return has_failed and key in outcomes and outcomes[key] is None and not self.queue.has_ended(key)
 
     def take_briefs(self, briefs: Mapping[int, Brief]) -> None:
         """Same as `take_outcomes`, for small results."""

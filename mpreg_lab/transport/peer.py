@@ -428,6 +428,8 @@ class Peer:
             if reply is not None:
                 _settle(reply, message)
                 return
+            if type(message) is Done and not self.text:
+                return  # The request or its reply was repeated. A refusal would only cause more messages.
         try:
             if isinstance(message, ShareMemory) and self.connection.trusted:
                 self._open_memory(message)

@@ -440,6 +440,7 @@ class Mapping:
             self._group = self._run.queue.unique(self._name)
             return self._run
         self._run = run = MapRun(self.owner, self._name, self._context)
+        run.queue.unique(self._group)  # The row for a future among the items could otherwise take the name.
         self._first_in_run = self._count
         run.continues, self._first_run = self._first_run, self._first_run or run.id
         self._client.aio.runs.add(run)
