@@ -23,6 +23,7 @@ from mpreg_lab.errors import (
 from mpreg_lab.types import FunctionName, RunId, StepName
 from mpreg_lab.values.payload import Payload, add_note
 from mpreg_lab.workflow.model import Ref, Step, Workflow, references, with_references
+from mpreg_lab.workflow.notices import NOTICE_MARK
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, function_name, validate
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepState, StepStatus, in_doubt
 
@@ -56,6 +57,8 @@ class _QueueOfCalls(RowQueue):
 class CallsRun(RowRun):
     """The calls that a client submits outside of open runs. It ends when it is full, or when it has become idle.
 
+    Nodes give a notice once in a run. So it also ends with a loop that has had one, and the next loop has its own.
+
     Each row holds its own result. The nodes release it when nothing refers to the row any more.
     """
 
@@ -71,11 +74,19 @@ class CallsRun(RowRun):
         self._labels: dict[int, StepName] = {}
         self._failed = weakref.WeakValueDictionary[int, Row]()
         self._count_at_tick = -1
+        self._has_notice = False
+        self._last_taken = (-1, -1)
+        """The number of calls when a result was last taken, and the key of that result."""
+        self._count_at_loop_end = -1
+        """The number of calls when two results were last taken without a call between them, as a loop does."""
 
     @property
     def has_room(self) -> bool:
         """Whether more calls should be added."""
-        return self._record.can_grow and len(self.queue.keys) < MOST_CALLS
+        count = len(self.queue.keys)
+        if self._has_notice and count == self._count_at_loop_end and self.queue.is_idle:
+            return False
+        return self._record.can_grow and count < MOST_CALLS
 
     def cancel(self) -> None:
         """Do nothing. The calls are unrelated, and the step that has submitted the first one may be cancelled."""
@@ -125,6 +136,10 @@ class CallsRun(RowRun):
         return row.payload is not None
 
     def result_of(self, row: Row) -> Any:
+        count, key = self._last_taken
+        if count == len(self.queue.keys) and key != row.key:
+            self._count_at_loop_end = count
+        self._last_taken = len(self.queue.keys), row.key
         payload = row.payload or self._fetch(row.name)
         if type(payload) is not _Taken:
             value = payload.copy() if self.copies_results else payload.value()
@@ -138,6 +153,8 @@ class CallsRun(RowRun):
         if (row := self.queue.rows.get(key)) is not None and not self._record.table.status[key].succeeded:
             self._labels[key], row.arguments = row.step.name, None
             self._failed[key] = row
+        if NOTICE_MARK in self._record.table.printed.get(key, ""):
+            self._has_notice = True
         super()._end_step(key)
 
     def error_of(self, key: int) -> Exception | None:

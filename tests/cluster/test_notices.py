@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow, parse_workflow, terminal
+from mpreg_lab.client.call_runs import CallsRun
 from mpreg_lab.engine.output import LIMIT, capture, install, uninstall
 from mpreg_lab.protocol.codec import encode
 from mpreg_lab.protocol.messages import CallReturned
@@ -76,3 +77,20 @@ def test_each_run_has_the_notice_once_at_the_function_of_the_user():
             assert found == {("changed variable", ("note", "found"), "<cell>", 3)}
             assert printed.startswith("<cell>:3: RuntimeWarning: 'found' has changed")
         assert not cluster.run(Workflow([Step("note", "note", (0,))])).record.steps["note"].notices
+
+
+@pytest.mark.slow
+def test_each_loop_of_submit_has_the_notice_and_calls_that_wait_do_not_repeat_it(capsys, monkeypatch):
+    monkeypatch.setattr(CallsRun, "tick", lambda _: None)  # A pause also ends a loop.
+    notebook = {"__name__": "__main__"}
+    exec(compile(CELL, "<cell>", "exec"), notebook)
+    with LocalCluster(1, processes=True, slots=1) as cluster:
+
+        def notices(calls_at_once, rounds):
+            for _ in range(rounds):
+                for future in [cluster.submit(notebook["note"], x) for x in range(calls_at_once)]:
+                    assert future.result() is future.result()
+            return "".join(capsys.readouterr()).count("'found' has changed")
+
+        assert notices(calls_at_once=2, rounds=3) == 3
+        assert notices(calls_at_once=1, rounds=20) == 1

@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from functools import partial
-from types import FunctionType
+from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from mpreg_lab.step_context import current_step
@@ -30,6 +30,7 @@ from mpreg_lab.values.differences import (
 from mpreg_lab.values.fingerprint import Fingerprint, with_generators
 from mpreg_lab.values.libraries import module_of
 from mpreg_lab.values.parts import Part, Parts
+from mpreg_lab.workflow.wrappers import layers_of
 
 _LATER_ITEM = re.compile(r".+\[[1-9]\d*\]( \d+)?", re.DOTALL)
 """The name of a step of a loop, other than its first."""
@@ -117,8 +118,10 @@ def _generators_of(function: Any) -> list[_Found]:
         return found
 
     parts = Parts(read).add("the function", function)
+    # The notebook does not look for generators in the functions that the object of a method holds.
+    is_plain = not any(type(layer) is MethodType for layer in layers_of(function))
     return [
-        _Found(part.name, generator, generator is part.value and _is_of_notebook(part))
+        _Found(part.name, generator, is_plain and generator is part.value and _is_of_notebook(part))
         for part in parts.found
         for generator in generators.get(id(part.value), ())
         if not _is_seeded(part, parts)
