@@ -107,9 +107,11 @@ def enter_step(run: RunId, step: StepName, attempt: int, node: NodeName, reports
     _now.set((run, step, attempt, node, reports))
 
 
-def call_as_step(step: tuple[RunId, StepName, int, NodeName], function: Callable[[], Any]) -> Any:
-    """Call a function for a step on a thread that belongs to no node."""
-    token = _now.set((*step, None))
+def call_as_step(step: tuple[RunId, StepName, int, NodeName, int | None], function: Callable[[], Any]) -> Any:
+    """Call a function for a step on a thread that belongs to no node. The tuple has the fields of CurrentStep."""
+    token = _now.set((*step[:4], None))
+    if step[4] is not None:
+        give_seed(step[4])
     try:
         return function()
     finally:

@@ -46,6 +46,10 @@ _ASYNC = (
     "seed= cannot seed the global generators for an async function, because its calls take turns on one thread. "
     f"Create a generator in the function: {_OWN_GENERATOR}"
 )
+_IN_DASK_WORKER = (
+    "seed= cannot seed the global generators for a function that runs in its Dask worker, because other tasks share "
+    f"them. Create a generator in the function: {_OWN_GENERATOR}"
+)
 
 
 class Seed(NamedTuple):
@@ -115,6 +119,11 @@ def enter_async(seed: Seed) -> None:
     """Give the current step, whose function is async, the part of its seed that it can have."""
     give_seed(seed.narrow("own"))
     _warn_once(_ASYNC)
+
+
+def warn_of_dask_worker() -> None:
+    """Say that the current step, whose function runs in another process, has only a part of its seed."""
+    _warn_once(_IN_DASK_WORKER)
 
 
 class _Library(NamedTuple):

@@ -19,6 +19,7 @@ from mpreg_lab.errors import (
     RoutingError,
     UnknownFunctionError,
     UnserialisableArgumentError,
+    WorkflowError,
 )
 from mpreg_lab.node.mpreg.mpreg_servers import SLOTS
 from mpreg_lab.view.cluster import cluster_scene
@@ -85,6 +86,16 @@ def test_servers_of_january_do_not_describe_their_functions(ours: LocalCluster):
 
         assert ours.call("add", 2, b=3) == 5
         assert list(ours.nodes.values())[-1].functions[0].signature == "(...)"
+
+
+def test_a_call_with_a_seed_is_refused(theirs: MpregCluster, ours: LocalCluster, capsys):
+    ours.join(theirs.start({"add": add}).url)
+
+    with pytest.raises(WorkflowError, match="cannot be seeded"):
+        ours.options(seed=0).submit("add", 2).result()
+
+    assert "async" not in "".join(capsys.readouterr())
+    assert ours.submit("add", 2).result() == 3
 
 
 def test_one_workflow_uses_functions_of_both_clusters(theirs: MpregCluster, ours: LocalCluster):

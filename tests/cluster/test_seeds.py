@@ -11,6 +11,7 @@ import pytest
 import mpreg_lab
 from mpreg_lab import DaskCluster, LocalCluster, Step, Workflow, current_step, parse_workflow
 from mpreg_lab.engine.seeds import Seed
+from tests.promises.entrances import ENTRANCES
 
 COUNT = 300
 NOTEBOOK = {"__name__": "__main__"}
@@ -64,6 +65,42 @@ def test_three_nodes_with_several_slots_draw_the_same_numbers_as_one(expected):
 def test_dask_draws_the_same_numbers(expected):
     with DaskCluster(2, processes=True) as cluster:
         assert list(cluster.options(seed=42).map(draw, range(COUNT))) == expected
+
+
+@pytest.mark.dask
+@pytest.mark.slow
+def test_a_function_in_its_dask_worker_has_its_own_seed_and_a_warning_about_the_rest(expected, capsys):
+    def in_worker(item):
+        import distributed
+
+        distributed.get_worker()
+        mpreg_lab.current_step().progress(0.5)
+        return mpreg_lab.current_step().seed
+
+    with DaskCluster(1, processes=True) as cluster:
+        assert list(cluster.map(in_worker, range(3))) == [None] * 3
+        assert "seed=" not in "".join(capsys.readouterr())
+        assert list(cluster.options(seed=42).map(in_worker, range(3))) == [each[3] for each in expected[:3]]
+        assert "".join(capsys.readouterr()).count("runs in its Dask worker") == 1
+
+
+@pytest.mark.parametrize("entrance", [name for name in ENTRANCES if name != "joblib"])
+def test_a_failed_item_is_debugged_with_its_numbers(entrance, monkeypatch):
+    def fails(item):
+        numbers = draw(item)
+        if numbers[3] == Seed(42, 37).narrow("own"):
+            raise OSError(numbers)
+        return 0
+
+    errors = []
+    monkeypatch.setattr("mpreg_lab.client.debug._post_mortem", lambda _, error: errors.append(error))
+    with LocalCluster(2) as cluster:
+        with pytest.raises(OSError, match=r"0\.") as raised:
+            ENTRANCES[entrance](cluster, fails, list(range(50)), {"seed": 42})
+
+        mpreg_lab.debug(raised.value)
+
+    assert [error.args for error in errors] == [raised.value.args]
 
 
 def test_all_entrances_draw_the_same_numbers(expected, threads):

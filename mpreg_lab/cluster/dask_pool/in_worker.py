@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 import cloudpickle
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.seeds import warn_of_dask_worker
 from mpreg_lab.engine.tracking import runs_elsewhere
 from mpreg_lab.node.execution.caller import INTERNAL
 from mpreg_lab.step_context import call_as_step, current_step
@@ -111,6 +112,8 @@ def call_in_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -
     way = ways[step.run, step.step, step.attempt]
     if way.as_bytes:
         runs_elsewhere("the files that it reads in its Dask worker")
+        if step.seed is not None:
+            warn_of_dask_worker()
         modules = own_modules().keys() - _imported_in_worker(way)
         pickler = _packed(call, modules)
         if pickler.package:  # Other functions must not make the worker import it.

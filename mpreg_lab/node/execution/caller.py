@@ -110,6 +110,8 @@ class Caller:
         self.process_state: ProcessState | None = None
         self.explain: Callable[[BaseException], None] = lambda _: None
         """Can add a note to the exception of a call."""
+        self.seed_error: Callable[[Call], Exception] | None = None
+        """Returns why an async call cannot have a seed at all. None: it can."""
         self._process = os.getpid()  # A function can fork it.
         self._changed_variables = ChangedVariables()
         self.node = node
@@ -173,6 +175,8 @@ class Caller:
             return job.unfetched
         cached = None
         try:
+            if call.seed is not None and self.seed_error is not None:
+                raise self.seed_error(call)
             variables = self.enter(job, call, printed)
             if call.fallbacks or call.shortened:
                 function, call = _with_fallbacks(function, call, printed)

@@ -22,6 +22,7 @@ from mpreg_lab.errors import (
     UnknownFunctionError,
     UnserialisableArgumentError,
     UnserialisableResultError,
+    WorkflowError,
 )
 from mpreg_lab.node.background import Background
 from mpreg_lab.node.execution.calls import NodeCalls, Report
@@ -33,6 +34,7 @@ from mpreg_lab.node.peers.cluster_peers import ClusterPeers
 from mpreg_lab.node.router import Router
 from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.protocol.messages import (
+    Call,
     Calls,
     CancelCalls,
     FunctionInfo,
@@ -533,6 +535,14 @@ class MpregCalls:
         dispatcher = Dispatcher(WorkerThreads(), self._lock)
         self.executor = Executor(
             self._find, 0, self._report, node=member.name, share_values=True, dispatcher=dispatcher
+        )
+        self.executor.caller.seed_error = self._seed_error
+
+    def _seed_error(self, call: Call) -> WorkflowError:
+        return WorkflowError(
+            f"step {call.step!r} has a seed, but {call.function!r} runs on the MPREG server {self.member.name}, which "
+            "cannot be seeded. Remove seed=, and pass a seed to the function as an argument",
+            step=call.step,
         )
 
     def _find(self, name: str) -> tuple[Function, bool]:
