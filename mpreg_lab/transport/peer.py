@@ -205,7 +205,8 @@ class Peer:
             return
         parts = codec.parts(message)
         size_bytes = sum(map(len, parts))
-        if size_bytes <= (_COPIED_BYTES if self._shares_memory else CHUNK_BYTES):
+        # The announcement of a large frame must not wait behind that frame.
+        if size_bytes <= (_COPIED_BYTES if self._shares_memory else CHUNK_BYTES) or type(message) is ShareMemory:
             self._send(b"".join(parts), _key(message))
         else:
             self._send_in_parts(parts, size_bytes, _key(message))

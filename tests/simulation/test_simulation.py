@@ -40,3 +40,9 @@ def test_a_result_that_is_read_while_its_node_leaves_comes_from_the_copy():
     found = hunt("--seed", "6612261512", *ALL_ARE_BRIEF)
 
     assert found.returncode == 0, found.stdout + found.stderr
+
+
+def test_a_skipped_call_raises_the_exception_of_its_input_after_a_reconnection():
+    found = hunt("--seed", "9100595")
+
+    assert found.returncode == 0, found.stdout + found.stderr

@@ -195,3 +195,11 @@ def test_a_map_in_an_open_run_and_a_buffered_one_have_their_fan_outs(cluster):
 
     assert list(cluster.map(abs, iter(range(50)), chunksize=5, buffersize=2)) == list(range(50))
     assert cluster.runs[-1].wait()["abs"] == list(range(50))
+
+
+def test_an_item_raises_the_exception_of_a_future_of_the_same_function(cluster):
+    def invert(x):
+        return 1 / x
+
+    with pytest.raises(ZeroDivisionError):
+        list(cluster.map(invert, [cluster.submit(invert, 0)]))
