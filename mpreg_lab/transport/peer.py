@@ -429,8 +429,6 @@ class Peer:
             if reply is not None:
                 _settle(reply, message)
                 return
-            if type(message) is Done and not self.text:
-                return  # The request or its reply was repeated. A refusal would only cause more messages.
         try:
             if isinstance(message, ShareMemory) and self.connection.trusted:
                 self._open_memory(message)
@@ -482,7 +480,8 @@ class Peer:
         if not isinstance(exc, MpregError):
             context = {"message": f"the handler of {type(message).__name__} failed", "exception": exc}
             self._loop.call_exception_handler(context)
-        if not isinstance(message, Refused):  # Otherwise, two peers could reject each other's rejections forever.
+        # Two peers could reject each other's rejections forever, and a repeated reply is no mistake of our own peers.
+        if not isinstance(message, Refused) and (self.text or type(message) not in _REPLIES):
             self.post(Refused(getattr(message, "u", ""), Payload(exc)))
 
     def _on_end(self, lost: ConnectionLostError | None) -> None:
