@@ -21,6 +21,7 @@ from mpreg_lab.errors import (
     WorkflowError,
 )
 from mpreg_lab.types import FunctionName, RunId, StepName
+from mpreg_lab.values.differences import has_warned_of_any_draws
 from mpreg_lab.values.payload import Payload, add_note
 from mpreg_lab.workflow.model import Ref, Step, Workflow, references, with_references
 from mpreg_lab.workflow.notices import NOTICE_MARK
@@ -84,7 +85,8 @@ class CallsRun(RowRun):
     def has_room(self) -> bool:
         """Whether more calls should be added."""
         count = len(self.queue.keys)
-        if self._has_notice and count == self._count_at_loop_end and self.queue.is_idle:
+        has_ended_loop = count == self._count_at_loop_end and self.queue.is_idle
+        if has_ended_loop and (self._has_notice or has_warned_of_any_draws(self.id)):
             return False
         return self._record.can_grow and count < MOST_CALLS
 

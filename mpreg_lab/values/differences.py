@@ -100,9 +100,15 @@ def generators_in_arguments() -> list[Any]:
     return [] if watched is None else [generator for generator, _ in watched.generators]
 
 
+def has_warned_of_any_draws(run: str) -> bool:
+    """Return whether nodes in this process have warned of repeated draws in a run."""
+    return (run, hash("random")) in _seen
+
+
 def warn_of_repeats(function: Any, run: str) -> None:
     """Warn that steps have drawn from their own copies of one generator, once for each function in a run."""
     if _is_first(run, ("random", identity_of(function))):
+        _first(run, "random", True)
         _warn_of_random(
             function,
             f"several steps of {_name_of(function)}() have drawn the same random numbers, because each has a copy of a "
@@ -114,6 +120,7 @@ def warn_of_repeats(function: Any, run: str) -> None:
 def warn_of_draws(function: Any, run: str, variable: str) -> None:
     """Like `warn_of_repeats`, for a generator that the steps of a node share."""
     if _is_first(run, ("random", identity_of(function))):
+        _first(run, "random", True)
         _warn_of_random(
             function,
             f"{_name_of(function)}() draws from a random generator in {variable!r}. Each node has a copy of it, so "

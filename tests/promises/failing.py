@@ -4,7 +4,4 @@ An entry names entrances, forms and clusters, and stands for all their combinati
 for all forms, and so on: "rows groups dask" means rows and groups, with any form, on Dask.
 """
 
-FAILING = {
-    "repeated_draws_from_a_global_generator_are_named": ["submit websockets"],
-    "repeated_draws_from_a_generator_inside_an_object_are_named": ["submit websockets"],
-}
+FAILING = {}
