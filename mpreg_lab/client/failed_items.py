@@ -141,10 +141,11 @@ def results_so_far(error: BaseException | None = None) -> Any:
     Raises:
         DebugError: If the exception has not ended such a loop.
     """
-    return _offered(error, ResultsNote, "results_so_far", "parallel_map, map or apply").get()
+    return _offered(error, ResultsNote, "results_so_far", "an item of parallel_map, map or apply").get()
 
 
 def _offered(error: BaseException | None, kind: type[N], function: str, source: str) -> N:
+    was_given = error is not None
     if error is None:
         error = sys.exception() or getattr(sys, "last_value", None)
     elif not isinstance(error, BaseException):
@@ -152,5 +153,6 @@ def _offered(error: BaseException | None, kind: type[N], function: str, source: 
     note = note_of(error, kind)
     if note is None:
         found = "there is none" if error is None else f"this {type(error).__name__} is another one"
-        raise DebugError(f"{function}() needs the exception of {source}, but {found}. Pass it: {function}(error)")
+        advice = "" if was_given else f". Pass it: {function}(error)"
+        raise DebugError(f"{function}() needs the exception of {source}, but {found}{advice}")
     return note

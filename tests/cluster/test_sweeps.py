@@ -3,6 +3,7 @@
 import pickle
 from collections.abc import Iterator
 
+import numpy as np
 import pandas as pd
 import pytest
 
@@ -141,9 +142,11 @@ def test_a_fan_out_in_python_has_the_arguments_as_parameters(cluster):
     assert cluster.runs[-1].frame()[["x", "k"]].values.tolist() == [[1, 3], [2, 4]]
 
 
-@pytest.mark.parametrize(("count", "has_parameters"), [(1000, True), (1001, False)])
-def test_only_a_short_map_describes_its_items(cluster, count, has_parameters):
-    list(cluster.map(lambda depth: depth, range(count)))
+@pytest.mark.parametrize(
+    ("count", "kind", "has_parameters"), [(1000, int, True), (1001, int, False), (1001, np.int64, True)]
+)
+def test_a_map_describes_its_items_unless_they_are_many_and_plain(cluster, count, kind, has_parameters):
+    list(cluster.map(lambda depth: depth, map(kind, range(count))))
 
     assert ("depth" in cluster.runs[-1].frame()) == has_parameters
 

@@ -39,6 +39,7 @@ from mpreg_lab.values.differences import warn_again
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.payload import add_note
 from mpreg_lab.values.unpickling import load_plain
+from mpreg_lab.workflow.batch_sizes import can_be_batched
 from mpreg_lab.workflow.fallbacks import FEWEST_FOR_SHARE, are_too_many
 from mpreg_lab.workflow.limits import MAX_STEPS, length_of_shortest
 from mpreg_lab.workflow.model import Group, Step, Workflow
@@ -59,7 +60,7 @@ MAP_TIMEOUT = "the next result was not available in time, so the remaining calls
 
 _CANCEL_S = 1.0
 _MOST_DESCRIBED = 1000
-"""The items of a longer loop are only known by their positions. Describing them takes longer than sending them."""
+"""More items that are cheap to run are only known by their positions. Describing them would cost more than that."""
 _REFILLS = 16
 """A buffer is refilled in so many parts."""
 _MOST_IN_BATCH = 100_000
@@ -372,7 +373,8 @@ class Mapping:
             return False
         if isinstance(run, MapRun):
             run.packed_bytes += sum(map(size_of, blocks))
-        self._added(run, keys, calls)
+        is_cheap = originals is None and can_be_batched(items.step) and not (items.step.cache or items.step.always_run)
+        self._added(run, keys, calls, _MOST_DESCRIBED if is_cheap else MAX_STEPS)
         return True
 
     def _add_rows(self, calls: FlatArguments) -> None:
@@ -403,16 +405,16 @@ class Mapping:
             if run.queue.cancelled or run.refusal is not None:
                 raise run.refusal or CancelledError()
             self._run = self._open_run = None
-        self._added(run, placed.own, calls)
+        self._added(run, placed.own, calls, MAX_STEPS)
 
-    def _added(self, run: RowRun, keys: range, calls: FlatArguments | Parts) -> None:
+    def _added(self, run: RowRun, keys: range, calls: FlatArguments | Parts, most_described: int) -> None:
         """Let new steps begin, as members of the fan-out."""
         self._rows.append((run, keys))
         if self._buffered is None:
             self._all_rows.append((run, keys))
         self._count += len(keys)
         is_whole = self._buffered is None and len(keys) == self._count and not self._settings.star
-        if is_whole and isinstance(calls, FlatArguments) and len(keys) <= _MOST_DESCRIBED:
+        if is_whole and isinstance(calls, FlatArguments) and len(keys) <= most_described:
             run.queue.add_groups([self._described(calls)])
         elif isinstance(run, MapRun):
             run.record.items = ItemNames(self._group, range(self._first_in_run, self._count))
