@@ -370,6 +370,14 @@ class Submitter:
 
     # --- loops ---
 
+    def pickles_arguments(self) -> bool:
+        """Whether the nodes are in other processes."""
+        functions = self.aio._functions
+        session = self.aio._session
+        if functions is None:
+            return session.sends_bytes
+        return functions.by_code or (session.is_connected and session.sends_bytes)
+
     def pack_items(self, step: Step, calls: FlatArguments | Parts) -> list[Block] | None:
         """Pack the arguments of the calls of a loop as they are now. None: each call needs a row of its own.
 
@@ -381,8 +389,7 @@ class Submitter:
         peer = self.aio._session.peer
         if self.aio._share_values or (peer is not None and peer.text):
             return None
-        functions = self.aio._functions
-        is_pickled = self.aio._session.sends_bytes or (functions is not None and functions.by_code)
+        is_pickled = self.pickles_arguments()
 
         @cache
         def send_classes() -> None:

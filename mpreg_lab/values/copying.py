@@ -13,6 +13,7 @@ import re
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -68,7 +69,13 @@ Memo = dict[int, Any]
 
 
 class SubmittedMemo(Memo):
-    """A memo for arguments of submitted calls. Calls that wait share one copy of a large array that has not changed."""
+    """A memo for arguments of submitted calls. Calls that wait share one copy of a large array that has not changed.
+
+    Attributes:
+        is_pickled: Whether the copies go to other processes, where nothing can write through a view of memory.
+    """
+
+    is_pickled = False
 
 
 class StepMemo(Memo):
@@ -231,6 +238,13 @@ def _copy_buffer(value: PickleBuffer, _: Memo) -> bytes | bytearray:
     return (bytes if value.raw().readonly else bytearray)(value.raw())
 
 
+def _copy_view(value: memoryview, memo: Memo) -> Any:
+    if type(memo) is SubmittedMemo and memo.is_pickled:
+        with suppress(ValueError):  # It was released. Sending it names the argument.
+            return memoryview(value.tobytes())
+    return copy_object(value, memo)
+
+
 _FEW = 20
 """Items of small lists and dicts are copied at once. Larger ones are first checked for mutable items."""
 
@@ -244,6 +258,7 @@ _COPIERS: dict[type, _Copier] = {
     frozenset: _copy_frozenset,
     bytearray: lambda value, _: value.copy(),
     PickleBuffer: _copy_buffer,
+    memoryview: _copy_view,
     MethodType: _copy_method,
     re.Match: share,
     **dict.fromkeys((CodeType, GenericAlias, UnionType, TracebackType, property, classmethod, staticmethod), share),

@@ -28,22 +28,25 @@ _VIEWS: tuple[type, ...] = type({}.keys()), type({}.values()), type({}.items())
 _CONTAINERS = frozenset((list, tuple, range, str, bytes, set, frozenset, dict, deque, itertools.repeat, *_VIEWS))
 
 
-def steady(iterables: Sequence[Iterable[Any]]) -> list[Iterable[Any]]:
+def steady(iterables: Sequence[Iterable[Any]], *, is_pickled: bool) -> list[Iterable[Any]]:
     """Return iterables whose items do not change when later ones are read.
 
     A generator can yield one list again and again, and change it in between. So can a loader with a length, and tqdm
     around either. Items are therefore copied, unless they come straight from a container that holds all of them.
+
+    Args:
+        is_pickled: Whether the nodes are in other processes.
     """
-    return [items if _holds_its_items(items) else _Copies().of(iter(items)) for items in iterables]
+    return [items if _holds_its_items(items) else _Copies(is_pickled).of(iter(items)) for items in iterables]
 
 
-def read_arguments(iterables: Sequence[Iterable[Any]]) -> FlatArguments:
+def read_arguments(iterables: Sequence[Iterable[Any]], *, is_pickled: bool) -> FlatArguments:
     """Return the arguments of all calls. Raises WorkflowError if the iterables may be endless."""
     width = len(iterables)
     most = most_mapped(iterables)
     if width == 1 and type(whole := iterables[0]) is range:
         return FlatArguments(whole, 1)  # A list would have an object for each number.
-    steady_iterables = steady(iterables)
+    steady_iterables = steady(iterables, is_pickled=is_pickled)
     if width == 1:
         found: Iterable[Any] = steady_iterables[0]
     else:
@@ -111,7 +114,8 @@ def _holds_its_items(items: Iterable[Any]) -> bool:
 class _Copies:
     """Copies items. An object that occurs again and has not changed gets the same copy, so that it is sent once."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_pickled: bool) -> None:
+        self._is_pickled = is_pickled
         self._last: OrderedDict[int, tuple[Any, Any]] = OrderedDict()
 
     def of(self, items: Iterator[Any]) -> Iterator[Any]:
@@ -130,7 +134,9 @@ class _Copies:
             if not now.unknown and now.digest == fingerprint(known[1]).digest:
                 self._last.move_to_end(id(value))
                 return known[1]
-        copy = copied(value, SubmittedMemo())
+        memo = SubmittedMemo()
+        memo.is_pickled = self._is_pickled
+        copy = copied(value, memo)
         self._last[id(value)] = value, copy  # The original, so that no other object gets its id.
         if len(self._last) > _REPEATED:
             self._last.popitem(last=False)

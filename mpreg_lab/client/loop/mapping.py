@@ -223,14 +223,15 @@ class Mapping:
         """Add all calls, or as many as the buffer has room for."""
         iterables, self._iterables = self._iterables, []
         try:
+            is_pickled = self._client.pickles_arguments()
             if self._buffered is None or isinstance(iterables, Parts):
-                calls = iterables if isinstance(iterables, Parts) else read_arguments(iterables)
+                calls = iterables if isinstance(iterables, Parts) else read_arguments(iterables, is_pickled=is_pickled)
                 before_s = runtime.process_time()
                 self._add(calls)
                 self._packed_s = runtime.process_time() - before_s
                 self.close()
             else:
-                self._unread = zip(*steady(iterables), strict=False)
+                self._unread = zip(*steady(iterables, is_pickled=is_pickled), strict=False)
                 self._read(self._buffered)
         except BaseException:
             self.cancel()

@@ -1,11 +1,14 @@
 """Any iterable is an input of `map`, and each call gets its item as it was when the iterable yielded it."""
 
+import io
 import itertools
+from types import SimpleNamespace
 
 import pytest
 from tqdm import tqdm
 
 from mpreg_lab import LocalCluster, Step, Workflow, WorkflowError
+from mpreg_lab.values.differences import CopyWarning
 from mpreg_lab.workflow import limits
 
 
@@ -81,3 +84,30 @@ def test_an_endless_iterable_is_refused_whatever_length_it_claims(cluster, monke
             Workflow(tqdm((Step(f"s{i}", "echo") for i in itertools.count()), total=total, disable=True))
     assert list(cluster.map(abs, iter(range(30)))) == list(range(30))
     assert list(cluster.map(abs, range(31))) == list(range(31))
+
+
+def blocks_in_one_view():
+    file = io.BytesIO(b"aabbc")
+    view = memoryview(bytearray(2))
+    while count := file.readinto(view):
+        yield view[:count]
+
+
+def test_node_processes_get_the_content_that_a_view_had_when_it_was_yielded():
+    expected = [b"aa", b"bb", b"c"]
+    with LocalCluster(1, processes=True) as cluster:
+        for sizes in ({}, {"chunksize": 2}, {"buffersize": 3}):
+            assert list(cluster.map(bytes, blocks_in_one_view(), **sizes)) == expected
+            records = (SimpleNamespace(parts=[view]) for view in blocks_in_one_view())
+            assert list(cluster.map(lambda record: bytes(record.parts[0]), records, **sizes)) == expected
+
+
+def test_steps_on_threads_write_through_a_view_and_are_told_that_they_share_it(cluster):
+    def fill(view):
+        view[0] = 7
+
+    memory = bytearray(3)
+    with pytest.warns(CopyWarning, match="memoryview cannot be copied"):
+        list(cluster.map(fill, (memoryview(memory)[i:] for i in range(3))))
+
+    assert list(memory) == [7, 7, 7]
