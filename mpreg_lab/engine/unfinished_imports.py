@@ -14,7 +14,9 @@ from contextlib import suppress
 from types import FrameType, FunctionType, ModuleType
 
 from mpreg_lab import runtime
+from mpreg_lab.frames import current_frames
 from mpreg_lab.values.code_pickling import always_as_code
+from mpreg_lab.values.differences import unwrapped
 from mpreg_lab.values.libraries import is_library, module_of
 from mpreg_lab.values.main_module import stand_in_for
 
@@ -34,11 +36,13 @@ noted: list[ModuleType] = []
 
 
 def note() -> None:
-    """Note that the imports of this thread use a cluster. Let its threads see their modules, as a plain loop would."""
-    for module in _being_executed():
+    """Note the imports that use a cluster on this thread. Let its threads see their modules, as a plain loop would."""
+    for module in [*_being_executed(sys._getframe()), *_served_by_this_thread()]:
         spec = module.__spec__
         if getattr(spec, "_initializing", False) is True:
             vars(spec)["_initializing"] = _ForOtherThreads()  # Python resets it at the end of the import.
+        if isinstance(flag := getattr(spec, "_initializing", None), _ForOtherThreads):
+            flag.callers.add(runtime.current_thread())
         if module.__name__ not in withheld and module not in noted:
             noted.append(module)
 
@@ -55,7 +59,7 @@ def withhold_noted() -> None:
 
 def warn_of_repetition() -> None:
     """Warn if this thread of a node process is importing a module."""
-    if (module := next(_being_executed(), None)) is not None:
+    if (module := next(_being_executed(sys._getframe()), None)) is not None:
         warnings.warn(
             f"the import of {module.__name__!r} runs a loop, which each node that imports it repeats. Move the loop "
             "into a function, or import the module outside of the step's function",
@@ -87,15 +91,43 @@ def needs_withheld(module: ModuleType) -> bool:
 
 
 class _ForOtherThreads:
-    """The flag that tells a thread to wait for the end of an import. It is false for the threads of this package."""
+    """The flag that tells a thread to wait for the end of an import. It is false for the threads of this package.
+
+    Attributes:
+        callers: The threads that run loops for the import. It is false for them too.
+    """
+
+    def __init__(self) -> None:
+        self.callers: set[object] = set()
 
     def __bool__(self) -> bool:
-        return not runtime.current_thread().name.startswith("mpreg")
+        thread = runtime.current_thread()
+        return thread not in self.callers and not thread.name.startswith("mpreg")
 
 
-def _being_executed() -> Iterator[ModuleType]:
-    """Yield the modules whose top-level code this thread is in, except the program itself."""
-    frame: FrameType | None = sys._getframe()
+def _served_by_this_thread() -> Iterator[ModuleType]:
+    """Yield the unfinished imports of other threads that have handed their code to this one, and may wait for it."""
+    own = runtime.current_thread().ident
+    stacks = [[*_being_executed(frame)] for thread, frame in current_frames().items() if thread != own]
+    for modules in stacks:
+        names = {module.__name__ for module in modules if not is_library(module.__name__)}
+        if names and not names.isdisjoint(_modules_in_use()):
+            yield from modules
+
+
+def _modules_in_use() -> Iterator[str]:
+    """Yield the modules of the code that this thread is in, and of the functions and objects in its variables."""
+    frame = sys._getframe().f_back
+    while frame is not None:
+        yield frame.f_globals.get("__name__", "")
+        if frame.f_code.co_name != "<module>":
+            for value in tuple(frame.f_locals.values()):
+                yield module_of(unwrapped(value))
+        frame = frame.f_back
+
+
+def _being_executed(frame: FrameType | None) -> Iterator[ModuleType]:
+    """Yield the modules whose top-level code a thread is in, except the program itself."""
     while frame is not None:
         variables = frame.f_globals
         code = frame.f_code

@@ -87,6 +87,51 @@ def test_the_loop_of_an_import_runs_once_also_if_later_loops_use_the_module(scri
     assert logged(tmp_path) == ONCE
 
 
+@pytest.mark.parametrize(
+    "call",
+    [
+        "mpreg_lab.parallel_map, compute, items",
+        "mpreg_lab.parallel_map, functools.partial(compute), items",
+        "lambda: mpreg_lab.parallel_map(compute, items)",
+    ],
+    ids=["function", "partial", "lambda"],
+)
+def test_an_import_can_wait_for_a_loop_on_another_thread(script, tmp_path, call):
+    loop = f"""
+import functools
+from concurrent.futures import ThreadPoolExecutor
+with ThreadPoolExecutor(1) as pool:
+    ROWS = pool.submit({call}).result()
+"""
+    main = "import table\nprint([row.value for row in table.ROWS])"
+
+    assert printed(script(main, {"table.py": TABLE + loop})) == ["[0, 10, 20]"]
+    assert logged(tmp_path) == ONCE
+
+
+def test_nodes_can_import_a_module_that_an_unrelated_thread_was_importing_during_a_loop(script):
+    main = """
+import threading, gates
+def step(_):
+    import slow
+    return slow.VALUE
+gates.go_on.clear()
+thread = threading.Thread(target=__import__, args=["slow"])
+thread.start()
+gates.begun.wait()
+mpreg_lab.parallel_map(abs, [1])
+gates.go_on.set()
+thread.join()
+print(mpreg_lab.parallel_map(step, [1]))
+"""
+    modules = {
+        "gates.py": "from threading import Event\nbegun = Event()\ngo_on = Event()\ngo_on.set()",
+        "slow.py": "import gates\ngates.begun.set()\ngates.go_on.wait()\nVALUE = 4",
+    }
+
+    assert printed(script(main, modules)) == ["[4]"]
+
+
 def test_modules_that_import_such_a_module_later_do_not_repeat_its_loop_and_see_its_changes(script, tmp_path):
     modules = {
         "shop/__init__.py": "",
