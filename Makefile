@@ -148,7 +148,8 @@ newest: $(READY)
 # Tests the lowest versions that pyproject.toml allows, as far as they have wheels for this Python. They come first on the
 # import path, and hide those of the environment. `make oldest PARTS=quick` only tests what depends most on pandas and NumPy.
 OLDEST := build/oldest
-OLDEST_QUICK := $(addprefix tests/,values oracle/test_apply.py view/test_preview.py view/test_frames.py \
+OLDEST_QUICK := $(addprefix tests/,values oracle/test_apply.py client/loop/test_apply.py \
+	view/test_preview.py view/test_frames.py \
 	cluster/test_one_line.py cluster/test_values.py cluster/test_copies.py cluster/test_caller_context.py)
 OLDEST_ALL := $(filter-out tests/view/%,$(OLDEST_QUICK)) $(addprefix tests/,view notebook/widgets protocol transport \
 	engine/test_tracking.py cluster/test_file_inputs.py cluster/test_large_values.py cluster/test_joblib.py cluster/dask_pool)

@@ -23,7 +23,6 @@ from joblib import Parallel, delayed
 
 from mpreg_lab import AsyncClient, Client, LocalCluster, Ref, Step, Workflow
 from mpreg_lab.engine import generators
-from mpreg_lab.engine.program import program
 from mpreg_lab.protocol.messages import Submit
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.peer import Peer
@@ -37,6 +36,8 @@ tenant: ContextVar[object] = ContextVar("tenant", default="none")
 
 def shares_print_options():
     """Before NumPy 2.1, all threads of a process have the same ones."""
+    from mpreg_lab.engine.program import program  # As a variable of this module, it would be compared on the nodes.
+
     return program.is_here and np.lib.NumpyVersion(np.__version__) < "2.1.0"
 
 
