@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import pickle
 import random
 import subprocess
@@ -147,6 +148,57 @@ def test_each_loop_that_draws_from_a_global_generator_gets_one_warning(processes
     texts = warnings_of(lambda: [list(processes.map(names["toss"], range(50))) for _ in range(3)])
 
     assert ["'coin'" in text for text in texts] == [True] * 3
+
+
+def test_each_loop_that_spawns_from_a_global_seed_sequence_gets_one_warning(processes):
+    names = run_cell("""
+import numpy as np
+root = np.random.SeedSequence(1)
+def spawns(_): return np.random.default_rng(root.spawn(1)[0]).random()
+def reads(item): return np.random.default_rng([root.entropy, item]).random()
+""")
+
+    texts = warnings_of(lambda: [list(processes.map(names["spawns"], range(50))) for _ in range(2)])
+
+    assert ["'root'" in text for text in texts] == [True] * 2
+    assert warnings_of(lambda: list(processes.map(names["reads"], range(50)))) == []
+
+
+SEEDED_MODULE = """
+import os, {library} as library
+SEED = 0
+{seeding}
+def draws(_): return library.random()
+def draws_never(item): return library.random() if item < 0 else item
+def seeds(item):
+    library.seed(item)
+    return library.random()
+"""
+
+
+@pytest.mark.parametrize("library", ["random", "numpy.random"])
+def test_draws_from_a_generator_that_each_node_seeds_on_import_get_a_warning(library, tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+
+    def load(name, seeding):
+        name += library.replace(".", "_")
+        (tmp_path / f"{name}.py").write_text(SEEDED_MODULE.format(library=library, seeding=seeding))
+        importlib.invalidate_caches()
+        return importlib.import_module(name)
+
+    def loop(function, **options):
+        return warnings_of(lambda: list(cluster.options(**options).map(function, range(20))))
+
+    with LocalCluster(1, processes=True, slots=1) as cluster:
+        unseeded = load("unseeded_", "library.seed(os.getpid())\nif __name__ == '__main__': library.seed(0)")
+        assert loop(unseeded.draws) == []
+
+        seeded = load("seeded_", "library.seed(SEED)")
+        for _ in range(2):
+            assert ["library.seed(SEED) in seeded_" in text for text in loop(seeded.draws)] == [True]
+        assert loop(seeded.draws, seed=1) == []
+        assert loop(seeded.draws_never) == []
+        assert loop(seeded.seeds) == []
 
 
 def test_a_loop_with_one_item_for_each_node_gets_the_warning():

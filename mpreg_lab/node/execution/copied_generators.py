@@ -7,6 +7,7 @@ a model, a default or a module. Only a draw counts: many models keep a generator
 from __future__ import annotations
 
 import re
+import sys
 import weakref
 from collections.abc import Callable, Hashable
 from contextlib import suppress
@@ -31,6 +32,8 @@ from mpreg_lab.values.fingerprint import Fingerprint, with_generators
 from mpreg_lab.values.libraries import module_of
 from mpreg_lab.values.parts import Part, Parts
 from mpreg_lab.workflow.wrappers import layers_of
+
+from .seeded_imports import seeded_by_imports
 
 _LATER_ITEM = re.compile(r".+\[[1-9]\d*\]( \d+)?", re.DOTALL)
 """The name of a step of a loop, other than its first."""
@@ -100,6 +103,8 @@ def _check(function: Any, states: list[tuple[_Found, bytes]], of_this_call: set[
     for found, before in states:
         if generator_state(found.generator) == before:
             continue
+        if step.seed is not None and found.generator in reducers.library_generators().values():
+            continue  # Another step is having its turn with it.
         if id(found.generator) not in of_this_call:
             warn_of_draws(function, step.run, found.name)
         # A single call may use up its own copy. The wrappers of this package also hold the items, which can differ.
@@ -120,12 +125,14 @@ def _generators_of(function: Any) -> list[_Found]:
     parts = Parts(read).add("the function", function)
     # The notebook does not look for generators in the functions that the object of a method holds.
     is_plain = not any(type(layer) is MethodType for layer in layers_of(function))
-    return [
+    found = [
         _Found(part.name, generator, is_plain and generator is part.value and _is_of_notebook(part))
         for part in parts.found
         for generator in generators.get(id(part.value), ())
         if not _is_seeded(part, parts)
     ]
+    found += [_Found(part.name, part.value, False) for part in parts.found if _spawns_seeds(part, parts)]
+    return found + [_Found(call, generator, False) for call, generator in seeded_by_imports(parts)]
 
 
 def _is_of_notebook(part: Part) -> bool:
@@ -134,9 +141,19 @@ def _is_of_notebook(part: Part) -> bool:
 
 def _is_seeded(part: Part, parts: Parts) -> bool:
     """Whether the code seeds a variable itself, as in `fake.seed_instance(item)`."""
+    return any(path in _SEEDING and callable(getattr(type(part.value), path[0], None)) for path in _paths(part, parts))
+
+
+def _spawns_seeds(part: Part, parts: Parts) -> bool:
+    """Whether the code calls `spawn` of a SeedSequence, which counts its children. Other uses leave it as it is."""
+    kind = getattr(sys.modules.get("numpy.random"), "SeedSequence", None)
+    return type(part.value) is kind and ("spawn",) in _paths(part, parts)
+
+
+def _paths(part: Part, parts: Parts) -> list[tuple[str, ...]]:
+    """Return the attributes that the code reads from a variable."""
     functions = [each for each in parts.references if type(each) is FunctionType]
-    paths = [path for each in functions for path in mentions(each.__code__).variables.get(part.attribute, ())]
-    return any(path in _SEEDING and callable(getattr(type(part.value), path[0], None)) for path in paths)
+    return [path for each in functions for path in mentions(each.__code__).variables.get(part.attribute, ())]
 
 
 def _weak(function: Any) -> weakref.ref[Any] | None:
