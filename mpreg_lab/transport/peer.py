@@ -480,8 +480,7 @@ class Peer:
         if not isinstance(exc, MpregError):
             context = {"message": f"the handler of {type(message).__name__} failed", "exception": exc}
             self._loop.call_exception_handler(context)
-        # Two peers could reject each other's rejections forever, and a repeated reply is no mistake of our own peers.
-        if not isinstance(message, Refused) and (self.text or type(message) not in _REPLIES):
+        if not isinstance(message, Refused):  # Otherwise, two peers could reject each other's rejections forever.
             self.post(Refused(getattr(message, "u", ""), Payload(exc)))
 
     def _on_end(self, lost: ConnectionLostError | None) -> None:

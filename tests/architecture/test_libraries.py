@@ -25,7 +25,7 @@ MAY_NAME = {
     # They recognize a public class, usually the array of NumPy.
     *("client.cache_check", "client.kept_arguments", "cluster.joblib_backend", "cluster.sending.variables"),
     *("node.execution.batches", "protocol.codec", "values.fingerprint", "values.mappings", "workflow.parameters"),
-    "values.differing_parts",
+    *("values.differing_parts", "node.execution.copied_generators"),
     "workflow.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
 }
 PATCHED = {"matplotlib._pylab_helpers"}

@@ -42,13 +42,6 @@ def test_a_result_that_is_read_while_its_node_leaves_comes_from_the_copy():
     assert found.returncode == 0, found.stdout + found.stderr
 
 
-def test_messages_arrive_if_even_replies_and_announcements_go_through_shared_memory():
-    for seed in ("9100060", "9100818"):
-        found = hunt("--seed", seed)
-
-        assert found.returncode == 0, found.stdout + found.stderr
-
-
 def test_a_skipped_call_raises_the_exception_of_its_input_after_a_reconnection():
     found = hunt("--seed", "9100595")
 

@@ -581,3 +581,11 @@ async def test_an_invalid_message_in_chunks_is_refused_with_its_u(over_ws):
         one.peer.connection.send(chunk)
     (refused,) = await one.has(1)
     assert refused.u == "7"
+
+
+async def test_a_message_arrives_if_even_its_announcement_counts_as_large(ends, monkeypatch):
+    monkeypatch.setattr(peer_module, "_COPIED_BYTES", 70)
+    one, other = ends
+    one.peer.post(Fetched("1", Payload(b"x" * 2000)))
+    (message,) = await other.has(1)
+    assert message.value.value() == b"x" * 2000

@@ -30,7 +30,7 @@ def seeded_by_imports(parts: Parts) -> Iterator[tuple[str, Any]]:
         modules = place, place.removesuffix(".mtrand")
         used = [name for module, _, name in names if module in modules and name not in _NOT_DRAWS]
         if any(hasattr(generator, name) for name in used):
-            for module in tuple(sys.modules.values()):
+            for module in sys.modules.copy().values():
                 if type(module) is ModuleType and is_own_module(module) and (call := _seeding_in(module, generator)):
                     yield f"{call} in {module.__name__}", generator
                     break

@@ -88,12 +88,12 @@ def test_items_are_ranges_unless_they_are_large_or_wait_for_other_calls(cluster)
     typical, largest = blocks.TYPICAL_BYTES, blocks.LARGEST_BYTES
     tables = [pd.DataFrame({"x": range(rows)}) for rows in range(30)]
 
-    assert own_rows(tables) <= 1  # the name of the shared function
-    assert own_rows([bytes(typical - 100 - x) for x in range(200)]) <= 1
+    assert own_rows(tables) <= 2  # the names of the loop and of the shared function
+    assert own_rows([bytes(typical - 100 - x) for x in range(200)]) <= 2
     assert own_rows([bytes(2 * typical + x) for x in range(200)]) >= 200
     assert own_rows([b""] * 500 + [bytes(largest - 100)] + [b""] * 500) <= 1
     assert own_rows([b""] * 50 + [bytes(largest + 100)]) >= 51
-    assert own_rows(["text", cluster.submit(str, 12)]) >= 2
+    assert own_rows(["text", cluster.submit(str, 12)]) > 2
 
 
 def test_an_item_has_its_own_copy_of_what_it_shares_with_others_as_it_was_when_map_began(cluster):
