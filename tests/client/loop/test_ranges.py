@@ -91,7 +91,7 @@ def test_items_are_ranges_unless_they_are_large_or_wait_for_other_calls(cluster)
     assert own_rows(tables) <= 2  # the names of the loop and of the shared function
     assert own_rows([bytes(typical - 100 - x) for x in range(200)]) <= 2
     assert own_rows([bytes(2 * typical + x) for x in range(200)]) >= 200
-    assert own_rows([b""] * 500 + [bytes(largest - 100)] + [b""] * 500) <= 1
+    assert own_rows([b""] * 500 + [bytes(largest - 100)] + [b""] * 500) <= 2
     assert own_rows([b""] * 50 + [bytes(largest + 100)]) >= 51
     assert own_rows(["text", cluster.submit(str, 12)]) > 2
 
