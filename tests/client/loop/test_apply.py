@@ -111,6 +111,7 @@ class WithoutRows(pd.DataFrame):
         return super()._ixs(i, axis)
 
 
+@pytest.mark.filterwarnings("ignore:Passing a BlockManager")  # pandas 2.2 says so about any subclass.
 @pytest.mark.parametrize("options", [{}, {"limit": 1}], ids=["together", "alone"])
 def test_a_row_that_pandas_cannot_create_fails_the_loop(cluster, options):
     with pytest.raises(Exception, match="this table has no rows"):
