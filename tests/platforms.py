@@ -43,6 +43,7 @@ _GLIBC = (
     "cluster/test_processes.py::"
     "test_a_step_that_holds_the_gil_delays_neither_new_functions_nor_the_restart_of_other_nodes",
 )
+_TEMPLATE = ("system/test_forks.py::test_the_first_parallel_map_starts_the_template_before_it_imports_the_cluster",)
 
 EXCLUDED: Mapping[str, Mapping[str, tuple[str, ...]]] = {
     "Windows": {
@@ -53,6 +54,7 @@ EXCLUDED: Mapping[str, Mapping[str, tuple[str, ...]]] = {
         ),
         "It has no sessions": ("cluster/test_processes.py::test_an_interrupt_from_the_terminal_does_not_reach_nodes",),
         "It has no glibc": _GLIBC,
+        "Its nodes start without a template": _TEMPLATE,
     },
     "Wine": {
         "It does not report that a process is suspended": (
@@ -68,6 +70,7 @@ EXCLUDED: Mapping[str, Mapping[str, tuple[str, ...]]] = {
     },
     "macOS": {
         "It has no glibc": _GLIBC,
+        "Its nodes start without a template": _TEMPLATE,
         "It has no shared memory for values": (
             "cluster/test_processes.py::test_a_node_keeps_a_received_result_only_if_several_steps_need_it",
             "system/test_sections.py::test_shared_memory_outlives_its_writer_and_is_copied_only_on_write",
