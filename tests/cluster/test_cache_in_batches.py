@@ -87,7 +87,7 @@ def test_equal_loops_at_the_same_time_share_their_results(cluster):
     with ThreadPoolExecutor(2) as threads:
         loops = [threads.submit(cached_map, cluster, noisy, range(ITEMS)) for _ in range(2)]
 
-    # A call waits only briefly for the result of an equal one to reach the node that keeps it, and then computes it too.
+    # A call waits only briefly for the result of an equal one to arrive in the cache, and then computes it too.
     shared = [one for one, other in zip(loops[0].result(), loops[1].result(), strict=True) if one == other]
     assert len(shared) > 0.9 * ITEMS
 
