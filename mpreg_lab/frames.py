@@ -4,15 +4,24 @@ from __future__ import annotations
 
 import gc
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from types import FrameType
 
 
 def current_frames() -> dict[int, FrameType]:
     """Same as `sys._current_frames`. In Python 3.11, a garbage collection within that can freeze the process."""
+    with without_collections():
+        return sys._current_frames()  # noqa: TID251  # CPython's issue 106883
+
+
+@contextmanager
+def without_collections() -> Iterator[None]:
+    """Keep the garbage collector from running."""
     was_enabled = gc.isenabled()
     try:
         gc.disable()
-        return sys._current_frames()  # noqa: TID251  # CPython's issue 106883
+        yield
     finally:
         if was_enabled:
             gc.enable()

@@ -23,6 +23,7 @@ from mpreg_lab.client.run import Run
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, MpregError, NotationError
+from mpreg_lab.parsing import parse_module
 from mpreg_lab.types import StepName
 from mpreg_lab.values.bytecode import mentions
 from mpreg_lab.values.fingerprint import fingerprint
@@ -317,7 +318,7 @@ class FunctionsCell(NamedTuple):
         source = "\n" * (1 + len(cell) - len(cell.lstrip("\n"))) + text
         filename = shell.compile.cache(source, shell.execution_count, raw_code=source)
         try:
-            tree = ast.parse(source, filename)
+            tree = parse_module(source, filename)
             code = compile(tree, filename, "exec")
         except SyntaxError as error:
             place = f"line {error.lineno}:" if error.lineno else ""

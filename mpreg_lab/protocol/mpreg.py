@@ -5,7 +5,6 @@ In the rest of the package, a string is always a string, and references are writ
 
 from __future__ import annotations
 
-import ast
 import builtins
 import contextlib
 import dataclasses
@@ -28,6 +27,7 @@ from mpreg_lab.errors import (
     UnserialisableResultError,
     WorkflowError,
 )
+from mpreg_lab.parsing import literal_value
 from mpreg_lab.types import ClusterId, Frame, FunctionName, Resource, RunId, StepName
 from mpreg_lab.values.payload import Payload, message_of
 from mpreg_lab.workflow.limits import limited
@@ -301,7 +301,7 @@ def raised(type_name: str, message: str) -> Exception:
     if isinstance(kind, type) and issubclass(kind, Exception) and kind is not StopIteration:
         # The text of a KeyError is the repr of its key. Some exceptions require other arguments.
         with contextlib.suppress(TypeError, ValueError, SyntaxError):
-            return kind(ast.literal_eval(message) if kind is KeyError else message)
+            return kind(literal_value(message) if kind is KeyError else message)
     return RemoteError(message, type_name=type_name)
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import ast
 import functools
 import re
 from itertools import islice
 from typing import Any
+
+from mpreg_lab.parsing import parse_expression
 
 _IDENTIFIER = re.compile(r"(?<![\w.])[^\W\d]\w*")
 _MARKED = re.compile(r"(?<![\w.])@([^\W\d]\w*)|(?<![\w.])([^\W\d]\w*)\(")
@@ -52,7 +53,7 @@ def _is_expression(text: str) -> bool:
     if "\\" in text:  # Parsing it could cause a warning about escape sequences.
         return False
     try:
-        ast.parse(re.sub(r"(?<=\d)(?=[^\W\d_ejx])", " ", text).strip(), mode="eval")
+        parse_expression(re.sub(r"(?<=\d)(?=[^\W\d_ejx])", " ", text).strip())
     except (SyntaxError, ValueError, RecursionError, MemoryError):
         return False
     return True

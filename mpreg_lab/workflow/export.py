@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from mpreg_lab.errors import WorkflowError
+from mpreg_lab.parsing import parse_expression
 from mpreg_lab.types import StepName
 
 from .model import (
@@ -141,7 +142,7 @@ def _all_steps(workflow: Workflow) -> dict[StepName, Step]:
 
 def _used(line: str) -> Iterator[str]:
     """Yield the names in a line, except those of functions, which steps can have too."""
-    expression = ast.parse(line, mode="eval").body
+    expression = parse_expression(line)
     functions = {id(call.func) for call in ast.walk(expression) if isinstance(call, ast.Call)}
     return (name.id for name in free_names(expression) if id(name) not in functions)
 

@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import force_setattr
 
 from mpreg_lab.errors import InvalidStepError, ReferenceValueError, UnknownStepError, WorkflowError
+from mpreg_lab.parsing import parse_expression
 from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 
 from .containers import SCALARS, TooDeepError, find, is_container, replaced
@@ -391,7 +392,7 @@ class FanOut(msgspec.Struct, frozen=True):
     @property
     def variables(self) -> tuple[str, ...]:
         """The names of the loop variables, in the order of their values in an item. Empty: unknown."""
-        fan_out = ast.parse(f"[0 {self.loops}]", mode="eval").body
+        fan_out = parse_expression(f"[0 {self.loops}]")
         loops = fan_out.generators if isinstance(fan_out, ast.ListComp) else []
         targets = (node for loop in loops for node in ast.walk(loop.target))
         return tuple(dict.fromkeys(node.id for node in targets if isinstance(node, ast.Name)))

@@ -20,6 +20,7 @@ from types import CodeType, MappingProxyType
 from typing import Any, Literal, NamedTuple, NoReturn, Self, cast
 
 from mpreg_lab.errors import NotationError
+from mpreg_lab.parsing import parse_module
 from mpreg_lab.types import FunctionName, StepName
 
 from .limits import MAX_STEPS
@@ -71,7 +72,7 @@ class Source:
                 raise self.error_at(line, found.start(), found.end(), message)
         if len(self.lines) > MAX_STEPS + 2:  # Fewer cannot be too many, with a magic and the results to return.
             self._check_length()
-        return ast.parse(self.text, FILENAME)
+        return parse_module(self.text, FILENAME)
 
     def _check_length(self) -> None:
         """Refuse too many statements before they are parsed. Their syntax tree needs kilobytes for each."""

@@ -10,6 +10,8 @@ from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 
+from mpreg_lab.parsing import parse_module
+
 PACKAGE = "mpreg_lab"
 
 LEVELS = {
@@ -22,6 +24,7 @@ LEVELS = {
     "types": 0,
     "weak_set": 0,
     "frames": 0,
+    "parsing": 0,
     "step_context": 0,
     "loop_thread": 0,
     "workflow": 1,
@@ -283,7 +286,7 @@ def imports(module: Module, tree: Tree) -> Iterator[Import]:
 @cache
 def _nodes(text: str, path: str) -> list[tuple[ast.AST, bool]]:
     """Return the nodes that may be imports, each with whether it is in an `if TYPE_CHECKING` block."""
-    whole = ast.parse(text, path)
+    whole = parse_module(text, str(path))
     for_types = {id(node) for block in ast.walk(whole) if _is_for_types(block) for node in ast.walk(block)}
     kinds = (ast.Import, ast.ImportFrom, ast.Call)
     return [(node, id(node) in for_types) for node in ast.walk(whole) if isinstance(node, kinds)]

@@ -11,6 +11,7 @@ from typing import TypeGuard
 
 import pytest
 
+from mpreg_lab.parsing import parse_module
 from tests.architecture.imports import Module, read_tree, tree_of
 
 ROOT = Path(__file__).parents[2] / "mpreg_lab"
@@ -18,7 +19,7 @@ ROOT = Path(__file__).parents[2] / "mpreg_lab"
 
 def complaints(module: Module) -> Iterator[str]:
     """Yield the problems with the exports of a module, as "file:line: problem"."""
-    tree = ast.parse(module.text, module.path)
+    tree = parse_module(module.text, str(module.path))
     exported = _exports(tree)
     if not ast.get_docstring(tree):
         yield f"{module.path}:1: does not say what it is"

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from mpreg_lab.parsing import parse_module
 from tests.architecture.imports import read_tree
 
 ROOT = Path(__file__).parents[2] / "mpreg_lab"
@@ -35,7 +36,7 @@ PATCHED = {"matplotlib._pylab_helpers"}
 def mentions(text: str) -> set[str]:
     """Return the names of libraries in code, each with the attribute that follows it. Prose does not count."""
     found = set()
-    for node in ast.walk(ast.parse(text)):
+    for node in ast.walk(parse_module(text)):
         if isinstance(node, ast.Constant) and isinstance(node.value, str):
             found.add(node.value.replace("\\.", "."))
         elif isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):

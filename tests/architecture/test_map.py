@@ -4,6 +4,8 @@ import ast
 import re
 from pathlib import Path
 
+from mpreg_lab.parsing import parse_module
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -38,7 +40,7 @@ def test_modules_that_the_code_names_as_text_exist():
 def defined(path: Path) -> set[str]:
     """Return the constants, classes and methods of a module, such as "Client" and "Client.submit"."""
     found = set()
-    for node in ast.parse(path.read_text(encoding="utf-8")).body:
+    for node in parse_module(path.read_text(encoding="utf-8")).body:
         if isinstance(node, ast.ClassDef):
             methods = (inner.name for inner in node.body if isinstance(inner, ast.FunctionDef | ast.AsyncFunctionDef))
             found |= {node.name, *(f"{node.name}.{method}" for method in methods)}

@@ -7,7 +7,6 @@ a comment, as in `run["b"]  # 6`, the value is checked.
 
 from __future__ import annotations
 
-import ast
 import contextlib
 import io
 import re
@@ -18,6 +17,8 @@ from typing import Any, NamedTuple
 
 import matplotlib
 from IPython.core.interactiveshell import InteractiveShell
+
+from mpreg_lab.parsing import parse_module
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").glob("*.md")])
@@ -85,7 +86,7 @@ def _run(shell: InteractiveShell, block: Block) -> None:
 
 def _statements(text: str) -> Iterator[str]:
     lines = text.splitlines()
-    for statement in ast.parse(text, mode="exec").body:
+    for statement in parse_module(text).body:
         first = min([statement.lineno, *(node.lineno for node in getattr(statement, "decorator_list", ()))])
         yield "\n".join(lines[first - 1 : statement.end_lineno])
 

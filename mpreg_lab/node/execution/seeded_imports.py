@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from types import ModuleType
 from typing import Any
 
+from mpreg_lab.parsing import parse_module
 from mpreg_lab.values.libraries import is_own_module
 from mpreg_lab.values.library_names import library_names
 from mpreg_lab.values.parts import Parts
@@ -40,7 +41,7 @@ def seeded_by_imports(parts: Parts) -> Iterator[tuple[str, Any]]:
 def _seeding_in(module: ModuleType, generator: Any) -> str:
     """Return the top-level statement that gives a generator a fixed seed. Empty if there is none."""
     try:
-        statements = ast.parse(inspect.getsource(module)).body
+        statements = parse_module(inspect.getsource(module)).body
     except (OSError, TypeError, SyntaxError, ValueError):
         return ""
     found = ""
