@@ -151,6 +151,13 @@ def test_a_map_describes_its_items_unless_they_are_many_and_plain(cluster, count
     assert ("depth" in cluster.runs[-1].frame()) == has_parameters
 
 
+@pytest.mark.parametrize("options", [{"timeout": 60}, {"on_error": None, "max_failures": 5}, {"cache": False}])
+def test_a_long_map_with_options_for_single_calls_describes_its_items(cluster, options):
+    list(cluster.options(**options).map(lambda depth: -depth, range(1001)))
+
+    assert cluster.runs[-1].frame()["depth"].tolist() == list(range(1001))
+
+
 def test_a_growing_run_keeps_the_fan_outs_of_its_workflows(cluster):
     with cluster.open_run("grid") as run:
         cluster.run(parse_workflow(GRID, {}).workflow)

@@ -374,7 +374,7 @@ class Mapping:
             return False
         if isinstance(run, MapRun):
             run.packed_bytes += sum(map(size_of, blocks))
-        is_cheap = originals is None and can_be_batched(items.step) and not (items.step.cache or items.step.always_run)
+        is_cheap = originals is None and not _is_about_single_calls(items.step)
         self._added(run, keys, calls, _MOST_DESCRIBED if is_cheap else MAX_STEPS)
         return True
 
@@ -568,6 +568,13 @@ class _AwaitedStep:
         self._callbacks.append(callback)
         if self.ended.is_set():
             callback()
+
+
+def _is_about_single_calls(step: Step) -> bool:
+    """Whether a step has an option whose users read the outcome of each item, by its parameters."""
+    if step.cache or step.always_run or not can_be_batched(step):
+        return True
+    return step.timeout_s is not None or step.max_failures is not None
 
 
 def _check_size(name: str, size: object, least: int = 1) -> None:
