@@ -63,6 +63,7 @@ BASE = {"errors", "runtime", "step_context", "system", "types"}
 ALSO = {
     *(("cli", "examples"), ("cli", "__init__"), ("__main__", "cli")),
     *(("examples", "__init__"), ("__init__", "cli"), ("notebook", "examples")),
+    ("parsing", "frames"),
 }
 """Pairs of units. The first may import the second in spite of their levels: `%mpreg demo` runs the examples."""
 
