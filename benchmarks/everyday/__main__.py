@@ -69,7 +69,7 @@ def main() -> None:
     text = f"{tables(rounds)}\n\n{footer}"
     print(text if options.scale == 1 else f"{text} Scale: {options.scale:g}.")
     if options.rounds >= 3 and options.scale == 1 and not options.only:
-        write(text, ROOT)
+        write(rounds, footer, ROOT)
 
 
 if __name__ == "__main__":

@@ -1,21 +1,25 @@
-"""Compare the results of the tools, and write their times into the README and `docs/measurements.md`."""
+"""Compare the results of the tools, and write their times into `docs/measurements.md`, and a few into the README."""
 
 from __future__ import annotations
 
 import statistics
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 import numpy as np
 
 from benchmarks.everyday.jobs import JOBS
-from benchmarks.everyday.tools import LOOP
+from benchmarks.everyday.tools import LOOP, OURS, PANDARALLEL
 from benchmarks.sections import replace_section
 
 Round = Mapping[str, Mapping[str, tuple[float, float, Sequence[float]]]]
 """For each tool and job: the seconds, the processor time of the caller, and the results."""
 _TICK_S = 0.001
 """With a small `--scale`, a coarse clock can report that a loop has taken no time."""
+_HEADLINE_JOBS = ("texts", "numbers", "rows")
+"""A typical loop, a loop of very brief calls, and `apply`."""
+_HEADLINE_RIVALS = (LOOP, "joblib", PANDARALLEL)
 
 
 def check(measured: Round) -> None:
@@ -30,10 +34,6 @@ def check(measured: Round) -> None:
 def tables(rounds: Sequence[Round]) -> str:
     """Return the medians of the times, and of the caller's share, as Markdown."""
 
-    def seconds(tool: str, job: str) -> str:
-        times_s = [measured[tool][job][0] for measured in rounds if job in measured[tool]]
-        return f"{statistics.median(times_s):.2f}" if times_s else ""
-
     def share(tool: str, job: str) -> str:
         shares = []
         for measured in rounds:
@@ -44,9 +44,26 @@ def tables(rounds: Sequence[Round]) -> str:
 
     tools = list(rounds[0])
     parallel = [tool for tool in tools if tool != LOOP]
-    times = _table("seconds", tools, seconds)
+    times = _table("seconds", tools, partial(_seconds, rounds))
     shares = _table("processor time of the caller, in % of the loop's", parallel, share)
     return f"{times}\n\n{shares}"
+
+
+def headlines(rounds: Sequence[Round]) -> str:
+    """Return the medians of a few jobs as a Markdown list."""
+    lines = []
+    for name in _HEADLINE_JOBS:
+        rivals = {tool: _seconds(rounds, tool, name) for tool in _HEADLINE_RIVALS}
+        beside = ", ".join(f"{tool} {seconds} s" for tool, seconds in rivals.items() if seconds)
+        job = JOBS[name]
+        lines.append(f"- {job.title.format(job.count)}: **{_seconds(rounds, OURS, name)} s** ({beside})")
+    return "\n".join(lines)
+
+
+def _seconds(rounds: Sequence[Round], tool: str, job: str) -> str:
+    """Return the median time, or an empty text if the tool has not run the job."""
+    times_s = [measured[tool][job][0] for measured in rounds if job in measured.get(tool, ())]
+    return f"{statistics.median(times_s):.2f}" if times_s else ""
 
 
 def _table(title: str, tools: Sequence[str], figure: Callable[[str, str], str]) -> str:
@@ -59,6 +76,7 @@ def _table(title: str, tools: Sequence[str], figure: Callable[[str, str], str]) 
     return "\n".join(f"| {' | '.join(row)} |" for row in rows)
 
 
-def write(text: str, root: Path) -> None:
-    for page in ("README.md", "docs/measurements.md"):
-        replace_section(root / page, "everyday", text)
+def write(rounds: Sequence[Round], footer: str, root: Path) -> None:
+    """Write the tables into the page of measurements, and the headline figures into the README."""
+    replace_section(root / "docs" / "measurements.md", "everyday", f"{tables(rounds)}\n\n{footer}")
+    replace_section(root / "README.md", "everyday", f"{headlines(rounds)}\n\n{footer}")

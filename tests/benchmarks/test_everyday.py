@@ -7,7 +7,7 @@ import pytest
 
 from benchmarks.everyday.__main__ import measure
 from benchmarks.everyday.jobs import JOBS, KEEPING
-from benchmarks.everyday.page import check, tables, write
+from benchmarks.everyday.page import check, write
 from tests.environments import ROOT
 
 
@@ -27,7 +27,15 @@ def test_other_results_are_refused(results):
         check({"loop": {"images": (1, 1, [1.0, 2.0])}, "mpreg_lab": {"images, kept": (1, 1, results)}})
 
 
-def test_both_pages_get_the_medians_with_the_default_of_a_cell_first(tmp_path):
+def written(rounds, folder):
+    """Return the README and the page of measurements with the figures of these rounds."""
+    (folder / "docs").mkdir()
+    pages = [shutil.copy(ROOT / name, folder / name) for name in ("README.md", "docs/measurements.md")]
+    write(rounds, "Machine: a test.", folder)
+    return [page.read_text(encoding="utf-8") for page in pages]
+
+
+def test_the_tables_have_the_medians_with_the_default_of_a_cell_first(tmp_path):
     rounds = [
         {
             "loop": {"images": (s, s, [])},
@@ -35,11 +43,33 @@ def test_both_pages_get_the_medians_with_the_default_of_a_cell_first(tmp_path):
         }
         for s in (1, 9, 2)
     ]
-    (tmp_path / "docs").mkdir()
-    pages = [shutil.copy(ROOT / name, tmp_path / name) for name in ("README.md", "docs/measurements.md")]
 
-    write(tables(rounds), tmp_path)
+    _, measurements = written(rounds, tmp_path)
 
-    for page in pages:
-        assert re.search(r"over \d+ images \| 2.00 \| 4.00 \(1.00\) \|", page.read_text(encoding="utf-8"))
-        assert re.search(r"over \d+ images \| 25 \(5\) \|", page.read_text(encoding="utf-8"))
+    assert re.search(r"over \d+ images \| 2.00 \| 4.00 \(1.00\) \|", measurements)
+    assert re.search(r"over \d+ images \| 25 \(5\) \|", measurements)
+    assert "Machine: a test." in measurements
+
+
+@pytest.mark.parametrize("has_pandarallel", [True, False])
+def test_the_readme_gets_three_jobs_beside_the_tools_that_ran_them(has_pandarallel, tmp_path):
+    def times(seconds, jobs):
+        return dict.fromkeys(jobs, (seconds, seconds, []))
+
+    rounds = [
+        {"loop": times(4 * s, JOBS), "joblib": times(3 * s, JOBS.keys() - {"rows"}), "mpreg_lab": times(s, JOBS)}
+        for s in (1, 9, 2)
+    ]
+    if has_pandarallel:
+        rounds = [measured | {"pandarallel": times(5, ["rows"])} for measured in rounds]
+
+    readme, _ = written(rounds, tmp_path)
+
+    section = readme.partition("<!-- measured: everyday -->")[2].partition("<!-- end -->")[0]
+    assert section.strip().splitlines() == [
+        "- `map` over 20,000 short texts: **2.00 s** (loop 8.00 s, joblib 6.00 s)",
+        "- `map` over 150,000 numbers: **2.00 s** (loop 8.00 s, joblib 6.00 s)",
+        f"- `apply` to 80,000 rows: **2.00 s** (loop 8.00 s{', pandarallel 5.00 s' * has_pandarallel})",
+        "",
+        "Machine: a test.",
+    ]
