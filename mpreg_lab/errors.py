@@ -163,7 +163,7 @@ class StepNotFinishedError(RunError):
 
 
 class NotCachedError(RunError):
-    """A step with `cache(only=True)` has no current result in the cache."""
+    """A step with `cache(cache_only=True)` has no current result in the cache."""
 
 
 class RunNotFinishedError(RunError):

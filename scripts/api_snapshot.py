@@ -188,7 +188,7 @@ def commands() -> Snapshot:
     from mpreg_lab.notebook.commands import COMMANDS, FAULTS
     from mpreg_lab.notebook.magics import FUNCTIONS, WORKFLOW, MpregMagics
     from mpreg_lab.notebook.settings import SETTINGS
-    from mpreg_lab.workflow.step_options import STEP_OPTIONS
+    from mpreg_lab.workflow.step_options import STEP_OPTIONS, released_in_cells
 
     snapshot: Snapshot = {}
     for kind, prefix in (("line", "%"), ("cell", "%%")):
@@ -203,8 +203,10 @@ def commands() -> Snapshot:
     for name, setting in SETTINGS.items():
         snapshot[f"%mpreg config {name}"] = _argument("setting", setting.default, setting.choices)
     for name, option in STEP_OPTIONS.items():
-        snapshot[f"| {name}"] = {"kind": "switch" if option.is_switch else "option"}
-        snapshot |= {f"| {name}({keyword}=)": {"kind": "option"} for keyword in option.keywords}
+        keywords = {*option.keywords, *map(released_in_cells, option.keywords)}
+        for word in (name, released_in_cells(name)):
+            snapshot[f"| {word}"] = {"kind": "switch" if option.is_switch else "option"}
+            snapshot |= {f"| {word}({keyword}=)": {"kind": "option"} for keyword in keywords}
     return snapshot | command_line()
 
 

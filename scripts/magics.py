@@ -8,13 +8,14 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
+from mpreg_lab.client.keywords import KEYWORDS
 from mpreg_lab.notebook.command_line import Command
 from mpreg_lab.notebook.commands import COMMANDS
 from mpreg_lab.notebook.magics import FUNCTIONS, WORKFLOW
 from mpreg_lab.workflow.step_options import STEP_OPTIONS, signature
 
 DOCS = Path(__file__).parents[1] / "docs"
-PAGES = (DOCS / "magics.md", DOCS / "notation.md")
+PAGES = (DOCS / "magics.md", DOCS / "notation.md", DOCS / "options.md")
 
 
 def outdated() -> dict[Path, str]:
@@ -52,6 +53,14 @@ def _step_options() -> Iterator[str]:
     return _table("option", "what it does", options)
 
 
+def _keywords() -> Iterator[str]:
+    rows = []
+    for name, keyword in KEYWORDS.items():
+        shown = f"`{name}={keyword.default!r}`"
+        rows.append((f"**{shown}**" if name in STEP_OPTIONS else shown, keyword.line))
+    return _table("option and default", "meaning", rows)
+
+
 def _commands() -> Iterator[str]:
     usages = {name: command.usage.removesuffix(" [options]") for name, command in COMMANDS.items()}
     rows = ((f"[`{usage}`](#mpreg-{name})", COMMANDS[name].summary) for name, usage in usages.items())
@@ -82,6 +91,7 @@ def _table(left: str, right: str, rows: Iterable[tuple[str, str]]) -> Iterator[s
 
 _PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "options": _step_options,
+    "keywords": _keywords,
     "workflow": lambda: _command(WORKFLOW),
     "functions": lambda: _command(FUNCTIONS),
     "commands": _commands,

@@ -178,7 +178,7 @@ CELLS: dict[str, tuple[str, str]] = {
     "an unknown option of a step": (
         "a = echo(1) | retyr(3)",
         unreadable(
-            2, "a = echo(1) | retyr(3)", "              ^^^^^", "there is no option 'retyr'. Did you mean 'retry'?"
+            2, "a = echo(1) | retyr(3)", "              ^^^^^", "there is no option 'retyr'. Did you mean 'retries'?"
         ),
     ),
     "an impossible option of a step": (

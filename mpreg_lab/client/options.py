@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
 from mpreg_lab.values.blocks import Parts
-from mpreg_lab.workflow.model import OPTION_DEFAULTS, Step, Workflow
-from mpreg_lab.workflow.step_options import SKIP, exceptions_in
+from mpreg_lab.workflow.model import Step, Workflow
+from mpreg_lab.workflow.step_options import RELEASED_IN_CALLS, SKIP, SPELLINGS, VALUES, exceptions_in
 
 from .blocking import checking_arguments, hide_internal_frames
 from .futures import CallFuture
@@ -23,11 +23,7 @@ from .submitter import Submitting
 if TYPE_CHECKING:
     from .loop.apply import PandasEngine
 
-_FIELDS = ("resources", *OPTION_DEFAULTS, *LoopSettings._fields)
-_SHORT = {"retry": "retries", "on": "node", "per_node": "limit_per_node"} | {
-    field.removesuffix("_s"): field for field in _FIELDS if field.endswith("_s")
-}
-"""The names that the notation uses for some fields."""
+_KEYWORDS = (*LoopSettings._fields, *VALUES)
 
 
 class CallOptions(Executor):
@@ -48,7 +44,7 @@ class CallOptions(Executor):
     def options(self, **options: Any) -> CallOptions:
         """Return an executor with these options in addition."""
         with checking_arguments():
-            added = _fields(options)
+            added = _spelled(options)
         return CallOptions(self._client, self._given() | added, self._check)
 
     @hide_internal_frames
@@ -160,7 +156,7 @@ class CallOptions(Executor):
     def _given(self) -> dict[str, Any]:
         defaults = LoopSettings._field_defaults
         changed = {name: value for name, value in self._settings._asdict().items() if value != defaults[name]}
-        return self._options | changed
+        return {SPELLINGS[field]: value for field, value in self._options.items()} | changed
 
     def __repr__(self) -> str:
         return f"CallOptions({', '.join(f'{name}={value!r}' for name, value in self._given().items())})"
@@ -173,33 +169,42 @@ def _checked(options: Mapping[str, Any]) -> tuple[dict[str, Any], LoopSettings]:
         TypeError, ValueError, InvalidStepError: If an option is unknown or invalid.
     """
     with checking_arguments():
-        given = _fields(options)
+        given = _spelled(options)
         settings = settings_in(given)
-    fields = {field: value for field, value in given.items() if field not in LoopSettings._fields}
+    of_steps = {keyword: value for keyword, value in given.items() if keyword in VALUES}
     # `map` with `return_exceptions` needs no `on_error` for `max_failures`.
-    checked = Step("options()", "function", **{"on_error": SKIP, **fields})
-    return {field: getattr(checked, field) for field in fields}, settings
+    checked = Step("options()", "function", **{"on_error": SKIP, **of_steps})
+    return {VALUES[keyword].field: getattr(checked, keyword) for keyword in of_steps}, settings
 
 
-def _fields(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return options by the names of the fields of Step."""
+def _spelled(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return options by their one spelling."""
     found: dict[str, Any] = {}
     for name, value in options.items():
-        field = _SHORT.get(name, name)
+        keyword = RELEASED_IN_CALLS.get(name, name)
         if name == "on" and not isinstance(value, str) and exceptions_in(value):
             raise TypeError("in options(), `on` names a node. For the exceptions to retry, write retry_on=...")
         if name == "store":
             raise TypeError("`store` is an option of the cluster, not of a call. First start LocalCluster(store=...)")
-        if field not in _FIELDS:
-            near = difflib.get_close_matches(name, [*_FIELDS, *_SHORT], 1)
-            hint = f"Did you mean {near[0]!r}?" if near else f"Its options: {', '.join(_FIELDS)}."
+        if keyword not in _KEYWORDS:
             raise TypeError(
-                f"a call has no option {name!r}. {hint_for(name) or hint} "
+                f"a call has no option {name!r}. {hint_for(name) or _nearest(name)} "
                 f"If it is an argument of the function, pass functools.partial(function, {name}=...)"
             )
-        if field in found:
-            raise TypeError(f"options() has received {field!r} twice, also as {name!r}. Remove one")
-        found[field] = value
+        if keyword in found:
+            raise TypeError(f"options() has received {keyword!r} twice, also as {name!r}. Remove one")
+        found[keyword] = value
+    if found.get("cache", True) is None:
+        del found["cache"]  # The cluster decides.
     if found.get("cache") is False:
         found.setdefault("always_run", True)
     return found
+
+
+def _nearest(name: str) -> str:
+    """Return a hint for an unknown keyword."""
+    endings = [keyword for keyword in _KEYWORDS if keyword.endswith(f"_{name}")]  # Cells have `key=` and `per=`.
+    near = endings or difflib.get_close_matches(name, [*_KEYWORDS, *RELEASED_IN_CALLS], 1)
+    if not near:
+        return f"Its options: {', '.join(_KEYWORDS)}."
+    return f"Did you mean {' or '.join(repr(RELEASED_IN_CALLS.get(each, each)) for each in near)}?"

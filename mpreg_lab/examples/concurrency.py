@@ -52,7 +52,7 @@ def nodes() -> dict[str, list[str]]:
 def workflow(guests: int = GUESTS) -> Workflow:
     """Return a workflow of steps that wait for each other."""
     return Workflow(
-        Step(f"guest-{number}", "meet", (guests,), resources=["meeting-room"], timeout_s=MEETING_S)
+        Step(f"guest-{number}", "meet", (guests,), resources=["meeting-room"], timeout=MEETING_S)
         for number in range(guests)
     )
 

@@ -84,7 +84,7 @@ exact_text    = grams(exact)
 
 # Succeeds on the third attempt, after delays of 10 and 20 ms.
 clean         = clean_rows(rows)
-unsteady_mass = unsteady_mean(clean.rows)  | retry(3, backoff=0.01)
+unsteady_mass = unsteady_mean(clean.rows)  | retries(3, backoff=0.01)
 unsteady      = grams(unsteady_mass)
 
 # Exceeds its timeout.

@@ -143,7 +143,7 @@ def nodes() -> dict[str, list[str]]:
 def workflow(names: Sequence[str] = tuple(nodes()), limits: Limits = Limits()) -> Workflow:
     """Return one step per node, which runs on that node."""
     # A workflow with a step for a node that is known to be dead is rejected. With a short wait, only the step fails.
-    return Workflow(Step(name, "examine", node=name, timeout_s=limits.answer_s, wait_for_s=0.1) for name in names)
+    return Workflow(Step(name, "examine", node=name, timeout=limits.answer_s, wait_for=0.1) for name in names)
 
 
 def survey(

@@ -635,7 +635,7 @@ def _settings_help() -> str:
     "config",
     more=_settings_help,
     examples={
-        "%mpreg config retries 2": "for steps without retry(n)",
+        "%mpreg config retries 2": "for steps without retries(n)",
         "%mpreg config timeout none": "runs may take any time",
     },
 )

@@ -26,7 +26,7 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.examples import EXAMPLES
 from mpreg_lab.protocol.messages import FunctionInfo, Member, ParameterKind
 from mpreg_lab.view.cluster_status import Life
-from mpreg_lab.workflow.step_options import STEP_OPTIONS, signature
+from mpreg_lab.workflow.step_options import STEP_OPTIONS, option_name, signature
 
 from .clusters import Notebook, members
 from .command_line import Command, Parameter, names
@@ -173,11 +173,12 @@ def _in_string(text: str, cursor: int, place: _Place, start: int, known: KnownNa
     if inner is not None and inner.char == "[" and inner.callee and inner.callee not in _steps_of(text):
         return None  # the key of a variable
     words: list[Completion] = []
+    option = option_name(inner.callee) if inner is not None and inner.operator == "|" else None
     if place.formatted:
         pass
-    elif inner is not None and inner.operator == "|" and _takes_node(inner):
+    elif option == "node":
         words = _words(known.nodes, "node")
-    elif place.takes_resources:
+    elif option == "resources" or place.takes_resources:
         words = _words(known.resources, "resource")
     close = "" if text.startswith(place.quote, cursor) else place.quote
     return _fitting(text[start:cursor], [word._replace(text=word.text + close) for word in words])
@@ -209,15 +210,15 @@ def _in_code(text: str, start: int, cursor: int, place: _Place, known: KnownName
 
 
 def _in_option(call: _Bracket, text: str, known: KnownNames) -> list[Completion]:
-    option = STEP_OPTIONS.get(call.callee)
+    name = option_name(call.callee)
+    option = STEP_OPTIONS.get(name or "")
     if option is not None and call.arguments.count(",") >= (0 if option.is_switch else 1):
         return [Completion(f"{keyword}=", "param") for keyword in option.keywords]
-    return [*(_quoted(known.nodes, "node") if _takes_node(call) else []), *_variables(known, text)]
-
-
-def _takes_node(call: _Bracket) -> bool:
-    option = STEP_OPTIONS.get(call.callee)
-    return option is not None and option.value.placeholder == '"node"'
+    if name == "node":
+        return [*_quoted(known.nodes, "node"), *_variables(known, text)]
+    if name == "resources":
+        return [*_quoted(known.resources, "resource"), *_variables(known, text)]
+    return _variables(known, text)
 
 
 def _keywords(call: _Bracket, known: KnownNames) -> list[Completion]:
@@ -470,8 +471,8 @@ def described(text: str, cursor: int, members: Iterable[Member]) -> str | None:
         name, operator = place.call.callee, place.call.operator
     if operator != "|":
         return _function(name, members)
-    option = STEP_OPTIONS.get(name)
-    return None if option is None else _sections({"Option": signature(name), "Docstring": option.text})
+    option = option_name(name)
+    return None if option is None else _sections({"Option": signature(option), "Docstring": STEP_OPTIONS[option].text})
 
 
 def _function(name: str, members: Iterable[Member]) -> str | None:

@@ -16,7 +16,7 @@ NONE = "none"
 SETTINGS = {
     "cluster": Parameter("lab", "the cluster, by name or variable. none: the newest"),
     "timeout": Parameter("60", "seconds after which runs are cancelled", read=seconds),
-    "retries": Parameter("2", "for steps without retry(n)", read=whole, default=0),
+    "retries": Parameter("2", "for steps without retries(n)", read=whole, default=0),
     "backoff": Parameter("0.5", "seconds before the first of these retries", read=delay, default=0.0),
     "view": Parameter(
         "plain", "how a cell shows its run: live, plain or none", choices=("live", "plain", "none"), default="live"

@@ -33,7 +33,7 @@ from .model import (
     with_references,
 )
 from .plan import expression_of
-from .step_options import STEP_OPTIONS
+from .step_options import STEP_OPTIONS, StepOption, released_in_cells
 from .syntax import UNPACKS, free_names
 
 
@@ -151,7 +151,7 @@ def _values(step: Step) -> list[Any]:
     """Return all values that may differ between the members of a fan-out, in the order that `_call` expects."""
     resources: Any = tuple(sorted(step.resources))
     resources = resources[0] if len(resources) == 1 else resources
-    options = [getattr(step, value.field) for option in STEP_OPTIONS.values() for value in option.values]
+    options = [getattr(step, value.field) for _, option in _after_bars() for value in option.values]
     return [*step.args, *step.kwargs.values(), resources, *options]
 
 
@@ -171,17 +171,24 @@ def _call(step: Step, texts: Sequence[str], names: set[str]) -> str:
 
 
 def _options(remaining: Iterator[str]) -> str:
-    """Return the resources and options that follow a call."""
+    """Return the resources and options that follow a call, in spellings that earlier releases read too."""
     call = ""
     if (resources := next(remaining)) != "()":
         call += f" @ {resources}"
-    for name, option in STEP_OPTIONS.items():
+    for name, option in _after_bars():
         value, *others = islice(remaining, len(option.values))
         keywords = zip(option.keywords.items(), others, strict=True)
-        given = [f"{key}={text}" for (key, each), text in keywords if not _is_default(each.field, text)]
+        given = [
+            f"{released_in_cells(key)}={text}" for (key, each), text in keywords if not _is_default(each.field, text)
+        ]
         if given or not _is_default(option.value.field, value):
-            call += f" | {name}({', '.join(given if option.is_switch else [value, *given])})"
+            call += f" | {released_in_cells(name)}({', '.join(given if option.is_switch else [value, *given])})"
     return call
+
+
+def _after_bars() -> list[tuple[str, StepOption]]:
+    """Return the options that are written after `|`. Resources follow `@`."""
+    return [(name, option) for name, option in STEP_OPTIONS.items() if name != "resources"]
 
 
 def _is_default(field: str, text: str) -> bool:

@@ -10,7 +10,7 @@ from os import PathLike
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, Self, SupportsIndex
 
 import msgspec
-from msgspec.structs import force_setattr
+from msgspec.structs import astuple, force_setattr
 
 from mpreg_lab.errors import InvalidStepError, ReferenceValueError, UnknownStepError, WorkflowError
 from mpreg_lab.parsing import parse_expression
@@ -19,7 +19,7 @@ from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 from .containers import SCALARS, TooDeepError, find, is_container, replaced
 from .limits import limited
 from .names import known_name, normal_name
-from .step_options import RAISE, STEP_OPTIONS, exceptions_in, paths_in
+from .step_options import RAISE, SPELLINGS, STEP_OPTIONS, VALUES, exceptions_in, paths_in
 from .wrappers import name_of
 
 SENT_FUNCTION = FunctionName("sent function")
@@ -85,6 +85,9 @@ class Ref(msgspec.Struct, frozen=True, tag_field="$", tag="ref"):
 class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     """A call of a function in a workflow.
 
+    Its options are spelled as in a cell and in `parallel_map`: `Step("a", "load", retries=3, backoff=0.2, timeout=30)`.
+    See docs/options.md.
+
     Raises:
         InvalidStepError: If a field has the wrong type or an invalid value.
     """
@@ -140,6 +143,15 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     seed_position: int | None = None
     """The position for `seed`. None: that of the step in its fan-out or loop, and otherwise 0."""
 
+    # A struct takes no keywords but its fields, and the fields above keep their names in messages and stores. So these
+    # only receive a value: `_check_options` moves it to the field above, and reading them returns that field.
+    backoff: float | None = None
+    timeout: float | None = None
+    wait_for: float | None = None
+    rate_per: float | None = None
+    ttl: float | None = None
+    files: tuple[str, ...] | None = None
+
     if TYPE_CHECKING:
 
         def __init__(
@@ -171,6 +183,13 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
             max_failures: float | None = None,
             seed: int | None = None,
             seed_position: int | None = None,
+            *,
+            backoff: float | None = None,
+            timeout: float | None = None,
+            wait_for: float | None = None,
+            rate_per: float | None = None,
+            ttl: float | None = None,
+            files: str | PathLike[str] | Iterable[str | PathLike[str]] | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -196,7 +215,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
         if type(self.resources) is not frozenset:
             force_setattr(self, "resources", _resources(name, self.resources))
         # `cache=0` equals the default, but nodes would reject it. An array as `on_error` cannot be compared.
-        options = _options_of(self)
+        options = astuple(self)[5:]
         if (
             self.on_error is not RAISE
             or options != _NO_OPTIONS
@@ -206,12 +225,14 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
             self._check_options(options)
 
     def _check_options(self, options: tuple[Any, ...]) -> None:
-        for field in compress(OPTION_DEFAULTS, map(is_not, options, _NO_OPTIONS)):
-            given, (value, switch) = getattr(self, field), _OPTION_VALUES[field]
+        for keyword, given in compress(zip(_KEYWORDS, options, strict=True), map(is_not, options, _NO_OPTIONS)):
+            value, switch = _OPTION_VALUES[keyword]
             if not value.accepts(given):
-                raise _wrong(self.name, field, value.expected, given)
+                raise _wrong(self.name, keyword, value.expected, given)
             if switch and not getattr(self, switch):
-                raise _wrong(self.name, field, f"given together with {switch}=True", given)
+                raise _wrong(self.name, keyword, f"given together with {switch}=True", given)
+            if keyword != value.field:
+                self._move(keyword, value.field, given)
         if self.cache_files is not None:
             force_setattr(self, "cache_files", paths_in(self.cache_files))
         if self.retry_on is not None:
@@ -224,7 +245,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
                 force_setattr(self, field, int(given))
         for field, main in _ONLY_WITH.items():
             if getattr(self, field) != OPTION_DEFAULTS[field] and getattr(self, main) == OPTION_DEFAULTS[main]:
-                raise _wrong(self.name, field, f"given together with {main}", getattr(self, field))
+                raise _wrong(self.name, SPELLINGS[field], f"given together with {main}", getattr(self, field))
         if self.function == SENT_FUNCTION and self.args:  # The entry node does not see the function.
             for main, field in (("limit", "limit_key"), ("rate", "rate_key")):
                 if getattr(self, main) is not None and getattr(self, field) is None:
@@ -232,9 +253,27 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
         if self.cache and self.always_run:
             raise InvalidStepError(f"step {self.name!r} has both cache and always_run. Remove one", step=self.name)
 
+    def _move(self, keyword: str, field: str, given: object) -> None:
+        if getattr(self, field) != OPTION_DEFAULTS[field]:
+            raise InvalidStepError(f"step {self.name!r} has both {keyword} and {field}. Remove {field}", step=self.name)
+        force_setattr(self, field, given)
+        _RECEIVERS[keyword].__set__(self, None)
 
-OPTION_DEFAULTS: dict[str, Any] = dict(zip(Step.__struct_fields__[5:], Step.__struct_defaults__[3:], strict=True))
-"""The fields of `Step` after `resources`, and their defaults."""
+    def __repr__(self) -> str:
+        fields = (field for field in self.__struct_fields__ if field not in _RECEIVERS)
+        return f"{type(self).__name__}({', '.join(f'{field}={getattr(self, field)!r}' for field in fields)})"
+
+
+_KEYWORDS = Step.__struct_fields__[5:]
+_NO_OPTIONS = Step.__struct_defaults__[3:]
+OPTION_DEFAULTS = {field: default for field, default in zip(_KEYWORDS, _NO_OPTIONS, strict=True) if field in SPELLINGS}
+"""The fields of `Step` after `resources` that hold options, and their defaults."""
+
+_RECEIVERS = {keyword: vars(Step)[keyword] for keyword in _KEYWORDS if keyword not in OPTION_DEFAULTS}
+"""The slots of the fields that only receive a value. They are None in every finished step."""
+for _keyword in _RECEIVERS:
+    _field_name = VALUES[_keyword].field
+    setattr(Step, _keyword, property(attrgetter(_field_name), doc=f"The same as `{_field_name}`."))
 
 _ONLY_WITH = {
     "limit_per_node": "limit",
@@ -244,14 +283,13 @@ _ONLY_WITH = {
     "max_failures": "on_error",
     "seed_position": "seed",
 }
-_options_of = attrgetter(*OPTION_DEFAULTS)
-_NO_OPTIONS = tuple(OPTION_DEFAULTS.values())
 _OPTION_VALUES = {
-    value.field: (value, option.value.field if option.is_switch else "")
+    keyword: (value, option.value.field if option.is_switch else "")
     for option in STEP_OPTIONS.values()
     for value in option.values
+    for keyword in (value.field, SPELLINGS[value.field])
 }
-"""The description of each field, and the switch that must be on if the field is given."""
+"""The description of each keyword, and the switch that must be on if it is given."""
 
 
 ParameterValue = str | int | float | bool | None

@@ -31,7 +31,7 @@ from .names import normal_name
 from .parameters import parameters_of, step_with
 from .plan import SENT_FUNCTION, is_expression
 from .statements import Statements, free_name, items_of
-from .step_options import STEP_OPTIONS, written_fields
+from .step_options import STEP_OPTIONS
 from .syntax import (
     INNER_STEP,
     ITEM,
@@ -111,7 +111,7 @@ class Draft:
 
         Args:
             evaluate: Evaluates expressions in the notebook.
-            retries: The number of retries for steps without `retry(n)`.
+            retries: The number of retries for steps without `retries(n)`.
             backoff_s: The backoff for these steps.
 
         Raises:
@@ -441,7 +441,7 @@ class _Evaluation:
             message = str(exc) if invalid else f"step {name!r}: resources must be names of resources"
             field = next((field for field in line.options if f": {field} must be " in message), "")
             # Use the names of the notation, such as timeout(s), instead of field names, such as timeout_s.
-            message = message.replace(f": {field} must be ", f": {written_fields().get(field, field)} takes ", 1)
+            message = message.replace(f": {field} must be ", f": {line.written.get(field, field)} takes ", 1)
             raise self._source.error(line.options.get(field, line.statement.value), message, step=name) from exc
         if made.items is None:
             made.steps.append(step)
@@ -523,9 +523,9 @@ def _item(line: Line, values: Sequence[object]) -> object:
 
 
 def _quotes(name: str, options: Mapping[str, ast.expr]) -> str:
-    """Return a hint for missing quotation marks, as in `@ gpu` and `| on(worker)`."""
+    """Return a hint for missing quotation marks, as in `@ gpu` and `| node(worker)`."""
     strings = {option.value.field: option.value.placeholder for option in STEP_OPTIONS.values() if option.takes_string}
-    for option, placeholder in {"resources": '"resource"', **strings}.items():
+    for option, placeholder in strings.items():
         if any(isinstance(part, ast.Name) and part.id == name for part in _names_in(options.get(option))):
             kind = placeholder.strip('"')
             return f'A {kind} is a string: "{name}"'

@@ -1687,7 +1687,7 @@ _HANDLE: dict[type, Callable[[RunScheduler, Any], None]] = {
 def retry_advice(step: str = "it") -> str:
     """Return what to do if an outcome or a result was lost. Single calls and joblib cannot allow retries."""
     return (
-        f"If it is safe to run {step} again, do so, or allow retries: retry(n) in a workflow, "
+        f"If it is safe to run {step} again, do so, or allow retries: retries(n) in a workflow, "
         "Step(..., retries=n), parallel_map(..., retries=n), or cluster.options(retries=n) for submit, map and apply"
     )
 

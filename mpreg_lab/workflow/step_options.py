@@ -1,11 +1,13 @@
-"""The options of a step, such as `| retry(3)`: one table that the notation, exports, help and completion read.
+"""The options of a step: one table that cells, `Step`, `options`, `parallel_map`, exports, help and completion read.
 
-To add an option, add its fields to `Step`, and a row here. What the option does belongs elsewhere: for example, `retry`
-is in `retries.py`, `limit` in `throttles.py`, `on` in `node/router.py`, and `cache` in `node/execution/cached_call.py`.
+An option has one spelling: `retries=3` in Python is `| retries(3)` in a cell. To add one, add its fields to `Step`, a
+row here, and its type in `client/keywords.py`. What it does belongs elsewhere: for example, `retries` is in
+`retries.py`, `limit` in `throttles.py`, `node` in `node/router.py`, and `cache` in `node/execution/cached_call.py`.
 """
 
 from __future__ import annotations
 
+import difflib
 import math
 import os
 import re
@@ -77,6 +79,13 @@ class StepOption:
         """The arguments as help shows them: `n, backoff=s`."""
         keywords = (f"{keyword}={value.placeholder}" for keyword, value in self.keywords.items())
         return ", ".join(filter(None, [self.value.placeholder, *keywords]))
+
+    def keyword(self, word: str | None) -> OptionValue | None:
+        """Return the value that a keyword in the parentheses sets, in any spelling. None: there is no such keyword."""
+        for keyword, value in self.keywords.items():
+            if word in (keyword, released_in_cells(keyword)):
+                return value
+        return None
 
 
 def _is_number(value: object) -> bool:
@@ -175,11 +184,11 @@ def _switch(field: str) -> OptionValue:
 
 
 STEP_OPTIONS: dict[str, StepOption] = {
-    "retry": StepOption(
+    "retries": StepOption(
         "Retry the step up to n times if it fails, on another node if possible. The first retry starts after `backoff` "
         "seconds, and each further one after twice as long. Without `backoff`, retries start at once. If the "
         "exception asks for a longer delay, such as with Retry-After, that is used. `jitter=0.5` makes each delay up "
-        "to 50 % longer, at random. With `on`, only these exceptions and their subclasses are retried.",
+        "to 50 % longer, at random. With `retry_on`, only these exceptions and their subclasses are retried.",
         _count("retries"),
         {
             "backoff": _seconds("backoff_s", zero=True),
@@ -189,7 +198,7 @@ STEP_OPTIONS: dict[str, StepOption] = {
                 "a number, 0 or more",
                 lambda v: _is_bool(v) or (_is_number(v) and not v) or _is_positive(v),
             ),
-            "on": OptionValue(
+            "retry_on": OptionValue(
                 "retry_on", "errors", "an exception class or a tuple of them", lambda v: exceptions_in(v) is not None
             ),
         },
@@ -205,17 +214,20 @@ STEP_OPTIONS: dict[str, StepOption] = {
     ),
     "limit": StepOption(
         "Run at most n such steps at once. All steps of the function with this option count, in all runs. With "
-        "`per_node=True`, the limit holds for each node. Functions with the same `key` share a limit.",
+        "`limit_per_node=True`, the limit holds for each node. Functions with the same `limit_key` share a limit.",
         _count("limit", 1),
-        {"per_node": OptionValue("limit_per_node", "True", "True or False", _is_bool), "key": _key("limit_key")},
+        {
+            "limit_per_node": OptionValue("limit_per_node", "True", "True or False", _is_bool),
+            "limit_key": _key("limit_key"),
+        },
     ),
     "rate": StepOption(
-        "Start at most n such steps per second. Retries count. `per=60` makes it n per minute. Functions with the "
-        "same `key` share a rate.",
+        "Start at most n such steps per second. Retries count. `rate_per=60` makes it n per minute. Functions with "
+        "the same `rate_key` share a rate.",
         OptionValue("rate", "n", "a number greater than 0", _is_positive),
         {
-            "per": OptionValue("rate_per_s", "s", "a number of seconds greater than 0", _is_positive),
-            "key": _key("rate_key"),
+            "rate_per": OptionValue("rate_per_s", "s", "a number of seconds greater than 0", _is_positive),
+            "rate_key": _key("rate_key"),
         },
     ),
     "on_error": StepOption(
@@ -239,19 +251,19 @@ STEP_OPTIONS: dict[str, StepOption] = {
     ),
     "seed": StepOption(
         "Give the step random numbers that depend only on n and on its position in its fan-out. This holds for the "
-        "global generators of `random`, NumPy and PyTorch, and for `current_step().seed`. With `position`, it gets "
-        "the numbers of that item.",
+        "global generators of `random`, NumPy and PyTorch, and for `current_step().seed`. With `seed_position`, it "
+        "gets the numbers of that item.",
         _seed("seed"),
-        {"position": _seed("seed_position")},
+        {"seed_position": _seed("seed_position")},
     ),
     "cache": StepOption(
         "Reuse the result of an equal step that ran before, and store this one. With `ttl`, a stored result is used "
-        "for that many seconds only. With `only=True`, the step fails if there is none. `files` adds files, "
-        "folders and patterns to the inputs that are found automatically.",
+        "for that many seconds only. `files` adds files, folders and patterns to the inputs that are found "
+        "automatically. With `cache_only=True`, the step fails if there is no stored result.",
         _switch("cache"),
         {
             "ttl": _seconds("cache_ttl_s"),
-            "only": OptionValue("cache_only", "True", "True or False", _is_bool),
+            "cache_only": OptionValue("cache_only", "True", "True or False", _is_bool),
             "files": _paths("cache_files"),
         },
     ),
@@ -259,17 +271,76 @@ STEP_OPTIONS: dict[str, StepOption] = {
         "Run the step each time, even if the cell or the cluster caches. `cache(False)` means the same.",
         _switch("always_run"),
     ),
-    "on": StepOption("Run the step on this node only.", _node("node")),
+    "node": StepOption("Run the step on this node only.", _node("node")),
+    "resources": StepOption(
+        'Run the step on a node that holds this resource, or all of a tuple. `@ "gpu"` is short for it.',
+        OptionValue("resources", '"resource"', "names of resources", lambda _: True),  # `Step` checks them.
+    ),
 }
 """The options by name, in the order in which `to_notation` writes them."""
+
+VALUES = {
+    keyword: value
+    for name, option in STEP_OPTIONS.items()
+    for keyword, value in {name: option.value, **option.keywords}.items()
+}
+"""The values of all options, by their spellings."""
+SPELLINGS = {value.field: keyword for keyword, value in VALUES.items()}
+"""The spelling of the option that each field of `Step` holds. The names of the fields are released keywords too."""
+
+_RELEASED_IN_CELLS = {
+    "retries": "retry",
+    "retry_on": "on",
+    "limit_per_node": "per_node",
+    "limit_key": "key",
+    "rate_per": "per",
+    "rate_key": "key",
+    "cache_only": "only",
+    "node": "on",
+}
+_IN_CELLS = {_RELEASED_IN_CELLS[name]: name for name in STEP_OPTIONS if name in _RELEASED_IN_CELLS}
+RELEASED_IN_CALLS = SPELLINGS | _IN_CELLS | {"per_node": "limit_per_node", "cache_ttl": "ttl"}
+"""The spelling for each released keyword of `options` and `parallel_map`."""
+
+LOOP_OPTIONS = ("n_jobs", "desc", "progress", "star")
+"""The options that concern a loop as a whole. A step has none of them."""
 
 
 FIRST_OPTIONS = frozenset(("retry", "timeout", "wait_for", "cache", "on"))
 """The options of 0.1.0. Cells may use the names of all others for functions of their own, also after `|`."""
 
 
+def released_in_cells(keyword: str) -> str:
+    """Return the word for an option that the cells of every release with this option understand."""
+    return _RELEASED_IN_CELLS.get(keyword, keyword)
+
+
+def option_name(word: str) -> str | None:
+    """Return the key in STEP_OPTIONS for a word after `|`, in any spelling. None: it is no option."""
+    name = _IN_CELLS.get(word, word)
+    return name if name in STEP_OPTIONS else None
+
+
+def cell_words() -> set[str]:
+    """Return all words that begin an option in a cell."""
+    return {*STEP_OPTIONS, *_IN_CELLS}
+
+
+def hint_in_cell(word: str) -> str:
+    """Return what to write instead of a word after `|` that is no option."""
+    if word in LOOP_OPTIONS:
+        instead = ". In a cell, write limit(n)" if word == "n_jobs" else ""
+        return f"In Python, it is one of parallel_map, map and apply{instead}"
+    keyword = RELEASED_IN_CALLS.get(word, word)
+    for name, option in STEP_OPTIONS.items():
+        if keyword in option.keywords:
+            return f"It is a keyword: write {signature(name)}"
+    near = difflib.get_close_matches(keyword, sorted(cell_words()), 1)
+    return f"Did you mean {option_name(near[0])!r}?" if near else f"Write {signatures()}"
+
+
 def signature(name: str) -> str:
-    """Return an option with its arguments, such as `retry(n, backoff=s)`."""
+    """Return an option with its arguments, such as `retries(n, backoff=s)`."""
     return f"{name}({STEP_OPTIONS[name].arguments})"
 
 
@@ -277,12 +348,3 @@ def signatures() -> str:
     """Return a list of all options for error messages."""
     *others, last = map(signature, STEP_OPTIONS)
     return f"{', '.join(others)} or {last}"
-
-
-def written_fields() -> dict[str, str]:
-    """Return the notation for each field of `Step`, such as `retry(n)` and `backoff=`."""
-    written = {"resources": "@"}
-    for name, option in STEP_OPTIONS.items():
-        written[option.value.field] = f"{name}({option.value.placeholder})"
-        written |= {value.field: f"{keyword}=" for keyword, value in option.keywords.items()}
-    return written

@@ -5,7 +5,6 @@ from __future__ import annotations
 import ast
 import builtins
 import copy
-import difflib
 import io
 import itertools
 import linecache
@@ -25,7 +24,16 @@ from mpreg_lab.types import FunctionName, StepName
 
 from .limits import MAX_STEPS
 from .plan import SENT_FUNCTION, is_expression
-from .step_options import FIRST_OPTIONS, STEP_OPTIONS, StepOption, signature, signatures
+from .step_options import (
+    FIRST_OPTIONS,
+    STEP_OPTIONS,
+    StepOption,
+    cell_words,
+    hint_in_cell,
+    option_name,
+    signature,
+    signatures,
+)
 from .text import plain
 from .typed import dedented, look_alike
 
@@ -54,7 +62,7 @@ class Source:
     """
 
     def __init__(self, text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> None:
-        self.functions = {name for name in STEP_OPTIONS.keys() - FIRST_OPTIONS if callable(namespace.get(name))}
+        self.functions = {name for name in cell_words() - FIRST_OPTIONS if callable(namespace.get(name))}
         self.doubts: list[str] = []
         self.text = dedented(text)
         self.lines = re.split(r"\r\n?|\n", self.text)
@@ -268,6 +276,7 @@ class Line:
         variables: The loop variables of a fan-out.
         key_variables: See `Assignment`.
         options: The expression of each option, by the field of Step.
+        written: How the line names each of these options, such as `timeout(s)` or `backoff=`.
         uses: The steps and fan-outs that it refers to.
         has_inner_steps: Whether an argument contains an expression with results.
         local_calls: The calls of named functions inside arguments, which run in the notebook.
@@ -288,6 +297,7 @@ class Line:
         self.items: CodeType | StepName | None = None
         self.variables: dict[str, None] = {}
         self.options: dict[str, ast.expr] = {}
+        self.written: dict[str, str] = {}
         self.uses: set[StepName] = set()
         self.local_calls: list[ast.Call] = []
 
@@ -344,6 +354,7 @@ class Line:
                 self._refuse(right, 'only one @ is allowed. Combine the resources: @ ("a", "b")')
             else:
                 self.options["resources"] = self._known_before(right)
+                self.written["resources"] = "@"
         options = ast.Dict([ast.Constant(field) for field in self.options], list(self.options.values()))
         parts: list[ast.expr] = [ast.Tuple(args, ast.Load()), ast.Tuple(kwargs, ast.Load()), options]
         return function, ast.copy_location(ast.Tuple(parts, ast.Load()), call)
@@ -412,7 +423,7 @@ class Line:
         is_local = name in self._kinds and name not in FIRST_OPTIONS
         if not is_local and name not in self._source.functions:
             return True
-        if isinstance(left, ast.Name) or not _fits(STEP_OPTIONS[name], call):
+        if isinstance(left, ast.Name) or not _fits(STEP_OPTIONS[str(option_name(name))], call):
             return False
         if is_local or self._follows_option(left):
             return True
@@ -452,22 +463,24 @@ class Line:
             self._refuse(option, f"@ binds tighter than |. Write the resources first: @ {resources} | {option_text}")
         if not isinstance(option, ast.Call) or not isinstance(option.func, ast.Name):
             self._refuse(option, f"expected an option after |: {signatures()}")
-        name = option.func.id
-        known = STEP_OPTIONS.get(name)
-        if known is None:
-            near = difflib.get_close_matches(name, STEP_OPTIONS, 1)
-            hint = f"Did you mean {near[0]!r}?" if near else f"Write {signatures()}"
-            self._refuse(option.func, f"there is no option {name!r}. {hint}")
+        word = option.func.id
+        name = option_name(word)
+        if name is None:
+            self._refuse(option.func, f"there is no option {word!r}. {hint_in_cell(word)}")
+        known = STEP_OPTIONS[name]
         field = known.value.field
         if field in self.options:
-            self._refuse(option, f"the option {name!r} is given twice")
-        values = option.args
-        keywords = {keyword.arg: keyword.value for keyword in option.keywords}
+            self._refuse(option, f"the option {word!r} is given twice")
         if not _fits(known, option):
             self._refuse(option, f"expected {f'{name}() or ' if known.is_switch else ''}{signature(name)}")
+        values = option.args
         self.options[field] = self._known_before(values[0]) if values else ast.copy_location(ast.Constant(True), option)
-        for keyword, value in keywords.items():
-            self.options[known.keywords[str(keyword)].field] = self._known_before(value)
+        self.written[field] = f"{word}({known.value.placeholder})"
+        for keyword in option.keywords:
+            value = known.keyword(keyword.arg)
+            assert value is not None  # It fits.
+            self.options[value.field] = self._known_before(keyword.value)
+            self.written[value.field] = f"{keyword.arg}="
 
     # --- a fan-out ---
 
@@ -758,9 +771,9 @@ def _unquoted(followers: list[tuple[ast.operator, ast.expr]]) -> str | None:
 
 
 def _option_call(value: ast.BinOp) -> ast.Call | None:
-    """Return the right operand if it looks like an option, such as `| retry(2)`."""
+    """Return the right operand if it looks like an option, such as `| retries(2)`."""
     match value:
-        case ast.BinOp(op=ast.BitOr(), right=ast.Call(func=ast.Name(id=name)) as call) if name in STEP_OPTIONS:
+        case ast.BinOp(op=ast.BitOr(), right=ast.Call(func=ast.Name(id=name)) as call) if option_name(name):
             return call
     return None
 
@@ -776,13 +789,14 @@ def without_options(value: ast.expr) -> ast.expr:
 
 def _fits(option: StepOption, call: ast.Call) -> bool:
     """Whether a call has the arguments of an option."""
-    values, keywords = call.args, {keyword.arg for keyword in call.keywords}
+    values = call.args
+    keywords = {option.keyword(keyword.arg) for keyword in call.keywords}
     is_number = len(values) == 1 and isinstance(values[0], ast.Constant) and type(values[0].value) in (int, float)
     return (
         (len(values) <= 1 and not is_number if option.is_switch else len(values) == 1)
         and not any(isinstance(value, ast.Starred) for value in values)
         and len(keywords) == len(call.keywords)
-        and keywords <= option.keywords.keys()
+        and None not in keywords
     )
 
 

@@ -39,7 +39,7 @@ class Known(KnownNames):
 
 OFFERS = Known({"text": "", "chunks": []})
 
-OPTIONS = "retry timeout wait_for limit rate on_error seed cache always_run on"
+OPTIONS = "retries timeout wait_for limit rate on_error seed cache always_run node resources"
 QUOTED = '"csv" "gpu" "gpu-large"'
 NODES = '"ingest" "work"'
 
@@ -86,15 +86,17 @@ CELLS: dict[str, str | None] = {
     'a = parse(text) @ "csv" ‸': "",
     # options
     "a = parse(text) | ‸": OPTIONS,
-    'a = parse(text) @ "gpu" | re‸': "retry",
+    'a = parse(text) @ "gpu" | re‸': "retries resources",
     "a = parse(text) | retry(3) | t‸": "timeout",
     "a = [score(c) | ‸ for c in chunks]": OPTIONS,
     "a = parse(text) | retry(‸": "text chunks",
-    "a = parse(text) | retry(3, ‸": "backoff= jitter= on=",
+    "a = parse(text) | retry(3, ‸": "backoff= jitter= retry_on=",
     "a = parse(text) | retry(3, b‸)": "backoff=",
-    "a = parse(text) | cache(‸": "ttl= only= files=",
-    "a = parse(text) | cache(‸)": "ttl= only= files=",
+    "a = parse(text) | cache(‸": "ttl= cache_only= files=",
+    "a = parse(text) | cache(‸)": "ttl= cache_only= files=",
     "a = parse(text) | on(‸": f"{NODES} text chunks",
+    'a = parse(text) | node("‸': 'ingest" work"',
+    'a = parse(text) | resources("g‸")': "gpu gpu-large",
     'a = parse(text) | on("‸': 'ingest" work"',
     'a = [score(c) | on("w‸") for c in chunks]': "work",
     # the last line

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 from jupyter_client.blocking.client import BlockingKernelClient
 
+from mpreg_lab.workflow.step_options import STEP_OPTIONS
 from tests.notebook.real_kernel import WAIT_S, real_kernel, run_cell
 
 pytestmark = [pytest.mark.slow]
@@ -67,7 +68,7 @@ def shift_tab(kernel: BlockingKernelClient, marked: str) -> str:
         ('%%mpreg_workflow -o run\na = parse(text) @ "csv" | on("w‸")', ["work"]),
         (
             "%%mpreg_workflow\na = parse(text) | ‸",
-            ["retry", "timeout", "wait_for", "limit", "rate", "on_error", "seed", "cache", "always_run", "on"],
+            [*STEP_OPTIONS],
         ),
         ("%%mpreg_workflow\n# pa‸", []),
         ('%%mpreg_workflow\na = parse("te‸")', []),
@@ -148,7 +149,7 @@ def test_a_cluster_elsewhere_is_asked_too(kernel: BlockingKernelClient):
 def test_unloading_removes_completion_and_help(kernel: BlockingKernelClient):
     try:
         run_cell(kernel, "%unload_ext mpreg_lab")
-        assert "retry" not in tab(kernel, "%%mpreg_workflow\na = parse(text) | ‸")
+        assert "retries" not in tab(kernel, "%%mpreg_workflow\na = parse(text) | ‸")
         assert "function of the cluster" not in shift_tab(kernel, "%%mpreg_workflow\na = par‸se(text)")
         run_cell(
             kernel,

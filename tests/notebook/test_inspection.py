@@ -52,7 +52,7 @@ PLACES = {
     "a = parse(ba‸re(x))": None,
     "a = parse(te‸xt)": PARSE,
     "a = parse(x)  # bare‸": None,
-    "a = parse(x) | on(‸": 'Option:    on("node")\nDocstring: Run the step on this node only.',
+    "a = parse(x) | on(‸": 'Option:    node("node")\nDocstring: Run the step on this node only.',
     "a = parse(x) | tim‸eout(5)": "Option:    timeout(s)\n"
     "Docstring: Limit each attempt to s seconds. The time counts from its start. "
     "An attempt that takes longer fails.",

@@ -87,8 +87,6 @@ def _in_notation(options):
 
 
 _NOTATION = {
-    "retries": ("retry", ""),
-    "retry_on": ("retry", "on="),
+    "retry_on": ("retries", "retry_on="),
     "max_failures": ("on_error", "max_failures="),
-    "node": ("on", ""),
 }

@@ -344,9 +344,10 @@ FUNCTION = "functions cannot be defined here. Use a separate cell"
 LOOP = "loops are not allowed here. To call a function repeatedly, write name = [function(x) for x in xs]"
 MAGIC = "magics, shell commands and ? are not allowed in a workflow. Use a separate cell"
 OPTIONS = (
-    "retry(n, backoff=s, jitter=share, on=errors), timeout(s), wait_for(s), limit(n, per_node=True, key=name), "
-    "rate(n, per=s, key=name), on_error(value, max_failures=n), seed(n, position=n), "
-    'cache(ttl=s, only=True, files=paths), always_run() or on("node")'
+    "retries(n, backoff=s, jitter=share, retry_on=errors), timeout(s), wait_for(s), "
+    "limit(n, limit_per_node=True, limit_key=name), rate(n, rate_per=s, rate_key=name), "
+    "on_error(value, max_failures=n), seed(n, seed_position=n), cache(ttl=s, cache_only=True, files=paths), "
+    'always_run(), node("node") or resources("resource")'
 )
 BRACKETS = "@ and | belong to the call, inside the brackets: [function(x) @ ... for x in xs]"
 OPERATOR = "only @ and | can follow the call. Put expressions with other operators in parentheses"
@@ -434,16 +435,16 @@ REFUSED = [
     ("x = [«f(c) @ csv-parser» for c in ones]", 'the name of a resource is a string. Write @ "csv-parser"'),
     ('x = f() | «"gpu"»', f"expected an option after |: {OPTIONS}"),
     ("x = f() | «retry»", f"expected an option after |: {OPTIONS}"),
-    ("x = f() | «retyr»(2)", "there is no option 'retyr'. Did you mean 'retry'?"),
+    ("x = f() | «retyr»(2)", "there is no option 'retyr'. Did you mean 'retries'?"),
     ("x = f() | «nice»(2)", f"there is no option 'nice'. Write {OPTIONS}"),
     ("x = f() | retry(2) | «retry(3)»", "the option 'retry' is given twice"),
-    ("x = f() | «retry()»", "expected retry(n, backoff=s, jitter=share, on=errors)"),
-    ("x = f() | «retry(2, 3)»", "expected retry(n, backoff=s, jitter=share, on=errors)"),
-    ("x = f() | «retry(*ones)»", "expected retry(n, backoff=s, jitter=share, on=errors)"),
-    ("x = f() | «retry(2, wait=3)»", "expected retry(n, backoff=s, jitter=share, on=errors)"),
-    ("x = f() | «retry(2, backoff=3, backoff=4)»", "expected retry(n, backoff=s, jitter=share, on=errors)"),
+    ("x = f() | «retry()»", "expected retries(n, backoff=s, jitter=share, retry_on=errors)"),
+    ("x = f() | «retry(2, 3)»", "expected retries(n, backoff=s, jitter=share, retry_on=errors)"),
+    ("x = f() | «retry(*ones)»", "expected retries(n, backoff=s, jitter=share, retry_on=errors)"),
+    ("x = f() | «retry(2, wait=3)»", "expected retries(n, backoff=s, jitter=share, retry_on=errors)"),
+    ("x = f() | «retry(2, backoff=3, backoff=4)»", "expected retries(n, backoff=s, jitter=share, retry_on=errors)"),
     ("x = f() | «timeout(2, backoff=3)»", "expected timeout(s)"),
-    ("x = f() | «on()»", 'expected on("node")'),
+    ("x = f() | «on()»", 'expected node("node")'),
     ("x = f() | retry(«-1»)", "step 'x': retry(n) takes a whole number, 0 or more, not -1"),
     ("x = f() | retry(2, backoff=«'s'»)", "step 'x': backoff= takes a number of seconds, 0 or more, not 's'"),
     ("x = f() | timeout(«0»)", "step 'x': timeout(s) takes a number of seconds greater than 0, not 0"),

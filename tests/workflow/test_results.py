@@ -256,7 +256,7 @@ def test_a_lost_result_whose_discarded_input_has_no_retries_names_that_input():
 
     assert entry.scheduler.done
     assert "'a' was discarded" in str(entry.scheduler.errors[entry.keys["b"]])
-    assert "retry(n)" in str(entry.scheduler.errors[entry.keys["b"]])
+    assert "retries(n)" in str(entry.scheduler.errors[entry.keys["b"]])
 
 
 def test_random_open_runs_keep_each_input_and_finally_no_result():

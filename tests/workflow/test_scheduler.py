@@ -472,7 +472,7 @@ def test_the_error_for_a_lost_node_says_that_the_step_may_have_run():
     assert type(error) is NodeLostError
     assert str(error) == (
         "node 'n1' was lost with step 'a' in progress (attempt 1): the step may or may not have run. "
-        "If it is safe to run it again, do so, or allow retries: retry(n) in a workflow, "
+        "If it is safe to run it again, do so, or allow retries: retries(n) in a workflow, "
         "Step(..., retries=n), parallel_map(..., retries=n), or cluster.options(retries=n) for submit, map and apply"
     )
     assert bench.record.steps["a"].status is StepStatus.FAILED

@@ -9,7 +9,7 @@ import pytest
 from mpreg_lab.errors import WorkflowError
 from mpreg_lab.notebook.completion import KnownNames, complete_cell, described
 from mpreg_lab.notebook.magics import WORKFLOW
-from mpreg_lab.workflow.model import Group, Step, Workflow
+from mpreg_lab.workflow.model import OPTION_DEFAULTS, Group, Step, Workflow
 from mpreg_lab.workflow.notation import parse_workflow, to_notation
 from mpreg_lab.workflow.step_options import STEP_OPTIONS, StepOption
 from scripts.magics import with_reference
@@ -18,7 +18,7 @@ from scripts.magics import with_reference
 def test_the_options_set_all_optional_fields_of_a_step():
     fields = [value.field for option in STEP_OPTIONS.values() for value in option.values]
 
-    assert sorted(fields) == sorted(Step.__struct_fields__[5:])
+    assert sorted(fields) == sorted(["resources", *OPTION_DEFAULTS])
 
 
 @pytest.fixture
@@ -30,7 +30,7 @@ def options() -> Iterator[dict[str, StepOption]]:
 
 def test_a_new_row_is_read_written_completed_and_explained(options: dict[str, StepOption]):
     # All fields of Step are taken, so the new option uses those of another one.
-    retry = options.pop("retry")
+    retry = options.pop("retries")
     options["again"] = StepOption("Attempt the step n times more.", retry.value, {"pause": retry.keywords["backoff"]})
     text = "a = f() | again(2, pause=0.5)\n"
 

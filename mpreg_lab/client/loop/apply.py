@@ -20,7 +20,7 @@ from mpreg_lab.client.failed_items import ItemNote, ResultsNote, results_note
 from mpreg_lab.values.blocks import Parts
 from mpreg_lab.values.error_pickling import notes_of
 from mpreg_lab.values.items import Item
-from mpreg_lab.workflow.model import OPTION_DEFAULTS
+from mpreg_lab.workflow.step_options import RELEASED_IN_CALLS, VALUES
 from mpreg_lab.workflow.wrappers import layers_of, wrapper
 
 from .mapping import MapResults
@@ -246,8 +246,9 @@ def _misplaced_options(function: Function, error: BaseException) -> list[str]:
     for name in keywords if isinstance(error, TypeError) else ():
         if f"unexpected keyword argument {name!r}" not in str(error):
             continue
-        if name in LoopSettings._fields or name in OPTION_DEFAULTS:
-            return [f"apply() passes keywords to the function. For the option, write options({name}=...).apply(...)"]
+        option = RELEASED_IN_CALLS.get(name, name)
+        if option in LoopSettings._fields or option in VALUES:
+            return [f"apply() passes keywords to the function. For the option, write options({option}=...).apply(...)"]
         if hint := hint_for(name):
             return [f"apply() passes keywords to the function. Its own belong in options(...).apply(...). {hint}"]
     return []

@@ -215,7 +215,7 @@ class NodeCalls:
         if self.executor.full:
             raise OverloadedError(
                 f"node {self._name!r} accepts no more calls: it has {self.executor.unfinished}, and the limit is "
-                f"{executor.MAX_CHAINS}. Call again later, use retry(n), or add nodes with the function"
+                f"{executor.MAX_CHAINS}. Call again later, use retries(n), or add nodes with the function"
             )
 
     def forget(self, run: RunId) -> None:
