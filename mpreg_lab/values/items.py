@@ -85,14 +85,22 @@ def brief_of(value: Any, *, any_class: bool) -> Any:
     return small_pickle(value, any_class=any_class) or ...
 
 
-def brief_in(result: Payload) -> Any:
-    """Same as `brief_of`, for a result that may have been pickled already."""
+def brief_in(result: Payload, *, may_repack: bool) -> Any:
+    """Same as `brief_of`, for a result that may have been pickled already.
+
+    Args:
+        may_repack: Whether a small array may be pickled again, as one piece. That loses its fingerprint.
+    """
     if result.is_loaded and (not result.packed_bytes or type(result.value()) in SCALARS):
         return brief_of(result.value(), any_class=False)
     if not 0 < result.packed_bytes <= MOST_BYTES:
         return ...
     head, buffers = result.pack()
-    return ... if buffers else bytes(head)
+    if not buffers:
+        return bytes(head)
+    if may_repack and result.is_loaded:
+        return brief_of(result.value(), any_class=True)
+    return ...
 
 
 def payload_of(brief: Brief) -> Payload:

@@ -542,7 +542,7 @@ class Executor:
             return False
         if (outcome.usage is not None and outcome.usage.set_ups) or self.caller.shares_values:
             return False
-        if (brief := brief_in(outcome.value)) is ...:
+        if (brief := brief_in(outcome.value, may_repack=outcome.lookup is None)) is ...:
             return False
         job.values.pop(calls.steps[job.position], None)
         if outcome.lookup is not None:

@@ -203,3 +203,13 @@ def test_an_item_raises_the_exception_of_a_future_of_the_same_function(cluster):
 
     with pytest.raises(ZeroDivisionError):
         list(cluster.map(invert, [cluster.submit(invert, 0)]))
+
+
+def test_small_arrays_arrive_as_ranges_also_from_calls_that_are_prepared_singly(cluster):
+    count = 3000
+
+    # With a seed, no call takes the short way.
+    results = list(cluster.options(seed=1).map(lambda x: np.full(3, x), range(count), chunksize=500))
+
+    assert [result.tolist() for result in results] == [[x] * 3 for x in range(count)]
+    assert len(cluster.runs[-1].record.table.status.written_singly) < count / 10
