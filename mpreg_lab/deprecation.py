@@ -5,14 +5,47 @@ from __future__ import annotations
 import sys
 import warnings
 from collections.abc import Callable, Iterable
+from contextvars import ContextVar
 from importlib import import_module
 from types import FrameType
-from typing import Any
+from typing import Any, NamedTuple
+
+_NOT_OF_USERS = frozenset(("mpreg_lab", "asyncio", "concurrent", "contextlib", "importlib", "threading", "joblib"))
+"""This package, and those that stand between it and the line of the user."""
+_shown: dict[Any, Any] = {}
+
+
+class UserLine(NamedTuple):
+    """A line of the user, for warnings that arise later or on another thread.
+
+    Attributes:
+        shown: The warnings that this execution of the line has had. Python does not repeat them.
+    """
+
+    file: str
+    line: int
+    shown: dict[Any, Any]
+
+    def warn(self, text: str, category: type[Warning] = RuntimeWarning) -> None:
+        """Issue a warning at this line. Filters see this package as its module."""
+        warnings.warn_explicit(text, category, self.file, self.line, __name__, self.shown)
+
+
+started_at: ContextVar[UserLine | None] = ContextVar("mpreg_user_line", default=None)
+"""In a task on the loop of a cluster, the line that has started it."""
+
+
+def user_line(frame: FrameType | None = None) -> UserLine:
+    """Return the innermost line of the user at or above a frame, or else the one that has started the current task."""
+    frame = _of_user(frame or sys._getframe(1))
+    if frame is not None:
+        return UserLine(frame.f_code.co_filename, frame.f_lineno, {})
+    return started_at.get() or UserLine("mpreg_lab", 0, {})
 
 
 def warn_deprecated(what: str, *, instead: str) -> None:
     """Issue a DeprecationWarning for the innermost caller outside this package."""
-    warnings.warn(f"{what} is deprecated. Use {instead} instead", DeprecationWarning, stacklevel=_caller()[1])
+    warn_caller(f"{what} is deprecated. Use {instead} instead", DeprecationWarning, repeats=False)
 
 
 def warn_caller(text: str, category: type[Warning] = UserWarning, *, repeats: bool = True, module: str = "") -> None:
@@ -22,19 +55,19 @@ def warn_caller(text: str, category: type[Warning] = UserWarning, *, repeats: bo
         repeats: Whether Python shows it each time, also for the same line.
         module: What filters see as its module. Empty: that of the caller.
     """
-    frame = _caller()[0] or sys._getframe()
+    frame = _of_user(sys._getframe())
+    if frame is None:
+        user_line()._replace(shown={} if repeats else _shown).warn(text, category)
+        return
     module = module or frame.f_globals.get("__name__", "")
     registry = None if repeats else frame.f_globals.setdefault("__warningregistry__", {})
     warnings.warn_explicit(text, category, frame.f_code.co_filename, frame.f_lineno, module, registry)
 
 
-def _caller() -> tuple[FrameType | None, int]:
-    """Return the innermost frame outside this package, and its level for the function that has called this one."""
-    frame: FrameType | None = sys._getframe(1)
-    level = 1
-    while frame is not None and frame.f_globals.get("__name__", "").partition(".")[0] == "mpreg_lab":
-        frame, level = frame.f_back, level + 1
-    return frame, level
+def _of_user(frame: FrameType | None) -> FrameType | None:
+    while frame is not None and str(frame.f_globals.get("__name__")).partition(".")[0] in _NOT_OF_USERS:
+        frame = frame.f_back
+    return frame
 
 
 def moved(names: Iterable[str], *, old: str, new: str) -> Callable[[str], Any]:

@@ -12,6 +12,7 @@ from typing import Any, ParamSpec, TypeVar
 from weakref import WeakSet
 
 from mpreg_lab import runtime
+from mpreg_lab.deprecation import started_at, user_line
 from mpreg_lab.errors import ClusterStoppedError, WrongThreadError
 from mpreg_lab.step_context import release_slot
 from mpreg_lab.system.loops import new_loop
@@ -107,7 +108,11 @@ class LoopThread:
         """Start the coroutine on the loop without waiting. Thread-safe."""
         if not self.alive:
             raise ClusterStoppedError("the cluster was stopped. Create another one")
-        return asyncio.run_coroutine_threadsafe(coroutine, self.loop)
+        token = started_at.set(user_line())  # The task gets a copy of this context.
+        try:
+            return asyncio.run_coroutine_threadsafe(coroutine, self.loop)
+        finally:
+            started_at.reset(token)
 
     def wait(self, future: Future[T]) -> T:
         """Wait for a future that `spawn` returned. An interrupt of the waiting thread cancels it."""

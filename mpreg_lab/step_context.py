@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import itertools
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -22,7 +23,7 @@ class Reports(Protocol):
 
     place: Any
 
-    def report(self, share: float | None, text: str) -> None:
+    def report(self, share: float | None, text: str, *, is_set_up: bool = False) -> None:
         """Store the latest progress."""
 
 
@@ -69,8 +70,9 @@ class CurrentStep:
 
 # Use a plain tuple, because the context is set for every step but rarely read.
 _now: ContextVar[tuple[RunId, StepName, int, NodeName, Reports | None] | None] = ContextVar("mpreg_step", default=None)
-_seed: ContextVar[tuple[object, int] | None] = ContextVar("mpreg_seed", default=None)
-"""The value of `_now` for the last step that had a seed, and that seed. Steps without one need not reset it."""
+_seed: ContextVar[tuple[object, int, Iterator[int]] | None] = ContextVar("mpreg_seed", default=None)
+"""The value of `_now` for the last step that had a seed, that seed, and a counter of its loops. Steps without one need
+not reset it."""
 
 
 def current_step() -> CurrentStep:
@@ -90,7 +92,28 @@ def current_step() -> CurrentStep:
 
 def give_seed(seed: int) -> None:
     """Set `CurrentStep.seed` for the current step."""
-    _seed.set((_now.get(), seed))
+    _seed.set((_now.get(), seed, itertools.count()))
+
+
+def next_inner_loop() -> tuple[int, int] | None:
+    """Count a loop that the current step begins. Return the step's seed and the loop's number. None: it has no seed."""
+    given = _seed.get()
+    if given is None or given[0] is not _now.get():
+        return None
+    return given[1], next(given[2])
+
+
+def has_seed() -> bool:
+    """Return whether the current thread or task runs a step with a seed."""
+    given = _seed.get()
+    return given is not None and given[0] is _now.get()
+
+
+def report_set_up(function: str) -> None:
+    """Report that the current step builds the value of a function with `per_node`, or waits for it."""
+    now = _now.get()
+    if now is not None and now[4] is not None:
+        now[4].report(None, f"set-up of {function}()", is_set_up=True)
 
 
 def is_in_step() -> bool:

@@ -10,7 +10,9 @@ import re
 import sys
 from typing import Any, TextIO
 
-from mpreg_lab.workflow.notices import NOTICE_MARK, is_repeat, without_notices
+from mpreg_lab.step_context import is_in_step
+from mpreg_lab.values.step_warnings import issuing
+from mpreg_lab.workflow.notices import NOTICE_MARK, is_repeat, parts_of, without_notices
 from mpreg_lab.workflow.text import ERROR_MARK, FIGURE, FIGURE_MARK, MARKED, MOST_FIGURES, figure_mark, plain, unmarked
 
 _ERRORS = "mpreg_lab.terminal"
@@ -104,6 +106,16 @@ def _notebook_display() -> Any:
 
 def _replay(printed: str) -> None:
     """Write the output of a step. Outside of a notebook, what it wrote to standard error goes there."""
+    if NOTICE_MARK in printed and is_in_step():
+        # The notices of an inner loop stay data, so that the outer one shows each of them once.
+        for part, notice in parts_of(printed):
+            with issuing(notice):
+                _write_streams(part)
+    else:
+        _write_streams(printed)
+
+
+def _write_streams(printed: str) -> None:
     # A kernel sends the streams separately, which would change the order of the lines.
     in_kernel = hasattr(sys.stderr, "set_parent")
     for position, text in enumerate([printed] if in_kernel else MARKED.split(printed)):

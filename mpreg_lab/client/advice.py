@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 
 from mpreg_lab import terminal
@@ -11,12 +10,14 @@ from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.view.slowness import SHORTEST_S, why_not_faster
 from mpreg_lab.workflow.record import RunRecord
 
+from .progress import is_wanted
+
 _said: set[tuple[str, str]] = set()
 
 
 def advise(record: RunRecord, packed_s: float = 0.0) -> None:
     """Write the cause to standard error, unless it was given for the same function before."""
-    if record.now_s + packed_s < SHORTEST_S or is_in_step() or os.environ.get("MPREG_PROGRESS") == "off":
+    if record.now_s + packed_s < SHORTEST_S or is_in_step() or not is_wanted():
         return
     found = why_not_faster(record, usable_processors(), packed_s)
     if found is not None and (found.kind, found.function) not in _said:

@@ -32,6 +32,7 @@ from .kept_arguments import BUDGET_BYTES, COPY_BYTES, KeptCall, has_tiny_argumen
 from .row_queue import Row, RowQueue
 from .rows import RowOwner, RowRun
 from .run import Run, origins_of, refusal
+from .session import for_one_call
 
 MOST_CALLS = 10_000
 """After this many rows, a client begins a new run of calls, so that the tables stay small."""
@@ -165,11 +166,9 @@ class CallsRun(RowRun):
             return error
         # Each call gets an exception of its own, which does not name the others.
         label = self._labels.get(key, self._record.table.names[key])
-        error = copy.copy(error)
         if isinstance(error, ConnectionLostError):
-            why = str(error).partition(". These steps")[0]
-            error.args, error.step = (f"{why}. These steps may or may not have run: {label!r}",), label
-        return error
+            return for_one_call(error, label)
+        return copy.copy(error)
 
     def _described(self, key: int, error: Exception) -> Exception:
         """Use the name of the function. The number of a call depends on what else the client has submitted."""

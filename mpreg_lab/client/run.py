@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import warnings
 import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
@@ -18,7 +17,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 from msgspec.structs import replace
 
 from mpreg_lab import files, runtime, terminal
-from mpreg_lab.deprecation import warn_caller, warn_deprecated
+from mpreg_lab.deprecation import user_line, warn_caller, warn_deprecated
 from mpreg_lab.engine.driver import LIVE_S
 from mpreg_lab.engine.memory import SMALL_BYTES
 from mpreg_lab.engine.program import program
@@ -62,6 +61,7 @@ from mpreg_lab.workflow.plan import (
     did_you_mean,
     kept_steps,
     named_groups,
+    unknown_function,
     with_latest_functions,
 )
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepStatus
@@ -142,6 +142,7 @@ class Run(SavedRun):
             self.record.began_at = runtime.time()
         self._plan = plan
         self._owner = owner
+        self._user_line = user_line()
         self.inputs: dict[StepName, tuple[RunId, StepName]] = {}
         """For each step that represents a result of an earlier run: that run, and the step there."""
         self._done = runtime.Event()
@@ -411,7 +412,7 @@ class Run(SavedRun):
             raise self._as_it_came(exception)
         if self.record.table.fallback:
             for text in alignment_warnings(self.record.table)[:1]:
-                warnings.warn(text, stacklevel=2)
+                warn_caller(text, repeats=False)
         return self
 
     def join(self, timeout: float | None = None) -> bool:
@@ -777,7 +778,7 @@ class Run(SavedRun):
         program = [name for name, value in vars(sys.modules["__main__"]).copy().items() if callable(value)]
         hint = did_you_mean(wanted, [name for name in program if self._owner.function(FunctionName(name))], "")
         if hint.endswith("?"):
-            error.args = (f"{str(error).partition('. ')[0]}. {hint}",)
+            error.args = (unknown_function(error.step or "", wanted, hint),)
         elif self.can_define and self._owner.function(FunctionName(wanted)) is None:
             error.args = (str(error).replace(REGISTER, DEFINE),)
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import math
-import warnings
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -48,6 +48,7 @@ PATIENCE_S = 30.0
 """A client stops reconnecting after this time, which is how long a node keeps the runs of a disconnected client."""
 REFUSED_S = 5.0
 """If connections are refused for this long, the client assumes that the node and its runs have ended."""
+_WHY = "_mpreg_why"
 GREETING_S = 5.0
 """How long a client waits for the first message of a node after it has connected."""
 OVERDUE_S = 1.0
@@ -558,8 +559,8 @@ class Session:
         active.submit, active.sources = None, ()
         self._reconnected_s = -math.inf
         if isinstance(message, RunUpdate) and message.notice:
-            # Apart from this message, as a filter can raise it. Without a registry, so that each run shows it.
-            self.loop.call_soon_threadsafe(warnings.warn_explicit, message.notice, RuntimeWarning, "mpreg_lab", 0)
+            # Apart from this message, as a filter can raise it.
+            self.loop.call_soon_threadsafe(active.run._user_line.warn, message.notice)
         active.version = max(active.version, message.changes.version)
         is_current = active.shared is not None or active.run.record.apply(message.changes)
         if isinstance(message, RunDone):
@@ -745,13 +746,27 @@ def pauses(first_s: float = FIRST_PAUSE_S) -> Iterator[float]:
 def connection_lost(record: RunRecord, why: str) -> ConnectionLostError:
     """Return an error that names the steps that may or may not have run. They are not retried, as they may have run."""
     steps, sentence = _unknown_outcomes(record)
-    return ConnectionLostError(why + sentence, step=steps[0] if len(steps) == 1 else None)
+    error = ConnectionLostError(why + sentence, step=steps[0] if len(steps) == 1 else None)
+    vars(error)[_WHY] = why
+    return error
+
+
+def for_one_call(error: ConnectionLostError, label: StepName) -> ConnectionLostError:
+    """Return an error for one of the calls that have lost a connection, which does not name the others."""
+    own = copy.copy(error)
+    own.args = (vars(error).get(_WHY, str(error)) + _in_doubt_sentence([label]),)
+    own.step = label
+    return own
 
 
 def _unknown_outcomes(record: RunRecord) -> tuple[list[StepName], str]:
     """Return the steps that may or may not have run, and a sentence about them."""
     steps = in_doubt(record)
-    return steps, f". These steps may or may not have run: {listed(map(repr, steps), 8)}" if steps else ""
+    return steps, _in_doubt_sentence(steps)
+
+
+def _in_doubt_sentence(steps: list[StepName]) -> str:
+    return f". These steps may or may not have run: {listed(map(repr, steps), 8)}" if steps else ""
 
 
 async def _check_greeting(contact: _Contact) -> None:

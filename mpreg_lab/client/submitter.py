@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.caller_context import CallerContext
+from mpreg_lab.engine.seeds import warn_of_inner_call
 from mpreg_lab.errors import (
     ClusterStoppedError,
     ConnectionLostError,
@@ -24,7 +25,7 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.loop_thread import LoopThread, uninterrupted
 from mpreg_lab.protocol.messages import Each, NewSteps
-from mpreg_lab.step_context import is_in_step
+from mpreg_lab.step_context import has_seed, is_in_step
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.values.blocks import Block, Parts, blocks_of, blocks_of_parts
 from mpreg_lab.values.copying import SubmittedMemo, copied_arguments, is_handle_class
@@ -150,6 +151,8 @@ class Submitter:
         needs = futures_in((*args, *kwargs.values()) if kwargs else args)
         waits = bool(needs) and not all(need.done() for need in needs)
         options = options and with_keys(options, function)
+        if has_seed() and (not options or options.get("seed") is None):
+            warn_of_inner_call()
         function = self.offered(function, waits=waits)
         if waits and (functions := self.aio._functions) is not None:
             args = tuple(map(functions.kept_argument, args))

@@ -8,7 +8,7 @@ of scikit-learn, become single calls. Either way, the result of a step is a list
 from __future__ import annotations
 
 import traceback
-import warnings
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import CancelledError
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -30,20 +30,21 @@ from joblib.parallel import (
     parallel_config,
 )
 
-from mpreg_lab import runtime
+from mpreg_lab import runtime, terminal
 from mpreg_lab.client.blocking import hide_internal_frames, wait
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.futures import CallFuture
 from mpreg_lab.client.loop.pushed import PushedLoop, PushedRange
 from mpreg_lab.client.open_run import OpenRun, open_run_of
+from mpreg_lab.deprecation import warn_caller
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.errors import MpregError, NoStepError, RunCancelledError
-from mpreg_lab.step_context import current_step, release_slot
+from mpreg_lab.step_context import current_step, has_seed, release_slot
 from mpreg_lab.types import StepName
 from mpreg_lab.values import shared_memory
 from mpreg_lab.values.blocks import LARGEST_BYTES
 from mpreg_lab.values.copying import StepMemo, copied
-from mpreg_lab.values.differences import warn_of_uncopied
+from mpreg_lab.values.differences import warn_again, warn_of_uncopied
 from mpreg_lab.values.handles import is_mapped
 from mpreg_lab.values.items import SCALARS, FlatArguments
 from mpreg_lab.values.libraries import imported, module_of
@@ -129,7 +130,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
         if initializer is not None:
             message = 'the joblib backend "mpreg" does not call `initializer`. Call that function in each task'
-            warnings.warn(message, stacklevel=4)
+            warn_caller(message, repeats=False)
         self._is_limited = jobs < self._cluster._max_workers
         if self._is_limited:
             # By default, joblib submits twice as many tasks, and relies on the backend to run only `n_jobs` at once.
@@ -170,6 +171,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             tasks.error = error
         except BaseException:
             tasks.cancel()
+            tasks.output = []
             loop.pause()
             raise
 
@@ -177,6 +179,10 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             try:
                 context.enter_thread()  # joblib submits the next batch here.
                 tasks.collect()
+                try:
+                    calls.print_output(tasks)
+                except Exception as error:  # noqa: BLE001  # a warning that a filter raises: joblib must get it
+                    tasks.error = tasks.error or error
                 large.clear()
                 callback(tasks)
             finally:
@@ -373,7 +379,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
     @staticmethod
     def _is_nested(cluster: Launched | str | None) -> bool:
         """Whether the caller is a task, or a step or pool worker in a process that has not launched the cluster."""
-        if _in_task.get():
+        if _in_task.get() or has_seed():  # With a seed, the tasks draw the numbers of their item, in their order.
             return True
         try:
             current_step()
@@ -395,6 +401,7 @@ class _Tasks:
 
     Attributes:
         error: Why there are no results. `frames` has its traceback, if a task has raised it.
+        output: What the tasks have printed and drawn. None until they have ended.
     """
 
     def __init__(self) -> None:
@@ -402,6 +409,7 @@ class _Tasks:
         self.calls: list[CallFuture] = []
         self.error: Exception | None = None
         self.frames: list[traceback.FrameSummary] = []
+        self.output: list[str] | None = None
         self._results: list[Any] = []
 
     def on_end(self, callback: Callable[[], object]) -> None:
@@ -431,6 +439,10 @@ class _Tasks:
         """Take the outcome of the tasks, which have ended. joblib keeps this object, so release their steps."""
         items, self.items = self.items, None
         calls, self.calls = self.calls, []
+        if items is None:
+            self.output = [call.output.pop() for call in calls if call.output]
+        else:
+            self.output = items.output()
         if self.error is not None:
             return
         try:
@@ -464,11 +476,27 @@ class _Calls:
         self._lock = runtime.Lock()
         self._left: set[_Tasks] = set()
         self._on_end: list[Callable[[], object]] = []
+        self._unprinted: deque[_Tasks] = deque()
+        self._printing = runtime.Lock()
+        self._notes: set[str] = set()
 
     def add(self, call: _Tasks) -> None:
+        self._unprinted.append(call)
         with self._lock:
             self._left.add(call)
             self.ended.clear()
+
+    def print_output(self, ended: _Tasks) -> None:
+        """Print the output of the batches that have ended, in their order. Only a failure does not wait for others."""
+        with self._printing:
+            for call in tuple(self._unprinted) if ended.error is not None else self._ended_first():
+                while call.output:
+                    printed = warn_again(call.output.pop(0), self._notes)
+                    terminal.write(terminal.without_repeats(printed, self._notes))
+
+    def _ended_first(self) -> Iterator[_Tasks]:
+        while self._unprinted and self._unprinted[0].output is not None:
+            yield self._unprinted.popleft()
 
     def remove(self, call: _Tasks) -> bool:
         """Note that a batch has ended, after joblib has submitted the next one. Return whether it was the last."""

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import ssl
 import subprocess
-import warnings
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
@@ -16,6 +15,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from mpreg_lab import runtime
+from mpreg_lab.deprecation import user_line
 from mpreg_lab.errors import ClusterError, ClusterSpecError, ConnectError, FunctionError
 from mpreg_lab.node.connections import Dial
 from mpreg_lab.node.execution import journal
@@ -267,7 +267,7 @@ class ProcessHandle(Handle):
         try:
             await self.inform(ReloadModules())
         except ClusterError as exc:
-            warnings.warn(str(exc), stacklevel=1)
+            user_line().warn(str(exc), UserWarning)
 
     async def inform(self, order: Order | bytes) -> None:
         """Send an order, which can be encoded. Wait for the answer, unless the process is paused or ends."""

@@ -7,10 +7,9 @@ shows that it seeds one; no library is patched for this.
 from __future__ import annotations
 
 import re
-import warnings
 from functools import partial
 from types import FunctionType, MethodType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.types import RunId, StepName
@@ -18,7 +17,9 @@ from mpreg_lab.values.fingerprint import Fingerprint, fingerprint
 from mpreg_lab.values.libraries import is_library, module_of
 from mpreg_lab.values.library_names import library_names
 from mpreg_lab.values.parts import Parts
-from mpreg_lab.workflow.wrappers import user_function
+from mpreg_lab.values.step_warnings import warn_of_step
+from mpreg_lab.workflow.notices import NoticeKind
+from mpreg_lab.workflow.wrappers import name_of, user_function
 
 _GENERATORS = {
     r"random\.seed": ("random", "random.Random(seed)"),
@@ -31,12 +32,20 @@ _MOST_FUNCTIONS = 10_000
 _CURRENT_S = 1.0
 """How long an answer for a function is used for other runs. The functions that it calls can be redefined."""
 
-Seeding = tuple[StepName, frozenset[str]]
-"""A step and the generators that it seeds, as keys of _GENERATORS."""
+
+class Seeding(NamedTuple):
+    """A step and the generators that it seeds, as keys of _GENERATORS."""
+
+    run: RunId
+    step: StepName
+    function: Any
+    generators: frozenset[str]
+
 
 _known: dict[object, tuple[frozenset[str], RunId, float]] = {}
 _running: dict[int, Seeding] = {}
-_warned: set[str] = set()
+_warned: set[tuple[str, str]] = set()
+"""Runs, each with a generator."""
 
 
 def seeding_of(function: Any, run: RunId, step: StepName) -> Seeding | None:
@@ -58,23 +67,33 @@ def seeding_of(function: Any, run: RunId, step: StepName) -> Seeding | None:
             _known.clear()
         is_current = found is not None and abs(now_s - found[2]) < _CURRENT_S
         found = _known[key] = (found[0], run, found[2]) if found and is_current else (_seeded_by(function), run, now_s)
-    return (step, found[0]) if found[0] else None
+    return Seeding(run, step, function, found[0]) if found[0] else None
 
 
 def begin_seeding(seeding: Seeding) -> None:
-    """Note that a step runs, and warn once for each generator that another running step seeds too."""
-    step, generators = _running[id(seeding)] = seeding
+    """Note that a step runs, and warn once in a run for each generator that another running step seeds too."""
+    _running[id(seeding)] = seeding
+    # Each `call` is a run, and a thousand of them should not have a thousand notices.
+    run = "" if seeding.step == name_of(seeding.function) else seeding.run
+    if len(_warned) > _MOST_FUNCTIONS:
+        _warned.clear()
     for other in _running.copy().values():
-        for generator in sorted(generators & other[1] - _warned) if other is not seeding else ():
-            _warned.add(generator)
+        if other is seeding:
+            continue
+        for generator in sorted(seeding.generators & other.generators):
+            if (run, generator) in _warned:
+                continue
+            _warned.add((run, generator))
             module, remedy = _GENERATORS[generator]
-            warnings.warn(
-                f"steps {other[0]!r} and {step!r} seed the global generator of {module} and run at the same time in "
-                f"one process. They share it, so their results depend on timing. Create a generator in each step: "
-                f"{remedy}. Or use LocalCluster(..., processes=True, slots=1). Or remove the seeding, and give the "
-                "loop a seed=",
+            warn_of_step(
+                NoticeKind.SHARED_GENERATORS,
+                (module,),
+                f"steps {other.step!r} and {seeding.step!r} seed the global generator of {module} and run at the same "
+                "time in one process. They share it, so their results depend on timing. Create a generator in each "
+                f"step: {remedy}. Or use LocalCluster(..., processes=True, slots=1). Or remove the seeding, and give "
+                "the loop a seed=",
                 RuntimeWarning,
-                stacklevel=1,
+                seeding.function,
             )
 
 

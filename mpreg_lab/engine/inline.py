@@ -6,7 +6,6 @@ It is used for tests, for debugging a workflow step by step, and as the baseline
 from __future__ import annotations
 
 import asyncio
-import warnings
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
@@ -16,6 +15,7 @@ from typing import Any, Self
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.deprecation import user_line
 from mpreg_lab.errors import UnknownFunctionError
 from mpreg_lab.step_context import enter_step, leave_step
 from mpreg_lab.types import NodeName, RunId, StepName
@@ -162,7 +162,7 @@ class InlineRun:
                 retry_after_s=asked_delay_s(error, runtime.time()),
             )
             if text := notice_of_delay(step, piece.attempt, event.failure.type_name, event.kinds, event.retry_after_s):
-                warnings.warn(text, RuntimeWarning, stacklevel=1)
+                user_line().warn(text)
         else:
             ended_s = driver.now_s
             event = Returned(ended_s, piece.key, piece.attempt, started_s, ended_s, value)

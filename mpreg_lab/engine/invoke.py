@@ -83,7 +83,8 @@ def invoke(  # each step pays for keywords
     """
     args, kwargs = arguments
     observed = None if observe is None else observe(args[0] if is_sent else function)
-    seeding = seeding_of(args[0] if is_sent else function, run, step)
+    # Steps with a seed take turns, so they can also seed a generator themselves.
+    seeding = seeding_of(args[0] if is_sent else function, run, step) if seed is None else None
     release = use_connections(args[0] if is_sent else function)
     if kwargs and CHUNK in kwargs:
         function = for_each_call(function, _caught, is_sent)

@@ -18,9 +18,9 @@ from typing import Any, TextIO
 
 from mpreg_lab.patches import Patch, Patches
 from mpreg_lab.system import after_fork
-from mpreg_lab.values.step_warnings import issued
+from mpreg_lab.values.step_warnings import issued, lines_of_warning
 from mpreg_lab.weak_set import WeakSet
-from mpreg_lab.workflow.notices import Notice
+from mpreg_lab.workflow.notices import DATA, Notice, NoticeKind
 from mpreg_lab.workflow.record import Failure, Progress
 from mpreg_lab.workflow.text import figure_mark, marked, whole
 
@@ -70,8 +70,8 @@ class Printed:
         self._writes = 0
         self._seen = 0  # the number of writes at the last call of `news`
 
-    def report(self, share: float | None, text: str) -> None:
-        self._progress = Progress(share, whole(text)) if text or share is not None else None
+    def report(self, share: float | None, text: str, *, is_set_up: bool = False) -> None:
+        self._progress = Progress(share, whole(text), is_set_up) if text or share is not None else None
         self._writes += 1
 
     @property
@@ -89,8 +89,13 @@ class Printed:
             self.write(figure_mark(""))
 
     def add_notice(self, notice: Notice) -> None:
-        """Add a notice, unless the step has it. Notices follow the output, and do not count for the limit."""
-        if notice not in self._notices:
+        """Add a notice, unless the step has it. Ours follow the output, and do not count for the limit."""
+        if notice.kind == NoticeKind.WARNING:
+            line = notice.as_output()
+            # The data must be neither cut off nor overwritten.
+            is_safe = self._screen is None and self._length + len(line) <= LIMIT and _MOVE.search(line) is None
+            self.write(line if is_safe else f"{notice.text}\n", is_error=True)
+        elif notice not in self._notices:
             self._notices += (notice,)
             self._writes += 1
 
@@ -117,7 +122,7 @@ class Printed:
         if self._screen is None and self._length < LIMIT and _MOVE.search(text) is not None:
             self._screen = _Screen()
             for position, part in enumerate(self._parts):
-                self._screen.write(part, is_error=position in self._errors)
+                self._screen.write(DATA.sub("", part), is_error=position in self._errors)
         if self._screen is not None:
             self._screen.write(text, is_error=is_error)
             return
@@ -273,6 +278,9 @@ class _StepStream(io.TextIOBase):
         target = _REDIRECTED.get().get(self._name, printed)
         if target is printed and (notice := issued.get()) is not None:
             printed.add_notice(notice)
+        elif target is printed and self._name == "stderr" and (lines := lines_of_warning(text, sys._getframe(1))):
+            for line in lines:
+                printed.add_notice(line)
         elif target is printed:
             printed.write(text, is_error=self._name == "stderr")
         elif target is not None:

@@ -13,10 +13,9 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import FunctionError
-from mpreg_lab.step_context import current_step, is_in_step, place_of_step
+from mpreg_lab.step_context import current_step, is_in_step, place_of_step, report_set_up
 from mpreg_lab.values.copying import copied
 from mpreg_lab.values.payload import add_note
-from mpreg_lab.view.row_texts import SET_UP
 from mpreg_lab.workflow.record import SetUp
 from mpreg_lab.workflow.text import whole
 
@@ -157,7 +156,7 @@ class _Request:
             if entry in _building.get():
                 raise FunctionError(f"the set-up of {self._name}() needs its own value")
             if is_reported:
-                current_step().progress(text=f"{SET_UP}{self._name}()")
+                report_set_up(self._name)
             yield entry, builds
         finally:
             if is_reported:

@@ -14,12 +14,15 @@ import struct
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from contextvars import Context
 from functools import cache, lru_cache, partial
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
+from mpreg_lab.deprecation import user_line
+from mpreg_lab.frames import current_frames
 from mpreg_lab.patches import after_import
-from mpreg_lab.step_context import Lend, current_step, give_seed, lend_while_waiting
+from mpreg_lab.step_context import Lend, current_step, give_seed, lend_while_waiting, next_inner_loop
 from mpreg_lab.values.step_warnings import warn_of_step
 from mpreg_lab.workflow.notices import NoticeKind
 from mpreg_lab.workflow.wrappers import wrapper
@@ -32,6 +35,8 @@ _FIRST_PAUSE_S = 0.0005
 _LONGEST_PAUSE_S = 0.02
 _PATIENCE_S = 0.2
 """A step that has waited so long for its turn says why."""
+_STUCK_S = 10.0
+"""If the step that has the turn stands still so long while another one is in an inner loop, they may be deadlocked."""
 _OWN_GENERATOR = "np.random.default_rng(mpreg_lab.current_step().seed)"
 _ON_THREADS = (
     "with seed=, items take turns here: the nodes are threads of your process, which has only one global generator of "
@@ -40,7 +45,7 @@ _ON_THREADS = (
 )
 _IN_SLOTS = (
     "with seed=, the items on one node take turns, because its process has only one global generator of each library. "
-    "To run them at once, use more nodes with slots=1"
+    "So do the items of their inner loops. To run them at once, use more nodes with slots=1"
 )
 _ASYNC = (
     "seed= cannot seed the global generators for an async function, because its calls take turns on one thread. "
@@ -49,6 +54,15 @@ _ASYNC = (
 _IN_DASK_WORKER = (
     "seed= cannot seed the global generators for a function that runs in its Dask worker, because other tasks share "
     f"them. Create a generator in the function: {_OWN_GENERATOR}"
+)
+_INNER_CALL = (
+    "an item with a seed has submitted a call without one, whose random numbers are not reproducible. Use map() or "
+    "parallel_map(), which derive a seed, or options(seed=mpreg_lab.current_step().seed).submit(...)"
+)
+_DEADLOCK = (
+    "with seed=, the items in one process take turns. One of them has stood at this line for {:g} s, while another "
+    "needs the turn to finish its inner loop. If that item holds a lock for which this line waits, neither can go on. "
+    "Release the lock before the inner loop, or use LocalCluster(..., processes=True, slots=1)"
 )
 
 
@@ -81,6 +95,22 @@ def seed_of(number: int, position: int | None, step: str) -> Seed:
     return Seed(number, position)
 
 
+def seed_of_inner_loop() -> int | None:
+    """Return the seed for a loop that has none and that the current step begins now. None: the step has no seed."""
+    found = next_inner_loop()
+    if found is None:
+        return None
+    return int.from_bytes(Seed(*found).wide("inner loop")[:7], "little")
+
+
+def warn_of_inner_call() -> None:
+    """Say that the current step has a seed, and submits a call without one.
+
+    That call gets no seed of ours: it would never have its turn if the step waited for it with `as_completed`.
+    """
+    _warn_once("inner call", _INNER_CALL)
+
+
 @wrapper
 def call_seeded(function: Callable[..., Any], seed: Seed, warns: bool, /, *args: Any, **kwargs: Any) -> Any:
     """Call the function of the current step with the global generators of its seed.
@@ -90,7 +120,7 @@ def call_seeded(function: Callable[..., Any], seed: Seed, warns: bool, /, *args:
     """
     give_seed(seed.narrow("own"))
     if warns and program.is_here:
-        _warn_once(_ON_THREADS)
+        _warn_once("threads", _ON_THREADS)
     turn = _Turn(seed)
     # The interrupt of a timeout can arrive anywhere, also in the first `end`. The turn must not stay taken.
     try:
@@ -118,12 +148,12 @@ def seeded(seed: Seed) -> Iterator[None]:
 def enter_async(seed: Seed) -> None:
     """Give the current step, whose function is async, the part of its seed that it can have."""
     give_seed(seed.narrow("own"))
-    _warn_once(_ASYNC)
+    _warn_once("async", _ASYNC)
 
 
 def warn_of_dask_worker() -> None:
     """Say that the current step, whose function runs in another process, has only a part of its seed."""
-    _warn_once(_IN_DASK_WORKER)
+    _warn_once("Dask worker", _IN_DASK_WORKER)
 
 
 class _Library(NamedTuple):
@@ -166,6 +196,8 @@ _LIBRARIES = {
 
 _holder: dict[None, _Turn] = {}
 """The step whose turn it is. With a lock, an interrupted step could not tell whether it has acquired it."""
+_lending: set[_Turn] = set()
+"""The steps that have passed their turn on, and need it again."""
 
 
 class _Turn:
@@ -179,6 +211,10 @@ class _Turn:
         """The states of the step while it waits."""
         self._lend_slot: Lend | None = None
         self._has_begun = False
+        self._thread = runtime.current_thread()
+        self._seen: tuple[object, float] = None, 0.0
+        """Where its thread was when a waiting step last looked, and since when."""
+        self._unsaid = {"stuck": True}
 
     def begin(self) -> None:
         _watch_imports()
@@ -190,6 +226,7 @@ class _Turn:
         """Restore the generators. May be called repeatedly."""
         if self._has_begun:
             lend_while_waiting(self._lend_slot)
+        _lending.discard(self)
         self._pass_on()
 
     def use(self, name: str, module: Any) -> None:
@@ -201,6 +238,19 @@ class _Turn:
         else:
             library.seed(module, self._seed)
 
+    def warn_if_stuck(self) -> None:
+        """Warn if this step, which has the turn, does not move. Called by those that wait."""
+        frame = current_frames().get(getattr(self._thread, "ident", None) or 0)
+        if frame is None:
+            return
+        place = id(frame), frame.f_lasti
+        now_s = runtime.monotonic()
+        if place != self._seen[0]:
+            self._seen = place, now_s
+        elif now_s - self._seen[1] > _STUCK_S and self._unsaid.pop("stuck", False):
+            # Not in the output of the waiting step, which is only shown when it has ended.
+            Context().run(user_line(frame).warn, _DEADLOCK.format(_STUCK_S))
+
     def _take(self) -> None:
         began_s = runtime.monotonic()
         pause_s = _FIRST_PAUSE_S
@@ -208,7 +258,9 @@ class _Turn:
             runtime.sleep(pause_s)
             pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
             if not program.is_here and runtime.monotonic() - began_s > _PATIENCE_S:
-                _warn_once(_IN_SLOTS)
+                _warn_once("slots", _IN_SLOTS)
+            if _lending and (holder := _holder.get(None)) is not None:
+                holder.warn_if_stuck()
         for name in _LIBRARIES:
             if name in sys.modules:
                 self.use(name, importlib.import_module(name))  # It waits if another thread is importing it.
@@ -226,6 +278,7 @@ class _Turn:
     def _lend(self) -> Callable[[], None]:
         """Let other steps have their turn, because this one may be waiting for them. See `lend_while_waiting`."""
         self._own = {name: _LIBRARIES[name].get_state(sys.modules[name]) for name in self._found}
+        _lending.add(self)
         self._pass_on()
         take_slot = None if self._lend_slot is None else self._lend_slot()
 
@@ -233,6 +286,7 @@ class _Turn:
             if take_slot is not None:
                 take_slot()
             self._take()
+            _lending.discard(self)
 
         return take_back
 
@@ -250,9 +304,9 @@ def _imported(name: str, module: Any) -> None:
         turn.use(name, module)
 
 
-def _warn_once(text: str) -> None:
-    if _unsaid(current_step().run, text).pop("first", False):
-        warn_of_step(NoticeKind.SHARED_GENERATORS, (), text, RuntimeWarning)
+def _warn_once(cause: str, text: str) -> None:
+    if _unsaid(current_step().run, cause).pop("first", False):
+        warn_of_step(NoticeKind.SHARED_GENERATORS, (cause,), text, RuntimeWarning)
 
 
 @lru_cache(256)

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import importlib
 import sys
-import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from types import FrameType, FunctionType, ModuleType
 
 from mpreg_lab import runtime
+from mpreg_lab.deprecation import warn_caller
 from mpreg_lab.frames import current_frames
 from mpreg_lab.values.code_pickling import always_as_code
 from mpreg_lab.values.differences import unwrapped
@@ -60,11 +60,12 @@ def withhold_noted() -> None:
 def warn_of_repetition() -> None:
     """Warn if this thread of a node process is importing a module."""
     if (module := next(_being_executed(sys._getframe()), None)) is not None:
-        warnings.warn(
+        warn_caller(
             f"the import of {module.__name__!r} runs a loop, which each node that imports it repeats. Move the loop "
             "into a function, or import the module outside of the step's function",
             RuntimeWarning,
-            stacklevel=1,
+            repeats=False,
+            module=__name__,
         )
 
 

@@ -19,7 +19,13 @@ from mpreg_lab.workflow.wrappers import contents_of
 from .class_rules import rules_of
 from .copying import IMMUTABLE, StepMemo, are_immutable
 from .reducers import CopyWarning, attributes_of, restored_generators
-from .step_warnings import warn_of_step
+from .step_warnings import issuing, warn_of_step
+
+OWN_GENERATOR = (
+    "seed= does not change that, but it gives each item a number for a generator that the function creates: "
+    "np.random.default_rng(mpreg_lab.current_step().seed)"
+)
+"""The remedy for copies of a generator. It holds whether or not the loop has a seed."""
 
 _Arguments = tuple[Any, dict[str, Any]]
 
@@ -112,8 +118,8 @@ def warn_of_repeats(function: Any, run: str) -> None:
         _warn_of_random(
             function,
             f"several steps of {_name_of(function)}() have drawn the same random numbers, because each has a copy of a "
-            "random generator in its arguments or in the object that it calls. Give each step its own: rng.spawn(n), "
-            "or give the loop a seed=, and create it in the function from mpreg_lab.current_step().seed",
+            "random generator in its arguments or in the object that it calls. "
+            f"{OWN_GENERATOR}. Or pass each step its own: rng.spawn(n)",
         )
 
 
@@ -124,8 +130,7 @@ def warn_of_draws(function: Any, run: str, variable: str) -> None:
         _warn_of_random(
             function,
             f"{_name_of(function)}() draws from a random generator in {variable!r}. Each node has a copy of it, so "
-            "steps can draw the same random numbers. Give the loop a seed=, and create the generator in the function "
-            "from mpreg_lab.current_step().seed",
+            f"steps can draw the same random numbers. {OWN_GENERATOR}",
         )
 
 
@@ -166,7 +171,8 @@ def warn_again(printed: str, notes: set[str] | None = None) -> str:
         if notice.category != CopyWarning.__name__:
             return False
         if notes is None or not is_repeat(notice, notes):
-            warn_caller(notice.text, CopyWarning, repeats=notes is not None)
+            with issuing(notice):
+                warn_caller(notice.text, CopyWarning, repeats=notes is not None)
         return True
 
     return without_notices(printed, warn)

@@ -7,8 +7,6 @@ import re
 from mpreg_lab.workflow.notices import NOTICE_MARK, NoticeKind, notices_in
 from mpreg_lab.workflow.record import StepTable
 
-SET_UP = "set-up of "
-"""How the progress of a step begins while it builds the value of a function with `per_node`, or waits for it."""
 _NUMBER = r"(\d+(?:\.\d+)?(?:e[+-]\d+)?)"
 _RATE = re.compile(rf"rate\({_NUMBER}(?:, per={_NUMBER})?\)")
 _MISALIGNED = re.compile(r"[\d,]+ of [\d,]+ results were left out of a list, .*")

@@ -34,7 +34,7 @@ from .graph import box_tally, group_status
 from .layout import neighbours, topological
 from .legend import outdated_results
 from .reasons import cache_texts, changed_lines, reason_of, reasons_line
-from .row_texts import SET_UP, alignment_warnings, spacing_s
+from .row_texts import alignment_warnings, spacing_s
 from .step_states import StepColumns, step_columns
 from .style import clip, counted, duration, line, listed
 from .tables import EventRow, attempts, event_rows, labelled_results, results_of_steps, usage_texts
@@ -70,8 +70,7 @@ def headline(record: RunRecord, counts: Counter[StepStatus] | None = None) -> st
 
 def _delays(record: RunRecord) -> list[str]:
     """Return the set-ups and restarts that a run in progress waits for."""
-    texts = (progress.text for progress in record.table.progress.copy().values())
-    set_ups = sorted({text for text in texts if text.startswith(SET_UP)})
+    set_ups = sorted({progress.text for progress in record.table.progress.copy().values() if progress.is_set_up})
     restarts = [fault.nodes[0] for fault in lasting(record.faults) if fault.kind is FaultKind.RENEW]
     return [f"waiting for the {line(text, 60)}" for text in (*set_ups[:2], *(f"restart of {n}" for n in restarts[:2]))]
 

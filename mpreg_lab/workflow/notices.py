@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from enum import StrEnum
 
 import msgspec
@@ -32,6 +32,9 @@ class NoticeKind(StrEnum):
     NOT_CACHED = "not cached"
     MISALIGNED = "misaligned"
     SHARED_GENERATORS = "shared generators"
+    IMPORTED_MODULES = "imported modules"
+    WARNING = "warning"
+    """A line of any warning that Python shows only once in a process. Its values identify the line."""
 
 
 class Notice(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -82,6 +85,16 @@ def without_notices(printed: str, is_left_out: Callable[[Notice], bool]) -> str:
         return "" if notice is not None and is_left_out(notice) else found[0]
 
     return _LINE.sub(kept, printed) if NOTICE_MARK in printed else printed
+
+
+def parts_of(printed: str) -> Iterator[tuple[str, Notice | None]]:
+    """Split the output of a step into its notices and the text between them."""
+    start = 0
+    for found in _LINE.finditer(printed):
+        yield printed[start : found.start()], None
+        yield found[0], _decoded(found[1])
+        start = found.end()
+    yield printed[start:], None
 
 
 def is_repeat(notice: Notice, seen: set[str]) -> bool:

@@ -330,6 +330,11 @@ DEFINE = "Define it first (in a notebook, run its cell), or register it: @cluste
 """The same for the program that has started the cluster, whose functions need no registration."""
 
 
+def unknown_function(step: str, function: str, hint: str) -> str:
+    """Return the message for a step whose function no node has."""
+    return f"step {step!r}: no node has a function {function!r}. {hint}"
+
+
 def did_you_mean(name: str, known: Iterable[str], listing: str) -> str:
     """Return a hint for a mistyped name: the most similar known name, or `listing` and the first known names."""
     names = list(known)

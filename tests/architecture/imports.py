@@ -64,8 +64,10 @@ ALSO = {
     *(("cli", "examples"), ("cli", "__init__"), ("__main__", "cli")),
     *(("examples", "__init__"), ("__init__", "cli"), ("notebook", "examples")),
     ("parsing", "frames"),
+    ("loop_thread", "deprecation"),
 }
-"""Pairs of units. The first may import the second in spite of their levels: `%mpreg demo` runs the examples."""
+"""Pairs of units. The first may import the second in spite of their levels: `%mpreg demo` runs the examples, and
+warnings on a loop point at the line that has started their task."""
 
 EVERYWHERE = {"msgspec"}
 """Libraries that everything from level 1 up may import."""

@@ -171,3 +171,26 @@ def test_an_error_without_frames_of_the_function_shows_none_of_the_package(clust
         loop()
 
     assert {str(entry.path) for entry in raised.traceback.filter(raised)} == {__file__}
+
+
+def broken_after(items):
+    yield from items
+    raise OSError("the file ends here")
+
+
+def test_the_items_before_an_error_of_their_generator_have_their_results(cluster):
+    with pytest.raises(OSError, match="ends here") as caught:
+        mpreg_lab.parallel_map(pow, broken_after([1, 2, 3]), range(5))
+
+    assert mpreg_lab.results_so_far(caught.value) == {0: 1, 1: 2, 2: 9}
+    assert [each.name for each in caught.traceback if not each.ishidden(caught)][1:] == ["broken_after"]
+
+
+def test_an_item_that_fails_before_its_generator_does_is_the_error(cluster):
+    with pytest.raises(ZeroDivisionError):
+        mpreg_lab.parallel_map(invert, broken_after([1, 0]))
+
+
+def test_map_raises_the_error_of_a_generator_at_once_like_other_executors(cluster):
+    with pytest.raises(OSError, match="ends here"):
+        cluster.map(invert, broken_after([1]))

@@ -3,6 +3,7 @@
 import base64
 import builtins
 import struct
+import threading
 from types import SimpleNamespace
 
 import matplotlib.pyplot as plt
@@ -11,6 +12,8 @@ import pytest
 
 from mpreg_lab import LocalCluster, parse_workflow
 from mpreg_lab.workflow.text import MOST_FIGURES
+
+LATER_TASK_ENDED = threading.Event()
 
 
 def draw(item):
@@ -116,3 +119,20 @@ def test_a_closed_figure_is_not_mentioned(cluster, capsys):
 def test_a_figure_that_cannot_be_drawn_does_not_fail_its_item(cluster, notebook, capsys):
     assert list(cluster.map(draw_nonsense, [1])) == [1]
     assert "a figure cannot be drawn: ValueError" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("is_one_function", [True, False])
+def test_joblib_shows_figures_in_the_order_of_its_tasks(cluster, notebook, capsys, is_one_function):
+    import joblib
+
+    def work(item):
+        draw(item)
+        if item == 1:
+            assert LATER_TASK_ENDED.wait(30)
+
+    LATER_TASK_ENDED.clear()
+    tasks = [joblib.delayed(work if is_one_function else lambda item: work(item))(item) for item in (1, 2, 3)]
+    for _ in joblib.Parallel(backend="mpreg", batch_size=1, return_as="generator_unordered")(tasks):
+        LATER_TASK_ENDED.set()
+
+    assert capsys.readouterr().out == "image 1\nimage 2\nimage 3\n"

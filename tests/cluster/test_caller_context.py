@@ -186,11 +186,11 @@ def test_steps_on_threads_have_the_context_variables_of_the_program_until_they_e
     until(lambda: (gc.collect(), kept() is None)[1])
 
 
-def test_steps_that_seed_a_global_generator_at_the_same_time_warn_once(threads: LocalCluster, monkeypatch):
+def test_steps_that_seed_a_global_generator_at_the_same_time_warn_once_in_a_run(threads: LocalCluster, monkeypatch):
     monkeypatch.setattr(generators, "_warned", set())
     together = threading.Barrier(2)
 
-    for module, remedy in ((random, "random.Random(seed)"), (np.random, "default_rng(seed)")):
+    for module, remedy in [(random, "random.Random(seed)"), (np.random, "default_rng(seed)")] * 2:
 
         def simulate(seed, module=module, wait=together.wait):
             module.seed(seed)
@@ -204,6 +204,7 @@ def test_steps_that_seed_a_global_generator_at_the_same_time_warn_once(threads: 
         [text] = [str(warning.message) for warning in warned]
         assert "steps 'simulate[" in text
         assert remedy in text
+        assert (warned[0].filename, warned[0].lineno) == (__file__, simulate.__code__.co_firstlineno)
 
 
 def test_steps_that_seed_one_after_the_other_get_their_numbers_without_a_warning(threads: LocalCluster, monkeypatch):

@@ -94,3 +94,64 @@ def test_each_loop_of_submit_has_the_notice_and_calls_that_wait_do_not_repeat_it
 
         assert notices(calls_at_once=2, rounds=3) == 3
         assert notices(calls_at_once=1, rounds=20) == 1
+
+
+WARNING_CELL = """
+import random, warnings
+import mpreg_lab
+
+def odd(x):
+    print("before")
+    warnings.warn("an odd\\nitem")
+    print("after")
+
+def each_time(x):
+    with warnings.catch_warnings(action="always"):
+        warnings.warn("an odd item")
+
+def use(generator):
+    return generator.random()
+
+async def awaited(x):
+    return x
+
+def outer(x):
+    mpreg_lab.parallel_map(odd, range(2))
+    mpreg_lab.parallel_map(use, [random.Random(1)] * 2)
+    mpreg_lab.parallel_map(awaited, range(2), seed=1)
+"""
+
+
+@pytest.fixture(scope="module")
+def two_nodes():
+    with LocalCluster(2, processes=True, slots=1) as cluster:
+        yield cluster
+
+
+def on_both_nodes(cluster, name):
+    notebook = {"__name__": "__main__"}
+    exec(compile(WARNING_CELL, "<cell>", "exec"), notebook)
+    cluster.register(notebook[name])
+    steps = [Step(f"s{at}", name, (at,), node=node) for at, node in enumerate([*cluster.nodes] * 2)]
+    cluster.run(Workflow(steps)).print_output()
+
+
+@pytest.mark.filterwarnings("default")
+def test_a_warning_of_the_user_appears_as_often_as_in_one_process(two_nodes, capsys, monkeypatch):
+    monkeypatch.setattr(sys, "stderr", sys.stdout)
+
+    on_both_nodes(two_nodes, "odd")
+    once = capsys.readouterr().out
+    on_both_nodes(two_nodes, "each_time")
+
+    assert once == "before\n<cell>:7: UserWarning: an odd\nitem\nafter\n" + "before\nafter\n" * 3
+    assert capsys.readouterr().out.count("an odd item") == 4
+
+
+def test_the_notices_of_inner_loops_appear_once(two_nodes, capsys):
+    with warnings.catch_warnings(record=True, action="default") as caught:
+        on_both_nodes(two_nodes, "outer")
+
+    shown = "".join(capsys.readouterr())
+    assert [shown.count(text) for text in ("an odd", "async function", "same random numbers")] == [1, 1, 0]
+    assert [(each.category.__name__, each.filename) for each in caught] == [("CopyWarning", __file__)]

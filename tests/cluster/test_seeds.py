@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import threading
 import warnings
 
 import numpy as np
@@ -10,7 +11,9 @@ import pytest
 
 import mpreg_lab
 from mpreg_lab import DaskCluster, LocalCluster, Step, Workflow, current_step, parse_workflow
+from mpreg_lab.engine import seeds as seeding
 from mpreg_lab.engine.seeds import Seed
+from mpreg_lab.values.reducers import CopyWarning
 from tests.promises.entrances import ENTRANCES
 
 COUNT = 300
@@ -25,6 +28,9 @@ def draw(item):
     first = random.random()
     time.sleep(0.0002)  # Other threads get their chance to draw.
     return first, random.random(), float(np.random.random()), mpreg_lab.current_step().seed
+
+def inner_loops(item):
+    return [mpreg_lab.parallel_map(draw, range(3)) for _ in range(2)], random.random()
 
 def fails_first(item):
     numbers = draw(item)
@@ -213,3 +219,75 @@ def test_an_async_function_has_its_seed_and_is_told_of_the_global_generators(exp
 def test_a_seed_must_be_a_whole_number(seed):
     with pytest.raises(mpreg_lab.InvalidStepError, match="seed must be a whole number"):
         mpreg_lab.parallel_map(abs, [1], seed=seed)
+
+
+def test_inner_loops_derive_their_seeds_from_their_item(threads):
+    def numbers(cluster, seed):
+        return list(cluster.options(seed=seed).map(NOTEBOOK["inner_loops"], range(3)))
+
+    found = numbers(threads, 42)
+    other = numbers(threads, 43)
+    with LocalCluster(2, processes=True, slots=2) as cluster:
+        assert numbers(cluster, 42) == found
+
+    drawn = [each[0] for loops, _ in found + other for loop in loops for each in loop]
+    assert len(set(drawn)) == 36
+
+
+def test_joblib_in_an_item_draws_the_numbers_of_the_item(expected, threads):
+    import joblib
+
+    def outer(item):
+        return tuple(joblib.Parallel(backend="mpreg")(joblib.delayed(lambda: random.random())() for _ in range(2)))
+
+    assert list(threads.options(seed=42).map(outer, range(3))) == [each[:2] for each in expected[:3]]
+
+
+def test_an_item_is_told_that_its_single_calls_have_no_seed(threads):
+    def outer(seed):
+        return mpreg_lab.options(seed=seed).submit(abs, -1).result()
+
+    assert list(threads.options(seed=1).map(outer, [5])) == [1]
+    with pytest.warns(RuntimeWarning, match="not reproducible. Use map"):
+        assert list(threads.options(seed=1).map(outer, [None])) == [1]
+
+
+def test_a_lock_around_an_inner_loop_is_named_at_the_line_that_waits_for_it(threads, monkeypatch):
+    monkeypatch.setattr(seeding, "_STUCK_S", 0.05)
+    lock = threading.Lock()
+    is_wanted = threading.Event()
+    told = []
+
+    def show(message, category, file, line, *_):
+        if "holds a lock" in str(message):
+            told.append((file, line))
+            lock.release()
+
+    def outer(item):
+        if not lock.locked() and not is_wanted.is_set():
+            lock.acquire()
+            while not is_wanted.is_set():
+                mpreg_lab.parallel_map(abs, [1])
+        else:
+            is_wanted.set()
+            lock.acquire()
+
+    threads.register(outer)
+    with warnings.catch_warnings(action="always"):
+        warnings.showwarning = show
+        for future in [threads.options(seed=1).submit("outer", item) for item in range(2)]:
+            future.result(30)
+
+    assert told == [(__file__, outer.__code__.co_firstlineno + 7)]
+
+
+def test_a_loop_with_a_seed_is_not_told_to_get_one(threads):
+    def use(generator):
+        return generator.random()
+
+    with pytest.warns(CopyWarning) as caught:
+        list(threads.options(seed=1).map(use, [random.Random(1)] * 4))
+
+    (text,) = [str(each.message) for each in caught if each.category is CopyWarning]
+    assert "current_step().seed" in text
+    assert "a seed=" not in text

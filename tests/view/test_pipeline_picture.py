@@ -86,7 +86,10 @@ def test_backticks_in_the_name_of_a_file_stay_text():
 
 def test_the_headline_names_the_set_up_and_the_restart_that_a_run_waits_for():
     record = pipeline(2, lines=3)
-    record.table.progress |= {0: Progress(text="set-up of model()"), 1: Progress(text="fold 3")}
+    record.table.progress |= {
+        0: Progress(text="set-up of model()", is_set_up=True),
+        1: Progress(text="set-up of fold 3"),
+    }
     record.add_fault(FaultNote(0.0, FaultKind.RENEW, "b restarts", (NodeName("b"),)))
 
     assert headline(record).endswith(" done, waiting for the set-up of model(), waiting for the restart of b")

@@ -40,22 +40,34 @@ def steady(iterables: Sequence[Iterable[Any]], *, is_pickled: bool) -> list[Iter
     return [items if _holds_its_items(items) else _Copies(is_pickled).of(iter(items)) for items in iterables]
 
 
-def read_arguments(iterables: Sequence[Iterable[Any]], *, is_pickled: bool) -> FlatArguments:
-    """Return the arguments of all calls. Raises WorkflowError if the iterables may be endless."""
+def read_arguments(
+    iterables: Sequence[Iterable[Any]], *, is_pickled: bool, keeps_first: bool
+) -> tuple[FlatArguments, Exception | None]:
+    """Return the arguments of all calls. Raises WorkflowError if the iterables may be endless.
+
+    Args:
+        keeps_first: Whether the exception of an iterable is returned with the items before it, if there are any.
+    """
     width = len(iterables)
     most = most_mapped(iterables)
     if width == 1 and type(whole := iterables[0]) is range:
-        return FlatArguments(whole, 1)  # A list would have an object for each number.
+        return FlatArguments(whole, 1), None  # A list would have an object for each number.
     steady_iterables = steady(iterables, is_pickled=is_pickled)
     if width == 1:
         found: Iterable[Any] = steady_iterables[0]
     else:
         found = itertools.chain.from_iterable(zip(*steady_iterables, strict=False))
-    values = list(itertools.islice(found, most * width + 1))
+    values: list[Any] = []
+    try:
+        values += itertools.islice(found, most * width + 1)
+    except Exception as error:
+        if not keeps_first or not values or isinstance(error, MemoryError):
+            raise
+        return FlatArguments(values, width), error
     if len(values) > most * width:
         values.clear()  # The traceback keeps this frame.
         raise too_many_calls(most)
-    return FlatArguments(values, width)
+    return FlatArguments(values, width), None
 
 
 def unpacked(items: Sequence[Any], first: int) -> list[FlatArguments]:

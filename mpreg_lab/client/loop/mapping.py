@@ -32,6 +32,7 @@ from mpreg_lab.client.progress import Progress
 from mpreg_lab.client.rows import RowRun
 from mpreg_lab.client.submitter import Submitter, with_futures_as_references, with_keys
 from mpreg_lab.engine.caller_context import CallerContext
+from mpreg_lab.engine.seeds import seed_of_inner_loop
 from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.values.blocks import BlockKind, Blocks, Parts, size_of
@@ -176,6 +177,8 @@ class Mapping:
         self._until_s = None if timeout is None else runtime.monotonic() + timeout
         self._name = function if isinstance(function, str) else name_of(function)
         self._options = with_keys(options or {}, function)
+        if self._options.get("seed") is None and (seed := seed_of_inner_loop()) is not None:
+            self._options["seed"] = seed
         self._batch_size = min(index(chunksize), _MOST_IN_BATCH) if chunksize > 1 else 0
         self._returns_exceptions = return_exceptions
         self._waits = waits
@@ -225,7 +228,12 @@ class Mapping:
         try:
             is_pickled = self._client.pickles_arguments()
             if self._buffered is None or isinstance(iterables, Parts):
-                calls = iterables if isinstance(iterables, Parts) else read_arguments(iterables, is_pickled=is_pickled)
+                calls: FlatArguments | Parts
+                if isinstance(iterables, Parts):
+                    calls = iterables
+                else:
+                    # `Executor.map` raises the exception of an iterable at once, and its callers expect that there.
+                    calls, self._error = read_arguments(iterables, is_pickled=is_pickled, keeps_first=self._waits)
                 before_s = runtime.process_time()
                 self._add(calls)
                 self._packed_s = runtime.process_time() - before_s

@@ -7,7 +7,7 @@ from concurrent.futures import CancelledError
 from functools import partial
 from typing import Any
 
-from mpreg_lab import runtime, terminal
+from mpreg_lab import runtime
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.arguments import is_small
 from mpreg_lab.client.call_runs import MOST_CALLS
@@ -18,7 +18,6 @@ from mpreg_lab.client.submitter import Submitter
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.types import StepName
 from mpreg_lab.values.blocks import Blocks, size_of
-from mpreg_lab.values.differences import warn_again
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.unpickling import load_plain
 from mpreg_lab.workflow.model import Step
@@ -50,7 +49,6 @@ class PushedLoop:
         self._lock = runtime.RLock()
         self._run: MapRun | None = None
         self._count = 0
-        self._notes: set[str] = set()
 
     def add(
         self, step: Step, calls: FlatArguments, shown_in: OpenRun | None, *, stays_whole: bool, new_bytes: int
@@ -80,7 +78,7 @@ class PushedLoop:
         if keys is None:
             return None
         run.queue.flush()
-        return PushedRange(self._client, run, keys, names, self._notes)
+        return PushedRange(self._client, run, keys, names)
 
     def pause(self) -> None:
         """Let the own run end with its items. Later items begin another one."""
@@ -103,18 +101,13 @@ class PushedLoop:
 
 
 class PushedRange:
-    """Items that were added together. As in a plain loop, the first one that fails ends them.
+    """Items that were added together. As in a plain loop, the first one that fails ends them."""
 
-    Args:
-        notes: The notes that the loop has printed.
-    """
-
-    def __init__(self, client: Submitter, run: RowRun, keys: range, names: ItemNames, notes: set[str]) -> None:
+    def __init__(self, client: Submitter, run: RowRun, keys: range, names: ItemNames) -> None:
         self._client = client
         self._run = run
         self._keys = keys
         self.names = names
-        self._notes = notes
 
     def on_end(self, callback: Callable[[], object]) -> None:
         """Call `callback()` when all items have ended, on any thread. It must not block. Can be used once."""
@@ -136,11 +129,13 @@ class PushedRange:
         queue = self._run.queue
         queue.drop([key for key in self._keys if not queue.has_ended(key)])
 
+    def output(self) -> list[str]:
+        """Return the output of the items, which have ended."""
+        printed = self._run.table.printed
+        return [printed[key] for key in filter(printed.__contains__, self._keys)]
+
     def results(self) -> list[Any]:
-        """Print the output of the items, which have ended. Return their results, or raise the first exception."""
-        run = self._run
-        for key in filter(run.table.printed.__contains__, self._keys):
-            terminal.write(terminal.without_repeats(warn_again(run.table.printed[key], self._notes), self._notes))
+        """Return the results of the items, which have ended, or raise the first exception."""
         results: list[Any] = []
         while len(results) < len(self._keys):
             key = self._keys[len(results)]

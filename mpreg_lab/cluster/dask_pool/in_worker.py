@@ -10,7 +10,6 @@ import io
 import pkgutil
 import sys
 import traceback
-import warnings
 from collections.abc import Callable, Collection
 from contextlib import ExitStack
 from contextvars import copy_context
@@ -34,7 +33,9 @@ from mpreg_lab.values.hashing import digest_of
 from mpreg_lab.values.libraries import is_importable, is_of_library, module_of, own_modules
 from mpreg_lab.values.parts import Parts
 from mpreg_lab.values.payload import add_note
+from mpreg_lab.values.step_warnings import warn_of_step
 from mpreg_lab.values.unpickling import load_with
+from mpreg_lab.workflow.notices import NoticeKind
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 
 PREFIX = "in the worker: "
@@ -152,11 +153,12 @@ def _packed(call: Callable[[], Any], modules: Collection[str]) -> _Pickler:
                 return _Pickler().packed(call)
         except Exception as error:  # noqa: BLE001  # runs code of the user's classes
             found = _Pickler().packed(call)
-            warnings.warn(
+            warn_of_step(
+                NoticeKind.IMPORTED_MODULES,
+                (),
                 f"your modules cannot be sent to the Dask worker as code ({error}). It imports them itself, and does "
                 "not notice later edits. After an edit, use client.upload_file or restart the workers",
                 RuntimeWarning,
-                stacklevel=1,
             )
             return found
 

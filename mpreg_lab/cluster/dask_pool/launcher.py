@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import warnings
 import zlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -21,6 +20,7 @@ from mpreg_lab.cluster.launcher import Handle, Launcher, ListenConfig, Location,
 from mpreg_lab.cluster.sending.functions import FunctionRegistry
 from mpreg_lab.cluster.sending.sent_functions import Registration
 from mpreg_lab.cluster.spec import NodeSpec
+from mpreg_lab.deprecation import user_line
 from mpreg_lab.errors import ClusterError, MpregError
 from mpreg_lab.node.execution.journal import Crash
 from mpreg_lab.node.functions import describe
@@ -571,7 +571,7 @@ class DaskLauncher(Launcher):
 
 
 def _warn_soon(text: str) -> None:
-    asyncio.get_running_loop().call_soon(warnings.warn_explicit, text, RuntimeWarning, host.PACKAGE, 0)
+    asyncio.get_running_loop().call_soon(user_line().warn, text)
 
 
 async def _after(earlier: asyncio.Future[None] | None, order: Awaitable[None]) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import warnings
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
@@ -13,6 +12,7 @@ from mpreg_lab import runtime
 from mpreg_lab.cluster.launcher import Handle, Location
 from mpreg_lab.cluster.sending.sent_functions import SentFunctions
 from mpreg_lab.cluster.spec import NodeSpec
+from mpreg_lab.deprecation import user_line
 from mpreg_lab.errors import ClusterError, ConnectionLostError, FunctionError
 from mpreg_lab.node.execution.module_copies import Differences
 from mpreg_lab.node.functions import BUILTINS, describe, function_name
@@ -241,4 +241,4 @@ class WorkerHandle(Handle):
 
     async def reload_modules(self) -> None:
         if problem := await self.call("reload"):
-            warnings.warn(f"{self}: {problem}", stacklevel=1)
+            user_line().warn(f"{self}: {problem}", UserWarning)

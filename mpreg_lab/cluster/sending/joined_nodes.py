@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Collection, Mapping
 
 from mpreg_lab.cluster.launcher import Launcher
+from mpreg_lab.deprecation import user_line
 from mpreg_lab.node.router import JOINED_NODES
 from mpreg_lab.types import FunctionName, NodeName
 
@@ -30,5 +30,5 @@ class JoinedNodes:
                 if found is not None and found.nodes is None and found.resources <= {*member.resources}:
                     self._warned.add((member.name, member.generation))
                     text = f"{name}() does not run on node {member.name!r}. {JOINED_NODES}"
-                    warnings.warn(text, RuntimeWarning, stacklevel=1)
+                    user_line().warn(text)
                     break

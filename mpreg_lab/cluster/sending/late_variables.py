@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import functools
 import os
-import warnings
 import weakref
 from collections.abc import Callable
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
+from mpreg_lab.deprecation import warn_caller
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.system.environment import key_of, variables
 from mpreg_lab.values.bytecode import mentions
@@ -50,11 +50,11 @@ class LateVariables:
         if earlier is not None and earlier.function() is not None:
             changed = earlier.changed()
             if changed and is_busy():
-                warnings.warn(
+                warn_caller(
                     f"{changed[0]!r} has changed, but earlier calls of {function.__name__}() have not ended. They run "
                     "in this process and may use the new value. Pass it as an argument",
                     RuntimeWarning,
-                    stacklevel=5,
+                    repeats=False,
                 )
             if not changed and earlier.function() is function:
                 return
@@ -94,11 +94,11 @@ class LateLocation:
         if is_busy() and (
             what := "the working directory" if before[0] != now[0] else _named(function, before[1], now[1])
         ):
-            warnings.warn(
+            warn_caller(
                 f"{what} has changed, but earlier calls of {function.__name__}() have not ended. They may use the new "
                 "one. Pass values and absolute paths as arguments",
                 RuntimeWarning,
-                stacklevel=5,
+                repeats=False,
             )
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import warnings
 import weakref
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
@@ -16,6 +15,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.cluster.launcher import Handle, Launcher
+from mpreg_lab.deprecation import user_line
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.fingerprint import ReadOnce
 from mpreg_lab.values.libraries import is_importable
@@ -179,11 +179,9 @@ def shared_state_of(parts: Parts) -> dict[str, Any]:
 
 def warn_of_change(what: str) -> None:
     """Warn that steps which were submitted earlier may use a new value."""
-    warnings.warn(
+    user_line().warn(
         f"{what} has changed, but steps that were submitted before the change have not ended. They may use the new "
-        "value. Pass values that change as arguments, or wait for the steps first",
-        RuntimeWarning,
-        stacklevel=1,
+        "value. Pass values that change as arguments, or wait for the steps first"
     )
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import sys
-import warnings
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from mpreg_lab.cluster.launcher import Handle
+from mpreg_lab.deprecation import user_line
 from mpreg_lab.errors import ClusterError
 from mpreg_lab.node.execution.module_copies import Assignment
 from mpreg_lab.values.code_pickling import always_as_code
@@ -139,4 +139,4 @@ class Update:
     def _warn(self, place: Place, text: str) -> None:
         if self._warned is not None and place not in self._warned:
             self._warned.add(place)
-            warnings.warn(f"{place} {text}", RuntimeWarning, stacklevel=1)
+            user_line().warn(f"{place} {text}")

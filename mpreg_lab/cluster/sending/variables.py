@@ -11,8 +11,10 @@ from contextlib import suppress
 from types import CellType, FunctionType, MemberDescriptorType
 from typing import Any
 
+from mpreg_lab.deprecation import user_line
 from mpreg_lab.values import copying
 from mpreg_lab.values.bytecode import mentions
+from mpreg_lab.values.differences import OWN_GENERATOR
 from mpreg_lab.values.fingerprint import only_references
 from mpreg_lab.values.libraries import is_always_code, is_library
 from mpreg_lab.values.parts import Parts, global_names, parts_of
@@ -187,10 +189,9 @@ def warn_of_generator(user: str, name: str, value: Any, function: FunctionType |
     if is_generator_class(type(value)) and not any(value is each for each in library_generators().values()):
         text = (
             f"{user} uses the random generator {name!r} of the program. Each node has a copy of it, so steps can "
-            "receive the same numbers. Give the loop a seed=, and create the generator in the function: "
-            "np.random.default_rng(mpreg_lab.current_step().seed)"
+            f"receive the same numbers. {OWN_GENERATOR}"
         )
         if function is None:
-            warnings.warn_explicit(text, UserWarning, "<step>", 0, __name__, shown_warnings)
+            user_line()._replace(shown=shown_warnings).warn(text, UserWarning)
         else:
             _warn_at(function, text)

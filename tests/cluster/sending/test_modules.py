@@ -175,10 +175,11 @@ def test_a_change_that_cannot_wait_for_earlier_calls_is_a_warning(cluster, write
 
     first = cluster.submit(gated)
     tariff.RATE = 2
-    with pytest.warns(RuntimeWarning, match=r"\.RATE has changed, but steps that were submitted before"):
+    with pytest.warns(RuntimeWarning, match=r"\.RATE has changed, but steps that were submitted before") as caught:
         second = cluster.submit(gated)
     gate.touch()
 
+    assert [each.filename for each in caught] == [__file__]
     assert (first.exception(), second.result()) == (None, 2)
 
 
@@ -290,8 +291,10 @@ def test_a_replaced_value_that_a_node_cannot_load_is_a_warning(cluster, write):
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("MPREG_TEST", "refuse")
-        with pytest.warns(RuntimeWarning, match=r"\.value differs between the notebook and the nodes"):
+        with pytest.warns(RuntimeWarning, match=r"\.value differs between the notebook and the nodes") as caught:
             cluster.submit(shelf.get).result()
+
+    assert [each.filename for each in caught] == [__file__]
 
 
 def test_a_restarted_node_has_the_variables_of_modules(write):
