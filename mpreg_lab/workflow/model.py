@@ -251,6 +251,8 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
                 if getattr(self, main) is not None and getattr(self, field) is None:
                     force_setattr(self, field, name_of(self.args[0]))
         if self.cache and self.always_run:
+            if self.name == OF_CALLS:
+                raise InvalidStepError("a call cannot have both cache and always_run. Remove one")
             raise InvalidStepError(f"step {self.name!r} has both cache and always_run. Remove one", step=self.name)
 
     def _move(self, keyword: str, field: str, given: object) -> None:
@@ -456,8 +458,24 @@ def _resources(step: str, resources: object) -> frozenset[Resource]:
     return frozenset(names)
 
 
+OF_CALLS = "options()"
+"""The name of the step that checks the options of calls. Errors leave it out, because the user has written no step."""
+_WRONG_FIELD = "_mpreg_wrong_field"
+
+
 def _wrong(step: str, field: str, expected: str, got: object) -> InvalidStepError:
-    return InvalidStepError(f"step {step!r}: {field} must be {expected}, not {got!r:.60}", step=step)
+    demand = f"{expected}, not {got!r:.60}"
+    if step == OF_CALLS:
+        return InvalidStepError(f"{field} must be {demand}")
+    error = InvalidStepError(f"step {step!r}: {field} must be {demand}", step=step)
+    vars(error)[_WRONG_FIELD] = field, demand
+    return error
+
+
+def wrong_field(error: Exception) -> tuple[str, str] | None:
+    """Return the field of a step that an error is about, and what it should have been. None: it is about no field."""
+    found: tuple[str, str] | None = vars(error).get(_WRONG_FIELD)
+    return found
 
 
 MAX_DEPTH = 200

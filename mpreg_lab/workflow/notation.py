@@ -26,7 +26,7 @@ from mpreg_lab.types import FunctionName, StepName
 from .containers import TemporaryList, find
 from .export import to_notation as to_notation
 from .limits import MAX_STEPS
-from .model import EACH, FanOut, Group, GrowingWorkflow, Ref, ReferenceKeyError, Step, Workflow, substitute
+from .model import EACH, FanOut, Group, GrowingWorkflow, Ref, ReferenceKeyError, Step, Workflow, substitute, wrong_field
 from .names import normal_name
 from .parameters import parameters_of, step_with
 from .plan import SENT_FUNCTION, is_expression
@@ -439,9 +439,9 @@ class _Evaluation:
         except (InvalidStepError, TypeError) as exc:  # TypeError: resources that cannot be iterated
             invalid = isinstance(exc, InvalidStepError)
             message = str(exc) if invalid else f"step {name!r}: resources must be names of resources"
-            field = next((field for field in line.options if f": {field} must be " in message), "")
-            # Use the names of the notation, such as timeout(s), instead of field names, such as timeout_s.
-            message = message.replace(f": {field} must be ", f": {line.written.get(field, field)} takes ", 1)
+            field, demand = wrong_field(exc) or ("", "")
+            if field in line.options:
+                message = f"step {name!r}: {line.written.get(field, field)} takes {demand}"
             raise self._source.error(line.options.get(field, line.statement.value), message, step=name) from exc
         if made.items is None:
             made.steps.append(step)

@@ -172,7 +172,7 @@ def test_two_spellings_of_one_option_are_refused(cluster):
 @pytest.mark.parametrize("entrance", [in_a_step, in_submit, *LOOPS])
 @each("name", ["backoff", "timeout", "wait_for", "rate_per", "ttl", "files"])
 def test_an_invalid_value_is_named_as_it_was_written(cluster, entrance, name):
-    with pytest.raises(InvalidStepError, match=f": {name} must be .*, not -1"):
+    with pytest.raises(InvalidStepError, match=f"(^|: ){name} must be .*, not -1"):
         entrance(cluster, {"cache": True, name: -1})
 
 

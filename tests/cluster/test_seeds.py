@@ -217,7 +217,7 @@ def test_an_async_function_has_its_seed_and_is_told_of_the_global_generators(exp
 
 @pytest.mark.parametrize("seed", [-1, 1.5, True, "42", 2**63])
 def test_a_seed_must_be_a_whole_number(seed):
-    with pytest.raises(mpreg_lab.InvalidStepError, match="seed must be a whole number"):
+    with pytest.raises(mpreg_lab.InvalidStepError, match=r"^seed must be a whole number"):
         mpreg_lab.parallel_map(abs, [1], seed=seed)
 
 
