@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from html import escape
 from itertools import groupby, pairwise
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -24,6 +24,8 @@ from .style import BOLD, counted, function_colours, line, shorten_end, state_css
 from .values import Argument, arguments
 
 # --- boxes --------------------------------------------------------------------------------------------------------
+
+T = TypeVar("T")
 
 PAGE_BOXES = 40
 """Graphs with more boxes start with folded fan-outs."""
@@ -380,8 +382,8 @@ class _Content(msgspec.Struct, frozen=True):
 
 def _content(record: RunRecord, box: Fold) -> _Content:
     table, count = record.table, len(box.steps)
-    functions = list(dict.fromkeys(map(table.functions.__getitem__, box.steps)))
-    resources = list(dict.fromkeys(resource for step in box.steps for resource in sorted(table.resources[step])))
+    functions = _distinct(table.functions, box.steps)
+    resources = list(dict.fromkeys(name for names in _distinct(table.resources, box.steps) for name in sorted(names)))
     name, below = box.name, ", ".join(functions[:3])
     if box.similar:
         name, below = functions[0] if len(functions) == 1 else "steps", name
@@ -401,6 +403,13 @@ def _content(record: RunRecord, box: Fold) -> _Content:
     least_px = _MEMBER_PX if count == 1 and box.name.endswith("]") else 0.0
     grid = _grid(record, box) if count > 1 else (0, 0)
     return _Content(line(name, 500), tuple(line(text, 500) for text in lines if text), *grid, least_px)
+
+
+def _distinct(column: Sequence[T], steps: tuple[int, ...]) -> list[T]:
+    """Return the values of some steps, each once. In a table with ranges, a slice is much faster than its keys."""
+    if steps and steps == tuple(range(steps[0], steps[0] + len(steps))):
+        return list(dict.fromkeys(column[steps[0] : steps[0] + len(steps)]))
+    return list(dict.fromkeys(map(column.__getitem__, steps)))
 
 
 def _is_code(text: str) -> bool:
@@ -783,7 +792,7 @@ def _steps(record: RunRecord, workflow: Workflow | None) -> list[PictureStep]:
         PictureStep(
             name,
             line(f"{name} ({label})" if label else name, 200),
-            line(label, 200),
+            label and line(label, 200),
             function,
             tuple(map(line, sorted(resources))) if resources else (),
             tuple(needs),

@@ -1,4 +1,4 @@
-"""Reads the texts that the scheduler and the nodes write into the rows of a record."""
+"""Finds the warnings about lists that may not match in the rows of a record."""
 
 from __future__ import annotations
 
@@ -7,16 +7,8 @@ import re
 from mpreg_lab.workflow.notices import NOTICE_MARK, NoticeKind, notices_in
 from mpreg_lab.workflow.record import StepTable
 
-_NUMBER = r"(\d+(?:\.\d+)?(?:e[+-]\d+)?)"
-_RATE = re.compile(rf"rate\({_NUMBER}(?:, per={_NUMBER})?\)")
 _MISALIGNED = re.compile(r"[\d,]+ of [\d,]+ results were left out of a list, .*")
 """Only for the runs in old stores, whose output has no notices."""
-
-
-def spacing_s(waits_for: str) -> float:
-    """Return the time between two starts that the text of a Throttle requires. 0 for a text without a rate."""
-    found = _RATE.search(waits_for)
-    return 0.0 if found is None or not float(found[1]) else float(found[2] or 1) / float(found[1])
 
 
 def alignment_warnings(table: StepTable) -> list[str]:

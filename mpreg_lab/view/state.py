@@ -34,7 +34,7 @@ from .graph import box_tally, group_status
 from .layout import neighbours, topological
 from .legend import outdated_results
 from .reasons import cache_texts, changed_lines, reason_of, reasons_line
-from .row_texts import alignment_warnings, spacing_s
+from .row_texts import alignment_warnings
 from .step_states import StepColumns, step_columns
 from .style import clip, counted, duration, line, listed
 from .tables import EventRow, attempts, event_rows, labelled_results, results_of_steps, usage_texts
@@ -434,27 +434,30 @@ def estimate(record: RunRecord) -> Estimate | None:
     ran_s: dict[FunctionName, list[float]] = {}
     ends_s: dict[FunctionName, list[float]] = {}
     rest: list[int] = []
-    for row, status in enumerate(table.status):
-        started_s, ended_s = table.started_s[row], table.ended_s[row]
+    running_s: dict[int, float] = {}
+    # In a table with ranges, each access by key is a search.
+    functions = list(table.functions)
+    columns = zip(functions, table.status, table.started_s, table.ended_s, strict=False)
+    for row, (function, status, started_s, ended_s) in enumerate(columns):
         if status is StepStatus.DONE and started_s is not None and ended_s is not None:
-            ran_s.setdefault(table.functions[row], []).append(max(0.0, ended_s - started_s))
-            ends_s.setdefault(table.functions[row], []).append(ended_s)
+            ran_s.setdefault(function, []).append(max(0.0, ended_s - started_s))
+            ends_s.setdefault(function, []).append(ended_s)
         elif not status.ended:
             rest.append(row)
+            if status is StepStatus.RUNNING and started_s is not None:
+                running_s[row] = record.now_s - started_s
     mean_s = {function: fmean(times_s) for function, times_s in ran_s.items()}
-    left_s: dict[int, float] = {}
-    for row in rest:
-        if (usual_s := mean_s.get(table.functions[row])) is not None:
-            started_s = table.started_s[row] if table.status[row] is StepStatus.RUNNING else None
-            left_s[row] = max(0.0, usual_s - (0.0 if started_s is None else record.now_s - started_s))
+    left_s = {row: mean_s[functions[row]] for row in rest if functions[row] in mean_s}
+    for row in running_s.keys() & left_s.keys():
+        left_s[row] = max(0.0, left_s[row] - running_s[row])
     if not left_s:
         return None
     at_once = max(1, most_at_once(table, record.now_s))
-    waiting = Counter(table.functions[row] for row in left_s)
+    waiting = Counter(map(functions.__getitem__, left_s))
     paced_s = max(count * _pace_s(ends_s[function], at_once) for function, count in waiting.items())
     held = Counter((table.functions[row], text) for row, text in table.waits_for.copy().items())
-    paced_s = max([paced_s, *(count * spacing_s(text) for (_, text), count in held.items())])
-    longest_s = max(sum(left_s.values()) / at_once, _longest_chain_s(table.needs, rest, left_s), paced_s)
+    paced_s = max([paced_s, *(count * table.spacings_s.get(text, 0.0) for (_, text), count in held.items())])
+    longest_s = max(sum(left_s.values()) / at_once, _longest_chain_s(list(table.needs), rest, left_s), paced_s)
     return Estimate(longest_s, record.can_grow or len(left_s) < len(rest))
 
 

@@ -1051,7 +1051,7 @@ class RunScheduler:
         self.record.changed_many(keys, now_s)
         throttle = throttle_of(step)
         if throttle is not None:
-            self._table.waits_for.update(dict.fromkeys(keys, str(throttle)))
+            self._table.waits_for.update(dict.fromkeys(keys, self._reason_for(throttle)))
             for key in keys:
                 self.record.changed(key, now_s)
         demand, ready = (step.function, step.resources, step.node, throttle), self._ready_steps
@@ -1339,7 +1339,7 @@ class RunScheduler:
             step = steps[key]
             throttle = None if step.limit is None and step.rate is None else throttle_of(step)
             if throttle is not None:
-                self._table.waits_for[key] = str(throttle)
+                self._table.waits_for[key] = self._reason_for(throttle)
             demand = step.function, step.resources, step.node, throttle
             if (queue := queues.get(demand)) is None:
                 if queues or are_many:  # Otherwise, the placer has just refused it.
@@ -1390,6 +1390,13 @@ class RunScheduler:
             else:
                 queues.pop(demand, None)
                 demands.discard(demand)
+
+    def _reason_for(self, throttle: Throttle) -> str:
+        """Return the text for the steps that wait for a throttle. Estimates of the time left need its rate."""
+        text = str(throttle)
+        if throttle.rate:
+            self._table.spacings_s[text] = throttle.per_s / throttle.rate
+        return text
 
     def _waits_for_node(self, key: int, now_s: float) -> bool:
         """Return whether the step may wait for a suitable node. If so, schedule another attempt to place it."""

@@ -1,12 +1,16 @@
 """The estimated remaining time of a run, based on measured durations, the longest chain, and the slots in use."""
 
+import threading
+
 import pytest
 
+from mpreg_lab import LocalCluster
 from mpreg_lab.types import NodeName, StepName
+from mpreg_lab.view.graph import picture
 from mpreg_lab.view.state import Estimate, estimate, most_at_once, time_left
 from mpreg_lab.workflow.events import Ended, Event, Finished, Opened, Started, record_of
-from mpreg_lab.workflow.record import RunRecord, RunStatus, StepPlan
-from mpreg_lab.workflow.throttles import Throttle
+from mpreg_lab.workflow.ranges import Column
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepPlan, StepState
 from tests.view.runs import fan, pipeline, plan, running
 
 
@@ -30,9 +34,11 @@ def test_a_chain_takes_as_long_as_its_steps():
 
 def test_steps_that_wait_for_a_rate_take_as_long_as_it_requires():
     paced = record([plan(name, "f") for name in "abcd"], finished("a", 0.0, 0.001))
-    paced.table.waits_for |= dict.fromkeys((1, 2, 3), str(Throttle(5, False, "f", 0.5, 60, "f")))
+    for key in (1, 2, 3):
+        paced.table.set(key, StepState(waits_for="a rate, in any words", spacing_s=120))
 
-    assert time_left(paced) == 360
+    assert time_left(paced) == time_left(paced.copy()) == 360
+    assert paced.table.state(1).spacing_s == 120
 
 
 def test_a_step_that_runs_has_only_the_rest_of_its_time_left():
@@ -116,3 +122,38 @@ def test_how_many_ran_at_once():
     ).table
 
     assert most_at_once(table, 4.0) == 2
+
+
+def test_the_scheduler_gives_the_estimate_its_rate():
+    with LocalCluster(1) as cluster:
+        results = cluster.options(rate=1, rate_per=600).map(abs, range(4))
+        next(results)
+        table = cluster.runs[-1].record.table
+
+        assert {table.state(key).spacing_s for key in (1, 2, 3)} == {600}
+        results.close()
+
+
+RELEASED = threading.Event()
+
+
+def held_at_the_end(item):
+    if item:
+        RELEASED.wait(60)
+
+
+def test_the_view_of_a_running_loop_does_not_search_for_each_item(monkeypatch):
+    RELEASED.clear()
+    with LocalCluster(1) as cluster:
+        results = cluster.map(held_at_the_end, range(5000))
+        next(results)
+        running = cluster.runs[-1].record.copy()
+        RELEASED.set()
+        results.close()
+    searches = []
+    search = Column._span_at
+    monkeypatch.setattr(Column, "_span_at", lambda column, key: searches.append(key) or search(column, key))
+
+    assert estimate(running) is not None
+    assert len(picture(running)["steps"]) == 5000
+    assert len(searches) < 100
