@@ -80,15 +80,19 @@ class Progress:
         """Whether all calls so far have ended."""
         return all(run.queue.is_idle for run in self._state[0])
 
+    @property
+    def name(self) -> str:
+        """The name in the line."""
+        functions = () if (run := self.run) is None else run.table.functions
+        return self._name or (functions[0] if functions and functions[0] == functions[-1] else "calls")
+
     def line(self) -> ProgressLine:
         """Return the progress now. Can be called from any thread."""
         runs, counts = self._state
         began_s, ended_before = self._began or (runtime.monotonic(), 0)
-        functions = () if (run := self.run) is None else run.table.functions
-        name = self._name or (functions[0] if functions and functions[0] == functions[-1] else "calls")
         can_grow = self._grows and any(run.queue.is_open for run in runs)
         counts = sum(map(_counts, runs), counts)
-        return progress_line(name, counts, runtime.monotonic() - began_s, ended_before, can_grow=can_grow)
+        return progress_line(self.name, counts, runtime.monotonic() - began_s, ended_before, can_grow=can_grow)
 
     def cancel(self) -> None:
         """Cancel the calls that have not ended. Can be called from any thread."""

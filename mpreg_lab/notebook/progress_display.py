@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 _current: list[ProgressDisplay] = []
 """The line of the cell that is executing, if it has one. All its waits share it, so that a loop adds no outputs."""
 _NO_STORE = "without a store, the cache ends with the kernel: see store= or MPREG_STORE"
+_MOST_EARLIER = 4
+"""The number of other loops of a cell that keep their counts. Loops with the same name replace each other."""
 _said: set[str] = set()
 """The hints that a line has shown. Each appears in one cell."""
 
@@ -54,6 +56,7 @@ class ProgressDisplay:
 
     def __init__(self, progress: Progress) -> None:
         self._progress = progress
+        self._earlier: dict[str, Progress] = {}
         self._run: Run | None = progress.run
         self._cell = contextvars.copy_context()  # It identifies the cell for the kernel.
         self._lock = threading.RLock()
@@ -75,6 +78,10 @@ class ProgressDisplay:
     def follow(self, progress: Progress) -> None:
         """Show this progress from now on."""
         with self._lock:
+            if progress is not self._progress:
+                self._earlier[self._progress.name] = self._progress
+                self._earlier.pop(progress.name, None)
+                self._earlier = dict(list(self._earlier.items())[-_MOST_EARLIER:])
             self._progress, self._run = progress, progress.run
             if not self._is_updating:
                 self._is_updating = True
@@ -101,7 +108,8 @@ class ProgressDisplay:
     def _update(self) -> None:
         if self._is_released:
             return
-        line = self._with_hint(self._progress.line())
+        earlier = tuple([each.line().headline for each in self._earlier.values()])
+        line = msgspec.structs.replace(self._with_hint(self._progress.line()), earlier=earlier)
         if line.status is not RunStatus.RUNNING and line.headline == self.view.line["headline"] == self._saved_status:
             return
         self.view.line = msgspec.to_builtins(line)
@@ -123,7 +131,7 @@ class ProgressDisplay:
         if line.status is RunStatus.RUNNING:
             self._saved.show(in_progress(line.headline), awaits=self.view)
         else:
-            text = f"{line.headline} · {line.pace}"
+            text = "\n".join([*line.earlier, f"{line.headline} · {line.pace}"])
             ended = {"text/plain": text, "text/html": note_html(text)}
             self._saved.show(ended)
             self.view.offer_saved(lambda: ended)

@@ -39,7 +39,7 @@ _CHARTED = 2000
 """Runs with more steps are saved without a timeline, because each bar adds 60 bytes to the notebook."""
 _TEXT = 2000
 """The maximum number of characters of a result, of a traceback, and of the output of a step."""
-_MONO = "margin:4px 0;white-space:pre-wrap"
+_MONO = "margin:4px 0;white-space:pre-wrap;word-break:normal"
 _WARNING = "margin:4px 0;padding:4px 8px;border-left:3px solid #e69f00;background:rgb(230 159 0/16%)"
 
 
@@ -362,7 +362,8 @@ display a `<style>` element as text.
 
 def note_html(text: str) -> str:
     """Return a line that stands for the live view above it in a saved notebook. It may be empty."""
-    return f'<div class="mpreg-saved-note">{without_math(escape(text))}{_hiding(".mpreg-saved-note")}</div>'
+    lines = without_math(escape(text)).replace("\n", "<br>")
+    return f'<div class="mpreg-saved-note">{lines}{_hiding(".mpreg-saved-note")}</div>'
 
 
 _MATH = re.compile(r"\$|\\(\(|\[|begin|(eq)?ref)")

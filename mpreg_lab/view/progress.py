@@ -18,6 +18,7 @@ class ProgressLine(msgspec.Struct, frozen=True):
         total: None if more calls may follow.
         headline: The name and the counts, such as `fit: 12 of 40 done, 1 failed`.
         pace: The time so far, the rate and the time left, as far as they are known.
+        earlier: The headlines of other loops of the same cell.
     """
 
     status: RunStatus
@@ -26,6 +27,7 @@ class ProgressLine(msgspec.Struct, frozen=True):
     total: int | None
     headline: str
     pace: str
+    earlier: tuple[str, ...] = ()
 
 
 class Counts(msgspec.Struct, frozen=True):

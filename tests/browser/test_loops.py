@@ -98,3 +98,42 @@ def test_a_long_loop_shows_its_count_and_rate(lab: Lab):
     lab.screenshot("first_loop", lab.cell(1))
     line.get_by_role("button", name="Cancel").click()
     assert not lab.finished()
+
+
+def test_two_loops_of_a_cell_keep_their_counts_and_a_narrow_preview_breaks_no_number(lab: Lab):
+    cell = """%env MPREG_PROGRESS=on
+import time
+import mpreg_lab
+
+def slow(item):
+    time.sleep(1.5 * (item == 0))
+    return item + 1234567
+
+with mpreg_lab.LocalCluster(1) as cluster:
+    mpreg_lab.parallel_map(slow, range(3), desc="first")
+    mpreg_lab.parallel_map(slow, range(40), desc="second")
+"""
+    numbers = "%load_ext mpreg_lab\n%mpreg start 1"
+    workflow = "%%mpreg_workflow\nnumbers = echo(list(range(1234567, 1234607)))"
+    lab.open("two.ipynb", notebook_of([cell, numbers, workflow]))
+    lab.start_all()
+    assert lab.finished()
+    line = lab.output(0).locator(".mpreg-wait")
+
+    expect(line.locator(".mpreg-earlier")).to_have_text("first: 3 of 3 done")
+    expect(line.locator(".mpreg-headline")).to_have_text("second: 40 of 40 done")
+    lab.screenshot("two_loops", lab.cell(0))
+    view = lab.output(2).locator(".mpreg-run")
+    view.get_by_role("tab", name="Results").click()
+    view.evaluate("view => { view.style.width = '520px' }")
+    preview = view.locator(".mpreg-text").first
+    expect(preview).to_contain_text("1234567, 1234568")
+    lines_of_numbers = preview.evaluate(
+        """pre => [...pre.textContent.matchAll(/\\d+/g)].map(found => {
+            const range = new Range();
+            range.setStart(pre.firstChild, found.index);
+            range.setEnd(pre.firstChild, found.index + found[0].length);
+            return range.getClientRects().length;
+        })"""
+    )
+    assert set(lines_of_numbers) == {1}

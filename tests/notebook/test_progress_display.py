@@ -38,3 +38,21 @@ def test_the_waits_of_a_cell_share_one_line_and_an_error_leads_with_the_own_cell
     lines = failed["content"]["traceback"]
     assert lines[1] == "  Cell In[1], line 15, in fail: return json.loads(text)"
     assert "  [3 frames in json]" in lines
+
+
+def test_loops_with_other_names_keep_their_counts_up_to_a_number():
+    shown: list[dict[str, Any]] = []
+    cell = """
+from mpreg_lab.client import progress
+progress.MOMENT_S = 0
+def until_shown(name):
+    while not any(line._progress.name == name for line in progress_display._current):
+        time.sleep(0.01)
+for name in "abcdeeff":
+    list(cluster.options(desc=name).map(until_shown, [name]))
+"""
+    with real_kernel(SETUP) as kernel:
+        kernel.execute_interactive(cell, output_hook=shown.append, timeout=WAIT_S)
+
+    texts = [message["content"]["data"]["text/plain"] for message in shown if "display_data" in message["msg_type"]]
+    assert [line.partition(" · ")[0] for line in texts[-1].splitlines()] == [f"{name}: 1 of 1 done" for name in "bcdef"]

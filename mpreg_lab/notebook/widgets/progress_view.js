@@ -18,6 +18,7 @@ function createLine(model, parent) {
   const mark = element("span", { class: "mpreg-head-mark" });
   const headline = element("span", { class: "mpreg-headline", role: "status" });
   const pace = element("span", { class: "mpreg-pace" });
+  const earlier = element("div", { class: "mpreg-earlier" });
   const [done, failed] = ["done", "failed"].map((status) => element("i", { class: `mpreg-${status}` }));
   /** @param {object} content */
   const send = (content) => {
@@ -33,6 +34,7 @@ function createLine(model, parent) {
   const root = element(
     "div",
     { class: "mpreg-wait tex2jax_ignore mathjax_ignore", "data-lm-suppress-shortcuts": "true" },
+    earlier,
     element("div", { class: "mpreg-header" }, mark, headline, pace, details, cancel),
     element("div", { class: "mpreg-progress", "aria-hidden": "true" }, done, failed),
   );
@@ -40,6 +42,7 @@ function createLine(model, parent) {
     const line = model.get("line");
     if (root.dataset.status !== line.status) mark.replaceChildren(statusMark(model.get("marks"), line.status));
     root.dataset.status = line.status;
+    setText(earlier, line.earlier.join("\n"));
     setText(headline, line.headline);
     setText(pace, line.pace);
     done.style.width = `${line.total ? (100 * line.done) / line.total : 0}%`;
