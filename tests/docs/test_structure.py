@@ -1,0 +1,50 @@
+"""The manual has four parts, and a newcomer can finish the first two."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from pathlib import Path
+
+from tests.docs.pages import ROOT, blocks
+
+DOCS = ROOT / "docs"
+
+
+def parts() -> dict[str, list[Path]]:
+    """Return the pages of the sidebar by caption."""
+    index = (DOCS / "index.md").read_text(encoding="utf-8")
+    trees = re.findall(r"^:caption: (\w+)\n.*?\n\n(.*?)^```", index, re.MULTILINE | re.DOTALL)
+    return {caption: [DOCS / f"{name}.md" for name in names.split()] for caption, names in trees}
+
+
+def words(page: Path) -> int:
+    return len(page.read_text(encoding="utf-8").split())
+
+
+def test_each_page_stands_in_one_of_four_parts():
+    listed = Counter(page for pages in parts().values() for page in pages)
+
+    assert list(parts()) == ["Start", "Guides", "Reference", "Internals"]
+    assert listed == Counter(page for page in DOCS.glob("*.md") if page.name != "index.md")
+
+
+def test_the_readme_lists_each_page_in_its_part():
+    table = (ROOT / "README.md").read_text(encoding="utf-8").partition("## Documentation")[2]
+    sections = re.findall(r"^\| \*\*(\w+)\*\* \| \|\n((?:\| [^*].*\n)+)", table, re.MULTILINE)
+    listed = {part: {ROOT / link for link in re.findall(r"\((docs/\S+\.md)\)", rows)} for part, rows in sections}
+
+    assert listed == {part: set(pages) for part, pages in parts().items()}
+
+
+def test_start_and_guides_have_at_most_14000_words():
+    assert sum(map(words, parts()["Start"] + parts()["Guides"])) <= 14_000
+
+
+def test_each_guide_has_code_that_runs_before_its_first_section():
+    for page in parts()["Guides"]:
+        first = blocks(page)[0]
+        lines_before = page.read_text(encoding="utf-8").splitlines()[: first.line]
+
+        assert first.mark is None or first.mark[0] == "run by", page.name
+        assert not any(line.startswith("## ") for line in lines_before), page.name
