@@ -130,7 +130,7 @@ class Handle(Protocol):
         """
 
     async def load(self, values: Payload) -> None:
-        """Send a list of values that replace their earlier versions when they are loaded, such as classes.
+        """Send a list of values that replace their earlier versions when they are loaded, or `Imports`.
 
         Only for a node with its own process. Raises the exceptions of `register`.
         """

@@ -334,6 +334,7 @@ class _Reader:
             self._has_files |= kind is numpy.memmap or type(value.base) is numpy.memmap
             return combined(self._of(kind), self._of_array(numpy, numpy.asarray(value)))
         if not self._reads_data and is_table_of_data(value, kind):
+            self._libraries.add(module_of(kind).partition(".")[0])
             return b""
         try:
             contents = _contents(value, kind, with_lazy=not self._reads_data or self._snapshots is not None)

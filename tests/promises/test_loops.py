@@ -467,11 +467,9 @@ def test_the_timeout_of_a_stuck_item_costs_no_other(loop):
             sum(itertools.repeat(0))  # It keeps the GIL, so the node can neither report nor hand back other items.
         return value(item)
 
-    # The next item imports its libraries on the restarted node, within its own time limit.
-    timeout_s = 10 if loop.cell.entrance in ("values", "rows", "groups") else 3
     loop(work, range(20), node="a")
 
-    assert loop(work, ITEMS, timeout=timeout_s, on_error=-1, node="a") == with_bad_as(-1)
+    assert loop(work, ITEMS, timeout=3, on_error=-1, node="a") == with_bad_as(-1)
 
 
 @promise(without=NO_OPTIONS)

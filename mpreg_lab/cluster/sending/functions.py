@@ -28,6 +28,7 @@ from mpreg_lab.workflow.attributes import attribute_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 
+from .early_imports import EarlyImports
 from .joined_nodes import JoinedNodes
 from .large_values import LargeValues
 from .late_variables import LateLocation, LateVariables
@@ -64,6 +65,7 @@ class FunctionRegistry:
         self.clients: weakref.WeakSet[AsyncClient] = clients
         self._is_busy: Callable[[FunctionName], bool] = lambda name: any(client.uses(name) for client in tuple(clients))
         self._shared = SharedState(launcher, self._is_busy, self._versions.outdate) if by_code else None
+        self._imports = EarlyImports(launcher)
         self._large = LargeValues(loop) if by_code else None
         self._snapshots = Snapshots[Fingerprint]()
         """Those of the variables that the last submitted functions of modules use."""
@@ -225,6 +227,7 @@ class FunctionRegistry:
                         await handle.register(SentFunctions({name: placed}))
         if self._shared is not None:
             await self._shared.send_classes(handle)
+            await self._imports.prepare(handle)
         return placed_now
 
     def is_current(self, steps: Sequence[Step], *, uses_earlier: bool = False) -> bool:
@@ -235,6 +238,8 @@ class FunctionRegistry:
             return False
         if self._shared is None:
             return True
+        if self._imports.missing(steps):
+            return False
         uses = self._uses(steps, walked, uses_earlier=uses_earlier or EARLIER_RESULT in names)
         return self._location == Location.here() and self._shared.is_current(uses)
 
@@ -269,6 +274,7 @@ class FunctionRegistry:
         if self._shared is not None:
             walked |= {name: parts_to_compare(function) for name, function in missing.items()}
             await self._shared.update(self._uses(workflow.steps, walked, objects.values(), uses_earlier=uses_earlier))
+            await self._imports.update(workflow.steps)
         busy = [name for name in changed if self._is_everywhere(name) and client.uses(name)]
         objects |= {name: self._sent(changed.pop(name)) for name in busy}
         if busy and self._shared is not None:

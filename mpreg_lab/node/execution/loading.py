@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import importlib
 import sys
 from collections.abc import Callable
 from typing import Any
@@ -23,6 +24,23 @@ from mpreg_lab.types import FunctionName
 
 _latest_classes: list[type] = []
 """Keeps the latest versions of classes alive. Otherwise, loading an old result would restore an earlier version."""
+
+
+class Imports:
+    """Loading it imports libraries, and registers no function."""
+
+    def __init__(self, libraries: list[str]) -> None:
+        self._libraries = libraries
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _import_libraries, (self._libraries,)
+
+
+def _import_libraries(libraries: list[str]) -> dict[FunctionName, Function]:
+    for library in libraries:
+        with contextlib.suppress(Exception):  # The steps that need it report the error.
+            importlib.import_module(library)
+    return {}
 
 
 async def load_functions(message: Register) -> tuple[dict[FunctionName, Function], float]:
