@@ -24,6 +24,7 @@ from mpreg_lab.protocol.messages import (
     Done,
     Fetch,
     Fetched,
+    Hello,
     ListValues,
     MemoryWritten,
     Message,
@@ -43,7 +44,7 @@ from mpreg_lab.values.shared_memory import IncomingFrame, OutgoingMemory
 from .base import Connection
 from .single_call import SingleCall
 
-_REPEATABLE = frozenset((Announce, Describe, Fetch, ListValues, ShareMemory))
+_REPEATABLE = frozenset((Announce, Describe, Fetch, Hello, ListValues, ShareMemory))
 """Idempotent requests, which are sent again until the reply arrives."""
 _REPEAT_S = 1.0
 _REPEAT_AT_MOST_S = 8.0
@@ -123,6 +124,8 @@ class Peer:
         self._loop = asyncio.get_running_loop()
         self.heard_s = self._loop.time()
         """When the peer last sent a frame, or read a part of a large one, in loop time."""
+        self._part_s = self.heard_s
+        """When a part of a large frame last arrived. If an injected fault drops the last one, the frame never ends."""
         self._failure: ConnectionLostError | None = None
         self._ended = asyncio.Event()
         connection.receive(self._on_frame, self._on_end, self._take_directly)
@@ -144,11 +147,8 @@ class Peer:
     @property
     def receiving(self) -> bool:
         """Whether a large message is arriving, with its last part less than a second ago."""
-        return not self.closed and self._has_begun_frame and self._loop.time() - self.heard_s < _PIECE_S
-
-    @property
-    def _has_begun_frame(self) -> bool:
-        return self._assembly.begun or self._incoming is not None
+        has_begun_frame = self._assembly.begun or self._incoming is not None
+        return not self.closed and has_begun_frame and self._loop.time() - self._part_s < _PIECE_S
 
     @property
     def pending_bytes(self) -> int:
@@ -334,7 +334,7 @@ class Peer:
         pending = self._pending.get(u)
         if pending is None or pending is not reply():
             return
-        if not self._has_begun_frame:  # Otherwise, a large reply is probably arriving.
+        if not self.receiving:  # Otherwise, a large reply is probably arriving.
             self.post(message)
         pause_s = min(2 * pause_s, _REPEAT_AT_MOST_S)
         self._loop.call_later(pause_s, self._repeat, message, u, reply, pause_s)
@@ -404,7 +404,10 @@ class Peer:
         """Return a complete frame, either this one or the one that it completes. None if chunks are missing."""
         if isinstance(frame, bytes) and not self.connection.trusted:
             raise ProtocolError("binary frames require the token. Send the token or use JSON")
-        return self._assembly.take(frame) if isinstance(frame, bytes) and is_chunk(frame) else frame
+        if isinstance(frame, bytes) and is_chunk(frame):
+            self._part_s = self.heard_s
+            return self._assembly.take(frame)
+        return frame
 
     def _take_unread(self, frame: Frame | memoryview, exc: ProtocolError) -> None:
         if self.dialled:
@@ -443,6 +446,7 @@ class Peer:
             self._refuse(message, exc)
 
     def _open_memory(self, message: ShareMemory) -> None:
+        self._part_s = self.heard_s
         u, process = message.u, message.process
         wanted = {(buffer.name, buffer.descriptor, buffer.size_bytes) for buffer in message.buffers}
         opened = {descriptor: IncomingFrame(u, name, process, descriptor, size) for name, descriptor, size in wanted}
@@ -451,6 +455,7 @@ class Peer:
         self.post(Done(u))
 
     def _take_written(self, message: MemoryWritten) -> None:
+        self._part_s = self.heard_s
         incoming = self._incoming
         if incoming is not None and (incoming.u, incoming.size_bytes) == (message.u, message.size_bytes):
             outside, self._incoming, self._outside = self._outside, None, {}

@@ -298,6 +298,9 @@ class Player:
                 is_text = is_lost and isinstance(part, RemoteError) and part.type_name == PlannedError.__name__
                 self._check_error(what, PlannedError(*part.args) if is_text else part, calls)
             return
+        if isinstance(error, RemoteError) and error.type_name == PlannedError.__name__ and not self._calm:
+            # The record says that the call has failed, and the exception itself was lost with the entry node.
+            error = PlannedError(*error.args)
         if isinstance(error, PlannedError):
             explained = any(call.work.fails and error.args == (call.work.tag,) for call in lineage)
         elif isinstance(error, (CancelledError, RunCancelledError)):

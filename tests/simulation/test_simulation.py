@@ -46,3 +46,11 @@ def test_a_skipped_call_raises_the_exception_of_its_input_after_a_reconnection()
     found = hunt("--seed", "9100595")
 
     assert found.returncode == 0, found.stdout + found.stderr
+
+
+def test_a_link_opens_although_a_part_of_a_large_welcome_is_dropped():
+    small = '{"transport.peer._COPIED_BYTES": 4000, "values.shared_memory._PIECE_BYTES": 4096}'
+
+    found = hunt("--seed", "5300693", "--thresholds", small)
+
+    assert found.returncode == 0, found.stdout + found.stderr

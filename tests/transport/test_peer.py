@@ -527,6 +527,20 @@ async def test_a_request_is_repeated_until_its_reply_comes(over_ws, monkeypatch)
     assert (await asked).u == "1"
 
 
+async def test_a_request_is_repeated_although_a_large_frame_from_the_other_end_never_ends(over_ws, monkeypatch):
+    monkeypatch.setattr(peer_module, "_REPEAT_S", 0.01)
+    monkeypatch.setattr(peer_module, "_PIECE_S", 0.01)
+    one, other = over_ws
+    other.peer.connection.send(next(chunks(codec.parts(Fetched("0", Payload(BIG))), 1)))
+    other.peer.post(Describe("after the chunk"))
+    await one.has(1)
+
+    asked = asyncio.create_task(one.peer.request(Describe("1")))
+    await other.has(3)
+    other.peer.post(Described("1", ClusterId("c"), NodeName("n"), ()))
+    assert (await asked).u == "1"
+
+
 async def test_chunks_of_large_values_are_interleaved(over_ws, monkeypatch):
     monkeypatch.setattr(peer_module, "OutgoingMemory", no_memory)
     one, other = over_ws
