@@ -25,7 +25,9 @@ if TYPE_CHECKING:
     from mpreg_lab.client.cache_check import CacheCheck
     from mpreg_lab.client.failed_items import debug, results_so_far
     from mpreg_lab.client.futures import CallFuture
+    from mpreg_lab.client.loop.mapping import MapResults
     from mpreg_lab.client.open_run import OpenRun
+    from mpreg_lab.client.options import CallOptions
     from mpreg_lab.client.prediction import Prediction
     from mpreg_lab.client.run import Run
     from mpreg_lab.client.sync import Client
@@ -57,12 +59,14 @@ __all__ = [
     "AsyncClient",
     "CacheCheck",
     "CallFuture",
+    "CallOptions",
     "Client",
     "CurrentStep",
     "DaskCluster",
     "Group",
     "InlineEngine",
     "LocalCluster",
+    "MapResults",
     "MpregError",
     "NoStepError",
     "NotationError",
@@ -105,7 +109,9 @@ _MODULES = {
     "client.aio": ("AsyncClient",),
     "client.failed_items": ("debug", "results_so_far"),
     "client.futures": ("CallFuture",),
+    "client.loop.mapping": ("MapResults",),
     "client.open_run": ("OpenRun",),
+    "client.options": ("CallOptions",),
     "client.cache_check": ("CacheCheck",),
     "client.prediction": ("Prediction",),
     "client.run": ("Run",),

@@ -1,6 +1,16 @@
-"""Distinct types for strings with different meanings."""
+"""Distinct types for strings with different meanings, and the type variables of results."""
 
-from typing import NewType
+from typing import TYPE_CHECKING, Any, Never, NewType, TypeVar
+
+# With its default, `CallFuture` is a complete annotation. Type checkers bring `typing_extensions` along.
+if TYPE_CHECKING:
+    import typing_extensions
+
+    Result = typing_extensions.TypeVar("Result", default=Any)
+    Fallback = typing_extensions.TypeVar("Fallback", default=Never)  # the value of `on_error`
+if not TYPE_CHECKING:
+    Result = TypeVar("Result")
+    Fallback = TypeVar("Fallback")
 
 ClusterId = NewType("ClusterId", str)
 NodeName = NewType("NodeName", str)

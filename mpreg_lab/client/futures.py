@@ -18,6 +18,7 @@ from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.errors import RemoteError, StepNotFinishedError, UnserialisableRunError
 from mpreg_lab.loop_thread import uninterrupted
 from mpreg_lab.step_context import cancel_with_step
+from mpreg_lab.types import Result
 from mpreg_lab.values.copying import are_immutable
 from mpreg_lab.values.differences import warn_again
 from mpreg_lab.workflow.containers import find
@@ -36,7 +37,7 @@ E = TypeVar("E", bound=BaseException)
 CALLBACK_THREAD = "mpreg-callback"
 
 
-class CallFuture(Future[Any]):
+class CallFuture(Future[Result]):
     """The future result of a call, as returned by `cluster.submit(function, ...)`.
 
     As an argument of another call, it represents the result: that call starts when the result is available, and the
@@ -69,7 +70,7 @@ class CallFuture(Future[Any]):
         cancel_with_step(self)
 
     @hide_internal_frames
-    def result(self, timeout: float | None = None) -> Any:
+    def result(self, timeout: float | None = None) -> Result:
         """Wait for the result and return it. The output of the call is printed, once.
 
         Raises:
@@ -85,12 +86,12 @@ class CallFuture(Future[Any]):
         if (error := self._exception) is not None:
             self._note_error()
             raise with_exit(error)
-        value = self._result if self._state == "FINISHED" else super().result(0)
+        value: Any = self._result if self._state == "FINISHED" else super().result(0)
         if row is not None:
             if self._fetch_error is not None:
                 raise self._fetch_error
             value, self.cluster = _run_of(row).result_of(row), None
-        return value
+        return value  # type: ignore[no-any-return]  # A cast would be a call.
 
     @hide_internal_frames
     def exception(self, timeout: float | None = None) -> BaseException | None:
@@ -209,8 +210,9 @@ class CallFuture(Future[Any]):
         """End when a row ends. Must be called before the row is added."""
         self.row = row
         row.on_end.append(self._row_ended)
-        self._waiters = waiters = Waiters()
+        waiters = Waiters()
         waiters.run = _run_of(row)
+        self._waiters: list[Any] = waiters  # With a narrower type, pyright would reject `as_completed(futures)`.
 
     def withdraw(self) -> None:
         """Cancel the call, unless it has started."""
@@ -243,7 +245,10 @@ class CallFuture(Future[Any]):
     @uninterrupted  # Otherwise, it could count as done without notifying those that wait for it.
     def end(self, error: Exception | None) -> None:
         try:
-            self.set_result(None) if error is None else self.set_exception(error)
+            if error is None:
+                self.set_result(None)  # type: ignore[arg-type]  # `result` takes the value from the run.
+            else:
+                self.set_exception(error)
         except InvalidStateError:
             return  # It was cancelled.
 

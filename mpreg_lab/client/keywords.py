@@ -2,6 +2,11 @@
 
 Type checkers read the classes below. `lists_options` makes signatures and docstrings from the same classes, for
 Shift-Tab and `help`, and `scripts/magics.py` the table in docs/options.md.
+
+The verbs have four overloads for a function. The first two match its parameters with the arguments, which gives a
+lambda or a generic function its types. The others take any arguments, because a future stands for its result and
+`star` unpacks items. Each pair begins with the async function, whose result a node awaits: mypy cannot infer T from
+`Awaitable[T] | T`.
 """
 
 # No `from __future__ import annotations`: the lines of help are read from the annotations.
@@ -9,7 +14,7 @@ Shift-Tab and `help`, and `scripts/magics.py` the table in docs/options.md.
 import inspect
 from collections.abc import Callable, Iterable
 from os import PathLike
-from typing import Annotated, Any, NamedTuple, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict, TypeVar
 
 from mpreg_lab.workflow.model import OPTION_DEFAULTS
 from mpreg_lab.workflow.step_options import LOOP_OPTIONS, VALUES
@@ -18,6 +23,8 @@ from .loop.settings import LoopSettings
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+NoResult = Literal["raise", "skip"]
+"""The values of `on_error` that do not become results."""
 Errors = type[BaseException] | str | Iterable[type[BaseException] | str]
 Paths = str | PathLike[str] | Iterable[str | PathLike[str]]
 
@@ -64,6 +71,14 @@ class Options(_Taught, total=False):
     cache_ttl_s: float | None
     cache_files: Paths | None
     on: str | None
+
+
+class MapArguments(TypedDict, total=False):
+    """The keywords of `map` that do not affect the type of its results."""
+
+    timeout: float | None
+    chunksize: int
+    buffersize: int | None
 
 
 class Keyword(NamedTuple):

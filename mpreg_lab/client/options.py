@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import difflib
 import itertools
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, Literal, Never, ParamSpec, TypeVar, Unpack, overload
 
 from mpreg_lab import runtime
+from mpreg_lab.types import Fallback, Result
 from mpreg_lab.values.blocks import Parts
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.step_options import RELEASED_IN_CALLS, SKIP, SPELLINGS, VALUES, exceptions_in
 
 from .blocking import checking_arguments, hide_internal_frames
 from .futures import CallFuture
+from .keywords import KEYWORDS, MapArguments, NoResult, Options, lists_options
 from .loop.mapping import Mapping as MapCalls
 from .loop.mapping import MapResults
 from .loop.settings import LoopSettings, hint_for, jobs_among, settings_in
@@ -23,13 +25,16 @@ from .submitter import Submitting
 if TYPE_CHECKING:
     from .loop.apply import PandasEngine
 
-_KEYWORDS = (*LoopSettings._fields, *VALUES)
+P = ParamSpec("P")
+T = TypeVar("T")
+Item = TypeVar("Item")
 
 
-class CallOptions(Executor):
+class CallOptions(Executor, Generic[Result]):
     """An executor whose calls have options, such as a limit or retries. `options` of a cluster or client returns it.
 
     It has no resources of its own. `shutdown` and the end of a `with` block leave the cluster running.
+    Its type parameter is the type of the value of `on_error`.
     """
 
     def __init__(self, client: Submitting, options: Mapping[str, Any], check: Callable[[], object]) -> None:
@@ -40,6 +45,13 @@ class CallOptions(Executor):
         self._positions = itertools.count()
         """With a seed, the calls of `submit` are the items of a loop."""
 
+    @overload
+    def options(self, *, on_error: NoResult, **options: Unpack[Options]) -> CallOptions[Never]: ...
+    @overload
+    def options(self, *, on_error: Fallback, **options: Unpack[Options]) -> CallOptions[Fallback]: ...
+    @overload
+    def options(self, **options: Unpack[Options]) -> CallOptions[Result]: ...
+    @lists_options
     @hide_internal_frames
     def options(self, **options: Any) -> CallOptions:
         """Return an executor with these options in addition."""
@@ -47,9 +59,19 @@ class CallOptions(Executor):
             added = _spelled(options)
         return CallOptions(self._client, self._given() | added, self._check)
 
+    @overload  # type: ignore[override]  # The value of `on_error` can be the result.
+    def submit(self, fn: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs) -> CallFuture[T | Result]: ...
+    @overload
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> CallFuture[T | Result]: ...
+    @overload
+    def submit(self, fn: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any) -> CallFuture[T | Result]: ...  # type: ignore[overload-cannot-match]
+    @overload
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> CallFuture[T | Result]: ...  # type: ignore[overload-cannot-match]
+    @overload
+    def submit(self, fn: str, /, *args: Any, **kwargs: Any) -> CallFuture[Any]: ...
     @hide_internal_frames
     def submit(self, fn: str | Callable[..., Any], /, *args: Any, **kwargs: Any) -> CallFuture:
-        """Call a function without waiting for it. All keyword arguments go to the function. See Client.submit."""
+        """Call a function without waiting for it. All keyword arguments go to the function. See `Client.submit`."""
         if isinstance(fn, Workflow):
             raise TypeError("options() are for calls of functions. In a workflow, give them to the steps")
         with checking_arguments():
@@ -63,6 +85,72 @@ class CallOptions(Executor):
             options = options | {"seed_position": next(self._positions)}
         return self._client.submitter.submit_call(fn, args, kwargs, options)
 
+    @overload  # type: ignore[override]  # as for `submit`
+    def map(
+        self,
+        fn: Callable[[Item], Awaitable[T]],
+        items: Iterable[Item],
+        /,
+        *,
+        return_exceptions: Literal[False] = False,
+        **how: Unpack[MapArguments],
+    ) -> MapResults[T | Result]: ...
+    @overload
+    def map(
+        self,
+        fn: Callable[[Item], T],
+        items: Iterable[Item],
+        /,
+        *,
+        return_exceptions: Literal[False] = False,
+        **how: Unpack[MapArguments],
+    ) -> MapResults[T | Result]: ...
+    @overload
+    def map(
+        self,
+        fn: Callable[..., Awaitable[T]],
+        *iterables: Iterable[Any],
+        return_exceptions: Literal[False] = False,
+        **how: Unpack[MapArguments],
+    ) -> MapResults[T | Result]: ...
+    @overload
+    def map(
+        self,
+        fn: Callable[..., T],
+        *iterables: Iterable[Any],
+        return_exceptions: Literal[False] = False,
+        **how: Unpack[MapArguments],
+    ) -> MapResults[T | Result]: ...
+    @overload
+    def map(
+        self,
+        fn: Callable[[Item], Awaitable[T]],
+        items: Iterable[Item],
+        /,
+        *,
+        return_exceptions: bool,
+        **how: Unpack[MapArguments],
+    ) -> MapResults[T | Result | Exception]: ...
+    @overload
+    def map(
+        self, fn: Callable[[Item], T], items: Iterable[Item], /, *, return_exceptions: bool, **how: Unpack[MapArguments]
+    ) -> MapResults[T | Result | Exception]: ...
+    @overload
+    def map(
+        self,
+        fn: Callable[..., Awaitable[T]],
+        *iterables: Iterable[Any],
+        return_exceptions: bool,
+        **how: Unpack[MapArguments],
+    ) -> MapResults[T | Result | Exception]: ...
+    @overload
+    def map(
+        self, fn: Callable[..., T], *iterables: Iterable[Any], return_exceptions: bool, **how: Unpack[MapArguments]
+    ) -> MapResults[T | Result | Exception]: ...
+    @overload
+    def map(
+        self, fn: str, *iterables: Iterable[Any], return_exceptions: bool = False, **how: Unpack[MapArguments]
+    ) -> MapResults[Any]: ...
     @hide_internal_frames
     def map(
         self,
@@ -72,11 +160,11 @@ class CallOptions(Executor):
         chunksize: int = 1,
         buffersize: int | None = None,
         return_exceptions: bool = False,
-    ) -> Iterator[Any]:
+    ) -> MapResults[Any]:
         """Call a function for each item, and yield the results in order. The options hold for each item.
 
-        `timeout` is that of the whole `map`: see Client.map. Calls with a limit or a rate are not sent in
-        batches, so `chunksize` has no effect on them.
+        The arguments are those of `Client.map`. So `timeout` here is for all items together, whereas that of `options`
+        is for each item. Calls with a limit or a rate are sent singly, so `chunksize` has no effect on them.
         """
         options, settings = self._for_loop(is_buffered=buffersize is not None)
         return MapCalls(
@@ -186,7 +274,7 @@ def _spelled(options: Mapping[str, Any]) -> dict[str, Any]:
             raise TypeError("in options(), `on` names a node. For the exceptions to retry, write retry_on=...")
         if name == "store":
             raise TypeError("`store` is an option of the cluster, not of a call. First start LocalCluster(store=...)")
-        if keyword not in _KEYWORDS:
+        if keyword not in KEYWORDS:
             raise TypeError(
                 f"a call has no option {name!r}. {hint_for(name) or _nearest(name)} "
                 f"If it is an argument of the function, pass functools.partial(function, {name}=...)"
@@ -203,8 +291,8 @@ def _spelled(options: Mapping[str, Any]) -> dict[str, Any]:
 
 def _nearest(name: str) -> str:
     """Return a hint for an unknown keyword."""
-    endings = [keyword for keyword in _KEYWORDS if keyword.endswith(f"_{name}")]  # Cells have `key=` and `per=`.
-    near = endings or difflib.get_close_matches(name, [*_KEYWORDS, *RELEASED_IN_CALLS], 1)
+    endings = [keyword for keyword in KEYWORDS if keyword.endswith(f"_{name}")]  # Cells have `key=` and `per=`.
+    near = endings or difflib.get_close_matches(name, [*KEYWORDS, *RELEASED_IN_CALLS], 1)
     if not near:
-        return f"Its options: {', '.join(_KEYWORDS)}."
+        return f"Its options: {', '.join(KEYWORDS)}."
     return f"Did you mean {' or '.join(repr(RELEASED_IN_CALLS.get(each, each)) for each in near)}?"

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Executor
 from functools import partial
-from typing import Any, Self, overload
+from typing import Any, Literal, Never, ParamSpec, Self, TypeVar, Unpack, overload
 
 from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.engine import unfinished_imports
 from mpreg_lab.engine.program import program
+from mpreg_lab.types import Fallback
 from mpreg_lab.workflow.model import GrowingWorkflow, Keep, Step, Workflow
 
 from .advice import advise
@@ -21,7 +22,8 @@ from .cache_check import CacheCheck, check_cache
 from .futures import CallFuture
 from .growing_run import start_growing
 from .history import Runs
-from .loop.mapping import Mapping
+from .keywords import MapArguments, NoResult, Options, lists_options
+from .loop.mapping import Mapping, MapResults
 from .open_run import OpenRun
 from .options import CallOptions
 from .outdated import mark_when_awaited, predict
@@ -29,6 +31,10 @@ from .prediction import Prediction
 from .run import Run, in_coroutine, started_run
 from .shutdown import cancel_calls, shut_down
 from .starter import CancelledByInterrupt, Starter
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Item = TypeVar("Item")
 
 
 class Verbs(Executor, ABC):
@@ -78,7 +84,15 @@ class Verbs(Executor, ABC):
     @overload
     def submit(self, workflow: Workflow, /, *, timeout: float | None = None, keep: Keep | None = None) -> Run: ...
     @overload
-    def submit(self, function: str | Callable[..., Any], /, *args: Any, **kwargs: Any) -> CallFuture: ...
+    def submit(self, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs) -> CallFuture[T]: ...
+    @overload
+    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> CallFuture[T]: ...
+    @overload
+    def submit(self, function: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any) -> CallFuture[T]: ...  # type: ignore[overload-cannot-match]
+    @overload
+    def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> CallFuture[T]: ...  # type: ignore[overload-cannot-match]
+    @overload
+    def submit(self, function: str, /, *args: Any, **kwargs: Any) -> CallFuture[Any]: ...
     @hide_internal_frames
     def submit(
         self, work: Workflow | str | Callable[..., Any] | None = None, /, *args: Any, **kwargs: Any
@@ -115,6 +129,73 @@ class Verbs(Executor, ABC):
         self.runs.add(run)
         return run
 
+    # `client/keywords.py` explains the overloads.
+    @overload
+    def map(
+        self,
+        fn: Callable[[Item], Awaitable[T]],
+        items: Iterable[Item],
+        /,
+        *,
+        return_exceptions: Literal[False] = False,
+        **how: Unpack[MapArguments],
+    ) -> MapResults[T]: ...
+    @overload
+    def map(
+        self,
+        fn: Callable[[Item], T],
+        items: Iterable[Item],
+        /,
+        *,
+        return_exceptions: Literal[False] = False,
+        **how: Unpack[MapArguments],
+    ) -> MapResults[T]: ...
+    @overload
+    def map(
+        self,
+        fn: Callable[..., Awaitable[T]],
+        *iterables: Iterable[Any],
+        return_exceptions: Literal[False] = False,
+        **how: Unpack[MapArguments],
+    ) -> MapResults[T]: ...
+    @overload
+    def map(
+        self,
+        fn: Callable[..., T],
+        *iterables: Iterable[Any],
+        return_exceptions: Literal[False] = False,
+        **how: Unpack[MapArguments],
+    ) -> MapResults[T]: ...
+    @overload
+    def map(
+        self,
+        fn: Callable[[Item], Awaitable[T]],
+        items: Iterable[Item],
+        /,
+        *,
+        return_exceptions: bool,
+        **how: Unpack[MapArguments],
+    ) -> MapResults[T | Exception]: ...
+    @overload
+    def map(
+        self, fn: Callable[[Item], T], items: Iterable[Item], /, *, return_exceptions: bool, **how: Unpack[MapArguments]
+    ) -> MapResults[T | Exception]: ...
+    @overload
+    def map(
+        self,
+        fn: Callable[..., Awaitable[T]],
+        *iterables: Iterable[Any],
+        return_exceptions: bool,
+        **how: Unpack[MapArguments],
+    ) -> MapResults[T | Exception]: ...
+    @overload
+    def map(
+        self, fn: Callable[..., T], *iterables: Iterable[Any], return_exceptions: bool, **how: Unpack[MapArguments]
+    ) -> MapResults[T | Exception]: ...
+    @overload
+    def map(
+        self, fn: str, *iterables: Iterable[Any], return_exceptions: bool = False, **how: Unpack[MapArguments]
+    ) -> MapResults[Any]: ...
     def map(
         self,
         fn: str | Callable[..., Any],
@@ -123,7 +204,7 @@ class Verbs(Executor, ABC):
         chunksize: int = 1,
         buffersize: int | None = None,
         return_exceptions: bool = False,
-    ) -> Iterator[Any]:
+    ) -> MapResults[Any]:
         """Call a function for each item in parallel, and yield the results in order.
 
         The calls belong to one run, which `runs` contains. They start immediately. A large result is released when it
@@ -132,7 +213,8 @@ class Verbs(Executor, ABC):
         Args:
             fn: The name of a registered function, or any callable.
             iterables: The arguments: the first call gets the first item of each.
-            timeout: The maximum time until the last result, in seconds.
+            timeout: Seconds for all items together. For a time limit per item, as in `parallel_map`, write
+                `options(timeout=...).map(...)`.
             chunksize: How many calls a node receives together, each as a step. 1: it follows from their durations.
             buffersize: At most so many items, times `chunksize`, have results that were not yielded. The iterables are
                 then read as the results are used, and can be endless. None: they are read at once.
@@ -155,13 +237,16 @@ class Verbs(Executor, ABC):
             return_exceptions=return_exceptions,
         ).start()
 
+    @overload
+    def options(self, *, on_error: NoResult = "raise", **options: Unpack[Options]) -> CallOptions[Never]: ...
+    @overload
+    def options(self, *, on_error: Fallback, **options: Unpack[Options]) -> CallOptions[Fallback]: ...
+    @lists_options
     @hide_internal_frames
     def options(self, **options: Any) -> CallOptions:
         """Return an executor whose calls have options: `options(limit=5, retries=3).map(fetch, urls)`.
 
-        The options are `resources` and the fields of Step after it. Their names in the notation work too, such as
-        `timeout` for `timeout_s`. See docs/batches.md. Loops also take `n_jobs`, `desc`, `progress` and `star`: see
-        docs/loops.md.
+        They hold for each call of its `submit`, `map` and `apply`. See docs/options.md.
 
         Raises:
             TypeError: If there is no such option.

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, Unpack, overload
 
 from mpreg_lab import runtime
 from mpreg_lab.client.blocking import checking_arguments, hide_internal_frames
+from mpreg_lab.client.keywords import NoResult, Options, lists_options
 from mpreg_lab.client.loop.settings import jobs_among, settings_in
 from mpreg_lab.engine import unfinished_imports
 from mpreg_lab.engine.program import program
 from mpreg_lab.step_context import is_in_step, release_slot
 from mpreg_lab.system import IN_BROWSER, after_fork
 from mpreg_lab.system.machine import usable_processors
+from mpreg_lab.types import Fallback
 
 from .node_start import early_template
 from .spec import MAX_NODES
@@ -24,6 +26,9 @@ if TYPE_CHECKING:
 
     from .local import Launched, LocalCluster
 
+T = TypeVar("T")
+Item = TypeVar("Item")
+
 _kept: list[LocalCluster] = []
 """The cluster that was started here. It would stop if nothing referred to it."""
 _size = [0]
@@ -31,6 +36,151 @@ _size = [0]
 _starting = runtime.Lock()
 
 
+# `client/keywords.py` explains the overloads.
+@overload
+def parallel_map(
+    function: Callable[[Item], Awaitable[T]],
+    items: Iterable[Item],
+    /,
+    *,
+    chunksize: int | None = None,
+    on_error: NoResult = "raise",
+    return_exceptions: Literal[False] = False,
+    **options: Unpack[Options],
+) -> list[T]: ...
+@overload
+def parallel_map(
+    function: Callable[[Item], T],
+    items: Iterable[Item],
+    /,
+    *,
+    chunksize: int | None = None,
+    on_error: NoResult = "raise",
+    return_exceptions: Literal[False] = False,
+    **options: Unpack[Options],
+) -> list[T]: ...
+@overload
+def parallel_map(
+    function: Callable[..., Awaitable[T]],
+    items: Iterable[Any],
+    /,
+    *more_items: Iterable[Any],
+    chunksize: int | None = None,
+    on_error: NoResult = "raise",
+    return_exceptions: Literal[False] = False,
+    **options: Unpack[Options],
+) -> list[T]: ...
+@overload
+def parallel_map(
+    function: Callable[..., T],
+    items: Iterable[Any],
+    /,
+    *more_items: Iterable[Any],
+    chunksize: int | None = None,
+    on_error: NoResult = "raise",
+    return_exceptions: Literal[False] = False,
+    **options: Unpack[Options],
+) -> list[T]: ...
+@overload
+def parallel_map(
+    function: Callable[[Item], Awaitable[T]],
+    items: Iterable[Item],
+    /,
+    *,
+    chunksize: int | None = None,
+    on_error: Fallback,
+    return_exceptions: Literal[False] = False,
+    **options: Unpack[Options],
+) -> list[T | Fallback]: ...
+@overload
+def parallel_map(
+    function: Callable[[Item], T],
+    items: Iterable[Item],
+    /,
+    *,
+    chunksize: int | None = None,
+    on_error: Fallback,
+    return_exceptions: Literal[False] = False,
+    **options: Unpack[Options],
+) -> list[T | Fallback]: ...
+@overload
+def parallel_map(
+    function: Callable[..., Awaitable[T]],
+    items: Iterable[Any],
+    /,
+    *more_items: Iterable[Any],
+    chunksize: int | None = None,
+    on_error: Fallback,
+    return_exceptions: Literal[False] = False,
+    **options: Unpack[Options],
+) -> list[T | Fallback]: ...
+@overload
+def parallel_map(
+    function: Callable[..., T],
+    items: Iterable[Any],
+    /,
+    *more_items: Iterable[Any],
+    chunksize: int | None = None,
+    on_error: Fallback,
+    return_exceptions: Literal[False] = False,
+    **options: Unpack[Options],
+) -> list[T | Fallback]: ...
+@overload
+def parallel_map(
+    function: Callable[[Item], Awaitable[T]],
+    items: Iterable[Item],
+    /,
+    *,
+    chunksize: int | None = None,
+    on_error: NoResult | Fallback = "raise",
+    return_exceptions: bool,
+    **options: Unpack[Options],
+) -> list[T | Fallback | Exception]: ...
+@overload
+def parallel_map(
+    function: Callable[[Item], T],
+    items: Iterable[Item],
+    /,
+    *,
+    chunksize: int | None = None,
+    on_error: NoResult | Fallback = "raise",
+    return_exceptions: bool,
+    **options: Unpack[Options],
+) -> list[T | Fallback | Exception]: ...
+@overload
+def parallel_map(
+    function: Callable[..., Awaitable[T]],
+    items: Iterable[Any],
+    /,
+    *more_items: Iterable[Any],
+    chunksize: int | None = None,
+    on_error: NoResult | Fallback = "raise",
+    return_exceptions: bool,
+    **options: Unpack[Options],
+) -> list[T | Fallback | Exception]: ...
+@overload
+def parallel_map(
+    function: Callable[..., T],
+    items: Iterable[Any],
+    /,
+    *more_items: Iterable[Any],
+    chunksize: int | None = None,
+    on_error: NoResult | Fallback = "raise",
+    return_exceptions: bool,
+    **options: Unpack[Options],
+) -> list[T | Fallback | Exception]: ...
+@overload
+def parallel_map(
+    function: str,
+    items: Iterable[Any],
+    /,
+    *more_items: Iterable[Any],
+    chunksize: int | None = None,
+    on_error: object = "raise",
+    return_exceptions: bool = False,
+    **options: Unpack[Options],
+) -> list[Any]: ...
+@lists_options
 @hide_internal_frames
 def parallel_map(
     function: Callable[..., Any] | str,
@@ -44,15 +194,14 @@ def parallel_map(
     """Return `list(map(function, items))`, computed in parallel.
 
     It uses the newest running cluster. If there is none, it starts one with a process per processor, and keeps it.
+    The options hold for each item: `timeout` is per item here, whereas that of `Client.map` is for all items together.
 
     Args:
         function: Any callable, or the name of a registered function.
+        items: The argument of each call.
         more_items: Further arguments of the function, as for `map`.
-        chunksize: See Client.map.
+        chunksize: How many calls a node receives together. None: it follows from their durations.
         return_exceptions: Whether the exception of a failed call takes the place of its result.
-        options: `n_jobs` limits the calls at once as in joblib, and is the number of processes to start. `star=True`
-            unpacks each item into arguments. `desc` names the progress line, and `progress=False` hides it. The
-            others hold for each call, such as `seed`, `retries`, `timeout` or `cache`. See Client.options.
 
     Raises:
         Exception: The exception of the first item that has failed. The other calls are cancelled.
@@ -70,17 +219,23 @@ def parallel_map(
 def apply(data: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     """Return `data.apply(function, ...)` of a Series, a DataFrame or a groupby of pandas, computed in parallel.
 
-    It uses the same cluster as `parallel_map`. See `LocalCluster.apply`.
+    It uses the same cluster as `parallel_map`. See `LocalCluster.apply`. All keywords go to pandas and the function,
+    so options come first: `options(retries=2).apply(...)`.
     """
     with ExitStack() as afterwards:
         return _cluster(afterwards).apply(data, function, *args, **kwargs)
 
 
+@overload
+def options(*, on_error: NoResult = "raise", **options: Unpack[Options]) -> CallOptions[Never]: ...
+@overload
+def options(*, on_error: Fallback, **options: Unpack[Options]) -> CallOptions[Fallback]: ...
+@lists_options
 @hide_internal_frames
 def options(**options: Any) -> CallOptions:
     """Return an executor whose calls have options: `options(retries=2).apply(table, function, axis=1)`.
 
-    It uses the same cluster as `parallel_map`. See `Client.options`.
+    They hold for each call of its `submit`, `map` and `apply`. It uses the same cluster as `parallel_map`.
     """
     return _executor(ExitStack(), options)
 

@@ -13,7 +13,7 @@ from functools import partial
 from html import escape
 from itertools import count, zip_longest
 from os import PathLike
-from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, cast, overload
 
 from mpreg_lab import runtime
 from mpreg_lab.client.aio import AsyncClient
@@ -24,7 +24,7 @@ from mpreg_lab.client.sync import Client
 from mpreg_lab.client.verbs import Verbs
 from mpreg_lab.client.watch import StatusWatch
 from mpreg_lab.engine import unfinished_imports
-from mpreg_lab.engine.per_node import clear_here, family_to_clear, per_node
+from mpreg_lab.engine.per_node import PerNode, clear_here, family_to_clear, per_node
 from mpreg_lab.errors import ClusterSpecError, ClusterStoppedError, ConnectError
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import BUILTINS, function_name
@@ -252,7 +252,7 @@ class BaseCluster(Verbs):
         self._check_running()
         self._loop.call(self._registry.remove(FunctionName(normal_name(name))), doing="unregister()")
 
-    per_node = staticmethod(per_node)
+    per_node = cast("PerNode", staticmethod(per_node))
 
     @hide_internal_frames
     def clear_per_node(self, function: Callable[..., Any] | None = None) -> None:

@@ -9,7 +9,7 @@ import inspect
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator, Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import Any, ParamSpec, Protocol, TypeVar, overload
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import FunctionError
@@ -29,18 +29,35 @@ from .tracking import FileWatch, KeptFiles
 P = ParamSpec("P")
 T = TypeVar("T")
 
+
+class _HasClose(Protocol):
+    def close(self) -> object: ...
+
+
+Closable = TypeVar("Closable", bound=_HasClose)
+
 _MARK = "_is_per_node"
 _building: ContextVar[tuple[Entry, ...]] = ContextVar("mpreg_set_ups", default=())
 
 
 @overload
-def per_node(function: Callable[P, Generator[T, None, None]], /) -> Callable[P, T]:  # noqa: D418
+def per_node(function: Callable[P, Generator[T, None, None]], /) -> Callable[P, T]:  # type: ignore[overload-overlap]  # noqa: D418
     """For a function that yields its value."""
 
 
 @overload
 def per_node(function: Callable[P, AsyncIterator[T]], /) -> Callable[P, Coroutine[Any, Any, T]]:  # noqa: D418
     """For an async function that yields its value."""
+
+
+@overload
+def per_node(function: Callable[P, Closable], /) -> Callable[P, Closable]:  # noqa: D418
+    """For a function that returns a file or a cursor, which is an iterator too."""
+
+
+@overload
+def per_node(function: Callable[P, Iterator[T]], /) -> Callable[P, T]:  # noqa: D418
+    """For a function that yields its value, and is annotated as for `contextmanager`."""
 
 
 @overload
@@ -72,6 +89,21 @@ def per_node(function: Callable[..., Any], /) -> Callable[..., Any]:
     wrapper = functools.update_wrapper(value_async if is_async else value, function, updated=())
     setattr(wrapper, _MARK, True)
     return wrapper
+
+
+class PerNode(Protocol):
+    """The type of `per_node` as a method. Of a function in `staticmethod`, type checkers keep only one overload."""
+
+    @overload
+    def __call__(self, function: Callable[P, Generator[T, None, None]], /) -> Callable[P, T]: ...  # type: ignore[overload-overlap]
+    @overload
+    def __call__(self, function: Callable[P, AsyncIterator[T]], /) -> Callable[P, Coroutine[Any, Any, T]]: ...
+    @overload
+    def __call__(self, function: Callable[P, Closable], /) -> Callable[P, Closable]: ...
+    @overload
+    def __call__(self, function: Callable[P, Iterator[T]], /) -> Callable[P, T]: ...
+    @overload
+    def __call__(self, function: Callable[P, T], /) -> Callable[P, T]: ...
 
 
 def family_to_clear(function: Any) -> str:

@@ -104,6 +104,7 @@ LIBRARIES = {
     "shelve": (),
     "sklearn": ("examples.ml_inference",),
     "tornado": ("notebook.waiting",),
+    "typing_extensions": (),  # only for type checkers, which bring it along
     "traitlets": ("notebook",),
     "websockets": ("transport.websocket",),
     "xxhash": ("values.hashing",),

@@ -61,7 +61,9 @@ def _names(node: ast.AST) -> set[str]:
 
 
 def _is_public(node: ast.stmt) -> TypeGuard[ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef]:
-    return isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) and not node.name.startswith("_")
+    if not isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
+        return False
+    return not node.name.startswith("_") and "overload" not in map(ast.unparse, node.decorator_list)
 
 
 def _order(name: str) -> tuple[int, str]:

@@ -34,7 +34,7 @@ from mpreg_lab.client.submitter import Submitter, with_futures_as_references, wi
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.engine.seeds import seed_of_inner_loop
 from mpreg_lab.loop_thread import on_node_loop
-from mpreg_lab.types import FunctionName, StepName
+from mpreg_lab.types import FunctionName, Result, StepName
 from mpreg_lab.values.blocks import BlockKind, Blocks, Parts, size_of
 from mpreg_lab.values.differences import warn_again
 from mpreg_lab.values.items import FlatArguments
@@ -77,17 +77,18 @@ _GO_ON_IN_ONE_LINE = (
 _GO_ON = "to get the results of the other items: map(..., return_exceptions=True), or options(on_error=None).map(...)"
 
 
-class MapResults(Iterator[Any]):
+class MapResults(Iterator[Result]):
     """The results of `map`, in order. `close` cancels the remaining calls."""
 
     def __init__(self, mapping: Mapping) -> None:
         self._mapping = mapping
-        self._arrived, self._results = mapping.arrived, mapping.results()
+        self._arrived: list[Result] = mapping.arrived
+        self._results: Generator[Result, None, None] = mapping.results()
 
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Any:
+    def __next__(self) -> Result:
         __tracebackhide__ = True
         if self._arrived:
             return self._arrived.pop()
