@@ -1,4 +1,4 @@
-"""Pytest plugin: start kernels on ports that no other process is using, and without displays of progress.
+"""Pytest plugin: start kernels on ports that no other process is using, and without outputs that depend on the clock.
 
 Jupyter chooses five free ports for a kernel, which binds them a second later. If the system assigns one of them to
 another process in the meantime, the kernel exits.
@@ -9,6 +9,7 @@ JupyterLab imports this module in its configuration.
 from __future__ import annotations
 
 import os
+from typing import Any
 
 from jupyter_client.connect import LocalPortCache
 
@@ -16,7 +17,8 @@ from tests.ports import free_port
 
 __all__ = ["Ports"]
 
-# Outputs that appear when a wait takes long would make tests depend on the load. Kernels inherit this.
+# Progress, and the advice after a slow run, would make tests depend on the load. Kernels inherit this. Standard error
+# is still compared, because all else that appears there is a fault of the notebook or of the package.
 os.environ["MPREG_PROGRESS"] = "off"
 
 
@@ -30,3 +32,10 @@ class Ports(LocalPortCache):
 
 # JupyterLab uses the instance of the base class. This call replaces it, because traitlets allows one instance only.
 Ports.instance()
+
+
+def pytest_runtest_makereport(item: Any, call: Any) -> None:
+    """Show what a failed cell has written to standard error. nbval only says that there was something."""
+    outputs = getattr(item, "test_outputs", None) or ()
+    if text := "".join(output["text"] for output in outputs if output.get("name") == "stderr"):
+        item.add_report_section(call.when, "stderr", text)
