@@ -27,6 +27,7 @@ from mpreg_lab.workflow.model import Ref, Step, Workflow, references, with_refer
 from mpreg_lab.workflow.notices import NOTICE_MARK
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, function_name, validate
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepState, StepStatus, in_doubt
+from mpreg_lab.workflow.text import without_images
 
 from .kept_arguments import BUDGET_BYTES, COPY_BYTES, KeptCall, has_tiny_arguments
 from .row_queue import Row, RowQueue
@@ -325,7 +326,7 @@ class RunOfRows(Run):
             record.began_at = whole.began_at + self._began_s
         own = set(self._own_keys) if len(self._own_keys) < len(self._keys) else None
         for key in keys:
-            state = whole.table.state(key)
+            state = whole.table.state(key, without_images)
             if own is not None and key not in own and state.status.succeeded:
                 state = StepState(status=StepStatus.REUSED, node=state.node)
             state = self._local(state)

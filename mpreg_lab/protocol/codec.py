@@ -43,9 +43,11 @@ def parts(message: Message) -> list[bytes | memoryview]:
 
 def _text(message: Message) -> str:
     text = _json_encoder.encode(message).decode()
-    for mark in _MARKS if '"printed"' in text else ():
+    if '"printed"' not in text:
+        return text
+    for mark in _MARKS:
         text = text.replace(mark, "")
-    return _NOTICE_DATA.sub("", text) if '"printed"' in text else text
+    return _FIGURE.sub("[figure]", _NOTICE_DATA.sub("", text))
 
 
 def _binary(message: Message) -> list[bytes | memoryview]:
@@ -444,6 +446,8 @@ _MARKS = [msgspec.json.encode(mark).decode()[1:-1] for mark in (ERROR_MARK, END_
 """Clients that use JSON receive the output of a step as one text."""
 _NOTICE_DATA = re.compile(r"\\u001b_4[A-Za-z0-9+/=]*\\u001b\\\\")
 """`notices.DATA` in JSON."""
+_FIGURE = re.compile(r"\\u001b_3[A-Za-z0-9+/=]*\\u001b\\\\")
+"""`text.FIGURE` in JSON, without its line end."""
 _json_encoder = msgspec.json.Encoder(enc_hook=_json_payload)
 _json_decoder: msgspec.json.Decoder[Message] = msgspec.json.Decoder(Message, dec_hook=_payload_of_json)
 

@@ -39,10 +39,14 @@ def marked(text: str) -> str:
     return "".join(f"{ERROR_MARK}{line}\n" for line in lines) + (rest and ERROR_MARK + rest + END_MARK)
 
 
+def without_images(printed: str) -> str:
+    """Return the output of a step with a word in place of each figure."""
+    return FIGURE.sub("[figure]\n", printed) if FIGURE_MARK in printed else printed
+
+
 def unmarked(printed: str) -> str:
     """Return the output of a step as one text."""
-    if FIGURE_MARK in printed:
-        printed = FIGURE.sub("[figure]\n", printed)
+    printed = without_images(printed)
     if NOTICE_MARK in printed:
         printed = DATA.sub("", printed)
     return printed.replace(ERROR_MARK, "").replace(END_MARK, "")

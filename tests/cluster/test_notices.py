@@ -7,13 +7,14 @@ import warnings
 import msgspec
 import pytest
 
-from mpreg_lab import LocalCluster, Step, Workflow, parse_workflow, terminal
+from mpreg_lab import Client, LocalCluster, Step, Workflow, parse_workflow, terminal
 from mpreg_lab.client.call_runs import CallsRun
 from mpreg_lab.engine.output import LIMIT, capture, install, uninstall
 from mpreg_lab.protocol.codec import encode
 from mpreg_lab.protocol.messages import CallReturned
 from mpreg_lab.values.step_warnings import warn_of_step
 from mpreg_lab.workflow.notices import NOTICE_MARK, Notice, NoticeKind, notices_in
+from mpreg_lab.workflow.text import figure_mark
 
 NOTICE = Notice(NoticeKind.NOT_CACHED, ("db",), "some words")
 CELL = """
@@ -39,9 +40,9 @@ def test_output_that_only_looks_like_a_notice_is_none():
 
 
 def test_a_client_that_uses_json_receives_only_the_sentence():
-    frame = encode(CallReturned(0, 1, 0.0, 0.0, 0.0, None, NOTICE.as_output()), text=True)
+    frame = encode(CallReturned(0, 1, 0.0, 0.0, 0.0, None, NOTICE.as_output() + figure_mark("abcd")), text=True)
 
-    assert json.loads(frame)["printed"] == "some words\n"
+    assert json.loads(frame)["printed"] == "some words\n[figure]\n"
 
 
 def test_a_warning_is_kept_after_more_output_than_the_limit():
@@ -155,3 +156,24 @@ def test_the_notices_of_inner_loops_appear_once(two_nodes, capsys):
     shown = "".join(capsys.readouterr())
     assert [shown.count(text) for text in ("an odd", "async function", "same random numbers")] == [1, 1, 0]
     assert [(each.category.__name__, each.filename) for each in caught] == [("CopyWarning", __file__)]
+
+
+def test_a_client_on_the_network_and_a_store_have_notices_as_data(tmp_path, capsys):
+    def tell(_):
+        sys.stdout.write(NOTICE.as_output() + figure_mark("abcd"))
+
+    workflow = Workflow([Step(name, "tell", (0,)) for name in "ab"])
+    with LocalCluster(1, transport="ws", store=tmp_path) as cluster:
+        cluster.register(tell)
+        with Client(cluster.url, token=cluster.token) as client:
+            received = client.run(workflow)
+            received.print_output()
+        saved_id = cluster.run(workflow).id
+    with LocalCluster(1, store=tmp_path) as cluster:
+        (saved,) = [run for run in cluster.runs if run.id == saved_id]
+
+    shown = capsys.readouterr()
+    assert shown.out == "some words\n"
+    assert "only shown in a notebook" in shown.err
+    assert received.record.steps["b"].notices == saved.record.steps["b"].notices == (NOTICE,)
+    assert "abcd" not in saved.record.table.printed[0]

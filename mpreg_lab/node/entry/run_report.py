@@ -42,7 +42,7 @@ class RunReport:
         """Return the changes since the last call."""
         if self.shared:
             return RunUpdate(self._run)
-        changes = self.record.changes(self._told)
+        changes = self.record.changes(self._told, output=str)  # The client shows the figures.
         self._told = changes.version
         return RunUpdate(self._run, changes)
 
@@ -55,7 +55,9 @@ class RunReport:
     def since(self, version: int) -> Iterator[Message]:
         """Yield the messages for a client that has this version of the record."""
         if self.shared or version < self.record.version:
-            yield RunUpdate(self._run) if self.shared else RunUpdate(self._run, self.record.changes(version))
+            yield (
+                RunUpdate(self._run) if self.shared else RunUpdate(self._run, self.record.changes(version, output=str))
+            )
         if self.done is not None:
             yield self.done
 
