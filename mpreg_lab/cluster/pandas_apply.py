@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-import numpy as np
 import pandas as pd
 
+from mpreg_lab.client.loop.apply import plain_label
+from mpreg_lab.client.loop.table_parts import places_of_nans, put_nans
 from mpreg_lab.values.error_pickling import add_note
 from mpreg_lab.workflow.wrappers import wrapper
 
@@ -38,37 +39,17 @@ class _Sent(NamedTuple):
 
     @classmethod
     def of(cls, data: Any) -> _Sent:
-        columns: dict[int, Any] = {}
-        if isinstance(data, pd.DataFrame):
-            columns = {i: data.iloc[:, i].to_numpy() for i, dtype in enumerate(data.dtypes) if dtype == np.object_}
-        elif isinstance(data, list) or data.dtype == np.object_:
-            columns = {0: data}
-        nan = np.nan
-        nans = {i: [row for row, value in enumerate(values) if value is nan] for i, values in columns.items()}
-        return cls(data, {i: rows for i, rows in nans.items() if rows})
+        return cls(data, places_of_nans(data))
 
     def restored(self) -> Any:
         data = self.data.copy() if self.nans else self.data
-        for column, rows in self.nans.items():
-            if isinstance(data, pd.DataFrame):
-                data.iloc[rows, column] = np.nan
-            elif isinstance(data, pd.Series):
-                data.iloc[rows] = np.nan
-            else:
-                for row in rows:
-                    data[row] = np.nan
+        put_nans(data, self.nans)
         return data
 
 
 def _span(kind: str, labels: Sequence[Any] | pd.Index[Any]) -> str:
-    first, last = (f"{_plain(labels[i])!r:.80}" for i in (0, -1))
+    first, last = (f"{plain_label(labels[i])!r:.80}" for i in (0, -1))
     return f"{_PLACE} the {kind} {first}" if len(labels) == 1 else f"{_PLACE} the {kind}s from {first} to {last}"
-
-
-def _plain(label: Any) -> Any:
-    if type(label) is tuple:
-        return tuple(map(_plain, label))
-    return label.item() if isinstance(label, np.number | np.bool_) else label
 
 
 # --- on the nodes ---

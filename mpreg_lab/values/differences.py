@@ -7,14 +7,13 @@ import pickle
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from contextvars import ContextVar
-from functools import partial
 from types import CodeType, FunctionType, MethodType
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from mpreg_lab.deprecation import warn_caller
 from mpreg_lab.workflow.notices import Notice, NoticeKind, is_repeat, without_notices
-from mpreg_lab.workflow.wrappers import contents_of
+from mpreg_lab.workflow.wrappers import user_function
 
 from .class_rules import rules_of
 from .copying import IMMUTABLE, StepMemo, are_immutable
@@ -140,9 +139,8 @@ def has_warned_of_draws(function: Any, run: str) -> bool:
 
 
 def unwrapped(function: Any) -> Any:
-    """Return the function in a method or a partial function, or the class of an object that can be called."""
-    while type(function) in (partial, MethodType):
-        function = contents_of(function)[0]
+    """Return the user's function, or its class if it is an object that can be called."""
+    function = user_function(function)
     return function if type(function) is FunctionType or isinstance(function, type) else type(function)
 
 

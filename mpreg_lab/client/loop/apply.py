@@ -211,7 +211,7 @@ class PandasEngine:
         except (Exception, KeyboardInterrupt) as error:
             notes = [_in_words_of_pandas(note, label_at) for note in notes_of(error)]
             if (position := results.failed) is not None:
-                notes.append(f"while the function was applied to the {kind} {_plain(label_at(position))!r:.80}")
+                notes.append(f"while the function was applied to the {kind} {plain_label(label_at(position))!r:.80}")
             notes += _misplaced_options(function, error)
             BaseException.__setattr__(error, "__notes__", notes)
             raise
@@ -310,9 +310,10 @@ def _without(result: Any, positions: list[int], axis: int = 0) -> Any:
     return result.take(np.delete(np.arange(result.shape[axis]), positions), axis=axis)
 
 
-def _plain(label: Any) -> Any:
+def plain_label(label: Any) -> Any:
+    """Return a label with the numbers of Python, which read better in messages."""
     if type(label) is tuple:
-        return tuple(map(_plain, label))
+        return tuple(map(plain_label, label))
     return label.item() if isinstance(label, np.number | np.bool_) else label
 
 

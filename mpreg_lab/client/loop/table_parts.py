@@ -30,15 +30,26 @@ class _WithNans:
         self.data = data
 
     def __reduce__(self) -> tuple[Any, ...]:
-        nan = np.nan
-        places = {}
-        for number, values in _object_columns(self.data).items():
-            if rows := [row for row, value in enumerate(values) if value is nan]:
-                places[number] = rows
-        return _with_nans, (self.data, places)
+        return _with_nans, (self.data, places_of_nans(self.data))
 
 
 def _with_nans(data: Any, places: dict[int, list[int]]) -> _WithNans:
+    put_nans(data, places)
+    return _WithNans(data)
+
+
+def places_of_nans(data: Any) -> dict[int, list[int]]:
+    """Return the rows that have the object `np.nan`, by the numbers of their columns."""
+    nan = np.nan
+    places = {}
+    for number, values in _object_columns(data).items():
+        if rows := [row for row, value in enumerate(values) if value is nan]:
+            places[number] = rows
+    return places
+
+
+def put_nans(data: Any, places: dict[int, list[int]]) -> None:
+    """Put the object `np.nan` at these places."""
     for column, rows in places.items():
         if isinstance(data, pd.DataFrame):
             data.iloc[rows, column] = np.nan
@@ -47,7 +58,6 @@ def _with_nans(data: Any, places: dict[int, list[int]]) -> _WithNans:
         else:
             for row in rows:
                 data[row] = np.nan
-    return _WithNans(data)
 
 
 def _object_columns(data: Any) -> dict[int, Any]:

@@ -24,7 +24,6 @@ from mpreg_lab.values.differences import (
     generators_in_arguments,
     has_warned_of_draws,
     identity_of,
-    unwrapped,
     warn_of_draws,
     warn_of_repeats,
 )
@@ -107,12 +106,17 @@ def _check(function: Any, states: list[tuple[_Found, bytes]], of_this_call: set[
             continue  # Another step is having its turn with it.
         if id(found.generator) not in of_this_call:
             warn_of_draws(function, step.run, found.name)
-        # A single call may use up its own copy. The wrappers of this package also hold the items, which can differ.
-        elif _LATER_ITEM.fullmatch(step.step) and not module_of(unwrapped(function)).startswith("mpreg_lab."):
+        # A single call may use up its own copy.
+        elif _LATER_ITEM.fullmatch(step.step) and not _holds_item(function):
             warn_of_repeats(function, step.run)
         else:
             continue
         states.clear()
+
+
+def _holds_item(function: Any) -> bool:
+    """Whether a function is an object of this package, such as a task of joblib. Its generators can differ."""
+    return any(module_of(type(layer)).startswith("mpreg_lab.") for layer in layers_of(function))
 
 
 def _generators_of(function: Any) -> list[_Found]:
