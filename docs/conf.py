@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import inspect
 import json
+import pkgutil
 import re
 import shutil
 import tomllib
@@ -10,7 +12,9 @@ from pathlib import Path
 
 from nbformat.v4 import new_markdown_cell
 from sphinx.application import Sphinx
+from sphinx.pycode import ModuleAnalyzer
 
+from mpreg_lab.public import MODULES, public_members
 from scripts.lite import UNSUITABLE
 
 HERE = Path(__file__).parent
@@ -91,8 +95,45 @@ def show_code(app: Sphinx, what: str, name: str, told: object, options: object, 
     lines[:] = shown
 
 
+def omit_overloads(app: Sphinx) -> None:
+    """Show one signature for each verb. Its many overloads are for type checkers."""
+    for module in ("client.options", "client.verbs", "cluster.automatic", "engine.per_node"):
+        analyzer = ModuleAnalyzer.for_module(f"mpreg_lab.{module}")  # Sphinx keeps it.
+        analyzer.analyze()
+        analyzer.overloads.clear()
+
+
+def skip_plumbing(app: Sphinx, what: str, name: str, member: object, skip: bool, options: object) -> bool | None:
+    """Leave out the members that mpreg_lab/public.py does not list. None: Sphinx decides."""
+    module = app.env.current_document.autodoc_module
+    if what == "module":
+        listed = set(MODULES[module.removeprefix("mpreg_lab.")].split())
+    else:
+        listed = public_members(pkgutil.resolve_name(f"{module}:{app.env.current_document.autodoc_class}"))
+    return None if name in listed else True
+
+
+def omit_plumbing(app: Sphinx, what: str, name: str, told: object, options: object, lines: list[str]) -> None:
+    """Leave out the same names under "Attributes:" in the docstring of a class."""
+    if not inspect.isclass(told) or "Attributes:" not in lines:
+        return
+    start = end = lines.index("Attributes:") + 1
+    kept = []
+    is_listed = True
+    while end < len(lines) and lines[end].startswith(" "):
+        if entry := re.match(r"    (\w+):", lines[end]):
+            is_listed = entry[1] in public_members(told)
+        if is_listed:
+            kept.append(lines[end])
+        end += 1
+    lines[start - 1 : end] = ["Attributes:", *kept] if kept else []
+
+
 def setup(app: Sphinx) -> None:
     """Called by Sphinx."""
     app.connect("autodoc-process-docstring", show_code, priority=400)  # before napoleon
+    app.connect("autodoc-process-docstring", omit_plumbing, priority=400)
+    app.connect("autodoc-skip-member", skip_plumbing)
+    app.connect("builder-inited", omit_overloads)
     app.connect("builder-inited", bring_notebooks)
     app.connect("source-read", point_outside)

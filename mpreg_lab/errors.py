@@ -9,6 +9,7 @@ from pathlib import Path
 from pickle import PicklingError
 from typing import Any
 
+from mpreg_lab.public import MODULES
 from mpreg_lab.system import IN_BROWSER
 
 _NOT_THEIRS = str(Path(__file__).parent)
@@ -290,3 +291,7 @@ def require(extra: str, *libraries: str, what: str = "this") -> None:
             if IN_BROWSER:
                 reason = "this browser tab cannot load. Check the internet connection"
             raise MissingLibraryError(f"{what} needs {library}, which {reason}")
+
+
+def __dir__() -> list[str]:
+    return MODULES["errors"].split()

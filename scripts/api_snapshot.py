@@ -1,8 +1,8 @@
 """Write a snapshot of the public interface: `python scripts/api_snapshot.py tests/compatibility/api/VERSION.json`.
 
-The public interface is what the package exports, what docs/api.md lists, what the manual and the tutorials import, the
-fixtures of the pytest plugin, the magics, the options of steps and the command line. Each release adds a snapshot, and
-tests/compatibility/test_api.py compares the code with all of them.
+The public interface is what `__all__` and mpreg_lab/public.py list, the fixtures of the pytest plugin, the magics, the
+options of steps and the command line. Each release adds a snapshot, and tests/compatibility/test_api.py compares the
+code with all of them. Those up to 0.3.0 also have the plumbing of their time.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-import mpreg_lab
+from mpreg_lab.public import MODULES, public_members
 
 Entry = dict[str, Any]
 """What programs can rely on for one name: its "kind", and details such as "parameters"."""
@@ -31,6 +31,8 @@ _RETURNED = (
     *(f"mpreg_lab.workflow.record.{name}" for name in ("Attempt", "Failure", "FaultNote", "StepRecord", "Usage")),
 )
 """Classes whose instances programs receive, but do not create."""
+_NOT_CREATED = tuple(f"mpreg_lab.{name}" for name in ("CallFuture", "CallOptions", "MapResults", "OpenRun", "Run"))
+"""The same, except that snapshots up to 0.3.0 may have their parameters."""
 _COMPUTED = "..."
 """Stands for a default that is not a constant."""
 _SPECIAL_METHODS = frozenset(
@@ -44,7 +46,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("file", type=Path)
     file = parser.parse_args().file
-    write(python_api(documented_names(Path(mpreg_lab.__file__).parents[1])) | commands(), file)
+    write(listed_api() | commands(), file)
 
 
 def write(snapshot: Snapshot, file: Path) -> None:
@@ -56,33 +58,25 @@ def write(snapshot: Snapshot, file: Path) -> None:
 # --- Python -------------------------------------------------------------------------------------------------------
 
 
-def documented_names(checkout: Path) -> set[str]:
-    """Return the full names of the modules, classes, functions and constants that users are told about."""
+def listed_names() -> set[str]:
+    """Return the full names of the public modules, classes, functions, constants and fixtures."""
     names = {f"{module}.{name}" for module in ("mpreg_lab", "mpreg_lab.testing") for name in _find(module).__all__}
-    names.update(_RETURNED)
-    current = ""
-    reference = (checkout / "docs" / "api.md").read_text(encoding="utf-8")
-    for directive, name in re.findall(r"^\.\. (\w+):: (\S+)", reference, re.MULTILINE):
-        if directive == "currentmodule":
-            current = name
-        elif directive == "automodule":
-            defined = (key for key, value in vars(_find(name)).items() if getattr(value, "__module__", "") == name)
-            names |= {f"{name}.{key}" for key in defined if not key.startswith("_")}
-        elif directive.startswith("auto"):
-            names.add(name if name.startswith("mpreg_lab.") else f"{current}.{name}")
-    for page in (checkout / "README.md", *checkout.glob("docs/**/*.md"), *checkout.glob("notebooks/*.ipynb")):
-        names |= set(_imported(page.read_text(encoding="utf-8")))
+    names |= {f"mpreg_lab.{module}.{name}" for module, listed in MODULES.items() for name in listed.split()}
     plugin = Path(inspect.getfile(_find("mpreg_lab.testing.plugin"))).read_text(encoding="utf-8")
     return names | {f"mpreg_lab.testing.plugin.{name}" for name in re.findall(r"@pytest.fixture.*\ndef (\w+)", plugin)}
 
 
-def _imported(text: str) -> Iterator[str]:
-    for module, listed in re.findall(r"from (mpreg_lab[\w.]*) import (\w+(?:, \w+)*)", text):
-        for name in listed.split(", "):
-            yield f"{module}.{name}"
-            if inspect.ismodule(found := _find(f"{module}.{name}")):
-                used = re.findall(rf"\b{name}\.(\w+)", text)
-                yield from (f"{module}.{name}.{attribute}" for attribute in used if hasattr(found, attribute))
+def listed_api() -> Snapshot:
+    """Describe the public names, and the public members of those that are classes."""
+    snapshot: Snapshot = {}
+    for name in listed_names():
+        value = _find(name)
+        members = public_members(value) | _SPECIAL_METHODS if inspect.isclass(value) else set()
+        kept = {name, *(f"{name}.{member}" for member in members)}
+        snapshot |= {key: entry for key, entry in describe(name, value).items() if key in kept}
+        if name in _NOT_CREATED:
+            snapshot[name].pop("parameters", None)
+    return snapshot
 
 
 def _find(name: str) -> Any:
@@ -92,7 +86,7 @@ def _find(name: str) -> Any:
 
 
 def python_api(names: Iterable[str]) -> Snapshot:
-    """Describe the names that exist, and the members of those that are classes."""
+    """Describe the names that exist, and all members of those that are classes."""
     snapshot: Snapshot = {}
     for name in names:
         try:
@@ -188,7 +182,7 @@ def commands() -> Snapshot:
     from mpreg_lab.notebook.commands import COMMANDS, FAULTS
     from mpreg_lab.notebook.magics import FUNCTIONS, WORKFLOW, MpregMagics
     from mpreg_lab.notebook.settings import SETTINGS
-    from mpreg_lab.workflow.step_options import STEP_OPTIONS, released_in_cells
+    from mpreg_lab.workflow.step_options import LOOP_OPTIONS, RELEASED_IN_CALLS, STEP_OPTIONS, VALUES, released_in_cells
 
     snapshot: Snapshot = {}
     for kind, prefix in (("line", "%"), ("cell", "%%")):
@@ -207,6 +201,7 @@ def commands() -> Snapshot:
         for word in (name, released_in_cells(name)):
             snapshot[f"| {word}"] = {"kind": "switch" if option.is_switch else "option"}
             snapshot |= {f"| {word}({keyword}=)": {"kind": "option"} for keyword in keywords}
+    snapshot |= {f"options({name}=)": {"kind": "option"} for name in (*VALUES, *RELEASED_IN_CALLS, *LOOP_OPTIONS)}
     return snapshot | command_line()
 
 

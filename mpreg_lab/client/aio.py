@@ -41,6 +41,7 @@ from mpreg_lab.protocol.messages import (
     Submit,
 )
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
+from mpreg_lab.public import public_dir
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.auth import token_for
 from mpreg_lab.transport.base import OPEN_TIMEOUT_S, Connection
@@ -90,6 +91,8 @@ class AsyncClient:
             token by the address. Other clusters accept clients without a token only if they allow guests.
         tls: The trusted certificate authorities: `Tls(ca="ca.pem")` or an ssl.SSLContext. None: those of the system.
     """
+
+    __dir__ = public_dir
 
     def __init__(self, url: str, *, token: str | None = None, tls: TlsLike | None = None) -> None:
         self.url = url

@@ -17,6 +17,7 @@ from mpreg_lab import runtime, terminal
 from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.errors import RemoteError, StepNotFinishedError, UnserialisableRunError
 from mpreg_lab.loop_thread import uninterrupted
+from mpreg_lab.public import public_dir
 from mpreg_lab.step_context import cancel_with_step
 from mpreg_lab.types import Result
 from mpreg_lab.values.copying import are_immutable
@@ -59,6 +60,8 @@ class CallFuture(Future[Result]):
     """Why the result could not be fetched before the cluster ended."""
     _callbacks_done: runtime.Event | None = None
     _after_callbacks: Callable[[], object] | None = None
+
+    __dir__ = public_dir
 
     def __init__(self) -> None:
         super().__init__()

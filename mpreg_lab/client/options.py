@@ -9,6 +9,7 @@ from concurrent.futures import Executor
 from typing import TYPE_CHECKING, Any, Generic, Literal, Never, ParamSpec, TypeVar, Unpack, overload
 
 from mpreg_lab import runtime
+from mpreg_lab.public import public_dir
 from mpreg_lab.types import Fallback, Result
 from mpreg_lab.values.blocks import Parts
 from mpreg_lab.workflow.model import Step, Workflow
@@ -36,6 +37,8 @@ class CallOptions(Executor, Generic[Result]):
     It has no resources of its own. `shutdown` and the end of a `with` block leave the cluster running.
     Its type parameter is the type of the value of `on_error`.
     """
+
+    __dir__ = public_dir
 
     def __init__(self, client: Submitting, options: Mapping[str, Any], check: Callable[[], object]) -> None:
         self._client, self._check = client, check

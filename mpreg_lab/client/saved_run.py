@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from mpreg_lab import files, runtime
 from mpreg_lab.errors import DebugError, MpregError, SavedRunError, UnknownStepError, require
 from mpreg_lab.protocol.messages import Message, RunDone, RunUpdate
+from mpreg_lab.public import HidesPlumbing, public_dir
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.compare import Comparison
@@ -53,13 +54,15 @@ class Unavailable:
         return self._cause
 
 
-class SavedRun:
+class SavedRun(metaclass=HidesPlumbing):
     """A run that was loaded from a file, or an earlier run of which only the record was kept.
 
     Attributes:
         record: The status, times and output of all steps. See RunRecord.
         plain: Whether a notebook displays the run as plain text.
     """
+
+    __dir__ = public_dir
 
     def __init__(self, record: RunRecord, results: Mapping[str, Any] | None = None) -> None:
         self.record = record

@@ -11,6 +11,7 @@ from typing import Any, Literal, Never, ParamSpec, Self, TypeVar, Unpack, overlo
 from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.engine import unfinished_imports
 from mpreg_lab.engine.program import program
+from mpreg_lab.public import public_dir
 from mpreg_lab.types import Fallback
 from mpreg_lab.workflow.model import GrowingWorkflow, Keep, Step, Workflow
 
@@ -42,6 +43,8 @@ class Verbs(Executor, ABC):
 
     submitter: Starter
     """For this package. Runs refer to it instead of this object, so that they do not keep a cluster alive."""
+
+    __dir__ = public_dir
 
     @abstractmethod
     def _end(self) -> None:

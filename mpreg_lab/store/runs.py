@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 import msgspec
 
 from mpreg_lab.errors import StoreError
+from mpreg_lab.public import public_dir
 from mpreg_lab.system.files import remove
 from mpreg_lab.types import RunId
 from mpreg_lab.values.payload import Packed, Payload
@@ -115,6 +116,8 @@ class Store:
         folder: The path of the folder.
         max_bytes: When the store exceeds this size, the oldest runs are removed.
     """
+
+    __dir__ = public_dir
 
     def __init__(self, folder: str | os.PathLike[str], *, max_bytes: int = MAX_BYTES) -> None:
         self.folder = Path(folder).expanduser().absolute()

@@ -25,6 +25,7 @@ from mpreg_lab.cluster.faults import Pause as Pause
 from mpreg_lab.cluster.faults import Reorder as Reorder
 from mpreg_lab.cluster.faults import Restart as Restart
 from mpreg_lab.cluster.faults import Resume as Resume
+from mpreg_lab.public import MODULES
 
 
 def random_script(
@@ -73,3 +74,7 @@ def _on_link(chance: random.Random, a: str, b: str) -> Action:
             Heal(a, b),
         )
     )
+
+
+def __dir__() -> list[str]:
+    return MODULES["testing.faults"].split()

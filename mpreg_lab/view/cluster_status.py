@@ -6,6 +6,7 @@ from enum import StrEnum
 
 import msgspec
 
+from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, NodeName, Resource
 from mpreg_lab.workflow.text import plain
 
@@ -150,6 +151,8 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     can_pause: bool = False
     can_fault: bool = False
     notice: str = ""
+
+    __dir__ = public_dir
 
     @property
     def states(self) -> dict[NodeName, NodeState]:

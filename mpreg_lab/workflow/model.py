@@ -14,6 +14,7 @@ from msgspec.structs import astuple, force_setattr
 
 from mpreg_lab.errors import InvalidStepError, ReferenceValueError, UnknownStepError, WorkflowError
 from mpreg_lab.parsing import parse_expression
+from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 
 from .containers import SCALARS, TooDeepError, find, is_container, replaced
@@ -146,11 +147,17 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     # A struct takes no keywords but its fields, and the fields above keep their names in messages and stores. So these
     # only receive a value: `_check_options` moves it to the field above, and reading them returns that field.
     backoff: float | None = None
+    """The spelling of `backoff_s` in all options."""
     timeout: float | None = None
+    """The spelling of `timeout_s` in all options."""
     wait_for: float | None = None
+    """The spelling of `wait_for_s` in all options."""
     rate_per: float | None = None
+    """The spelling of `rate_per_s` in all options."""
     ttl: float | None = None
+    """The spelling of `cache_ttl_s` in all options."""
     files: tuple[str, ...] | None = None
+    """The spelling of `cache_files` in all options."""
 
     if TYPE_CHECKING:
 
@@ -358,6 +365,8 @@ class Workflow(_WorkflowOptions, frozen=True):
     returns: tuple[StepName, ...] | None = None
     groups: tuple[Group, ...] = ()
     name: str = ""
+
+    __dir__ = public_dir
 
     if TYPE_CHECKING:
 

@@ -23,6 +23,7 @@ from mpreg_lab.errors import (
     UnknownStepError,
     WorkflowError,
 )
+from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, NodeName, StepName
 
 from .limits import MAX_STEPS as MAX_STEPS
@@ -74,6 +75,8 @@ class Plan(msgspec.Struct, frozen=True):
     """Steps that run even if the cache has their results."""
     cache_keys: dict[StepName, str] = {}
     """The keys of the cached results that steps reuse."""
+
+    __dir__ = public_dir
 
     @property
     def wanted(self) -> frozenset[int]:

@@ -19,6 +19,7 @@ LEVELS = {
     "errors": 0,
     "files": 0,
     "patches": 0,
+    "public": 0,
     "runtime": 0,
     "system": 0,
     "types": 0,
@@ -57,7 +58,7 @@ INNER_LEVELS = {
 SENDING_SEES = ("cluster.sending", "cluster.launcher", "cluster.spec")
 """The parts of `cluster` that `cluster.sending` may import."""
 
-BASE = {"errors", "runtime", "step_context", "system", "types"}
+BASE = {"errors", "public", "runtime", "step_context", "system", "types"}
 """All units may import these, even those of level 0: loop_thread uses the exceptions in errors."""
 
 ALSO = {
@@ -161,6 +162,7 @@ SEES_ONLY = {
         "workflow.text",
         "workflow.model",
         "errors",
+        "public",
         "types",
     ),
     "notebook.widgets": (

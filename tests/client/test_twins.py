@@ -17,7 +17,7 @@ from mpreg_lab.errors import FunctionError, UnknownNodeError
 
 
 def methods(kind: type) -> dict[str, Callable[..., Any]]:
-    found = ((name, inspect.getattr_static(kind, name)) for name in dir(kind) if not name.startswith("_"))
+    found = ((name, inspect.getattr_static(kind, name)) for name in type.__dir__(kind) if not name.startswith("_"))
     return {name: getattr(kind, name) for name, member in found if not isinstance(member, property)}
 
 

@@ -34,6 +34,7 @@ from mpreg_lab.client.submitter import Submitter, with_futures_as_references, wi
 from mpreg_lab.engine.caller_context import CallerContext
 from mpreg_lab.engine.seeds import seed_of_inner_loop
 from mpreg_lab.loop_thread import on_node_loop
+from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, Result, StepName
 from mpreg_lab.values.blocks import BlockKind, Blocks, Parts, size_of
 from mpreg_lab.values.differences import warn_again
@@ -79,6 +80,8 @@ _GO_ON = "to get the results of the other items: map(..., return_exceptions=True
 
 class MapResults(Iterator[Result]):
     """The results of `map`, in order. `close` cancels the remaining calls."""
+
+    __dir__ = public_dir
 
     def __init__(self, mapping: Mapping) -> None:
         self._mapping = mapping
