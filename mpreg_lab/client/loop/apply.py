@@ -142,7 +142,7 @@ class PandasEngine:
             rows = pd.DataFrame(values, table.index, dtype=values.dtype)
         results = self._loop(function, parts_of_rows(rows, raw=raw), table, "row", table.index.__getitem__)
         if results.replaced:
-            _align_replaced(results, raw=raw)
+            _align_replaced(results, raw=raw, expands=expands)
         # A subclass can do more with the results. geopandas makes a GeoSeries of shapes.
         if raw or expands or isinstance(results.values[0], pd.Series) or type(table) is not pd.DataFrame:
             return _without(_replayed(method, results.values), results.left_out)
@@ -282,7 +282,7 @@ def _are_joined(results: list[Any], grouped: Any) -> bool:
     return bool(given) and isinstance(given[0], pd.DataFrame)
 
 
-def _align_replaced(results: _Results, *, raw: bool) -> None:
+def _align_replaced(results: _Results, *, raw: bool, expands: bool) -> None:
     """Let the values of `on_error` fit in with the results of the other rows.
 
     pandas takes the shape from the first result, and NumPy also the type: it would turn NaN into some integer.
@@ -291,10 +291,16 @@ def _align_replaced(results: _Results, *, raw: bool) -> None:
     replaced = set(results.replaced)
     good: Any = next((value for position, value in enumerate(values) if position not in replaced), None)
     fallback = values[results.replaced[0]]
-    if not pd.api.types.is_scalar(fallback) or not (raw or isinstance(good, pd.Series)):
+    has_columns = isinstance(good, pd.Series) or (expands and pd.api.types.is_list_like(good))
+    if not pd.api.types.is_scalar(fallback) or not (raw or has_columns):
         return
     if fallback is None:
         fallback = np.nan
+    if not raw and not isinstance(good, pd.Series):
+        row = dict.fromkeys(good, fallback) if isinstance(good, dict) else [fallback] * len(good)
+        for position in replaced:
+            values[position] = row
+        return
     filled = np.full(np.shape(good), fallback, dtype=object if isinstance(fallback, str) else None)
     for position in replaced:
         values[position] = pd.Series(filled, good.index) if isinstance(good, pd.Series) else filled

@@ -38,6 +38,9 @@ _HINTS = {
     ),
     "chunksize chunk_size batch_size": "Items are grouped automatically. map and parallel_map also take chunksize=.",
     "starmap unpack": "To unpack each item into arguments, write star=True.",
+    "return_exceptions": (
+        "It is an argument of map and parallel_map. For apply, write on_error=None, and read cluster.runs[-1].errors."
+    ),
     "callback error_callback": "Use submit(...).add_done_callback(...).",
     "random_state": "For reproducible random numbers, write seed= instead.",
 }

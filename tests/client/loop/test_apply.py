@@ -85,9 +85,20 @@ def test_the_place_of_a_failed_row_does_not_change_the_kind_of_the_result(cluste
         raw = tolerant.apply(table, number, axis=1, raw=True)
         wide = tolerant.apply(table, lambda row: pd.Series({"n": number(row)}), axis=1)
         arrays = tolerant.apply(table, lambda row: np.array([number(row)]), axis=1, raw=True)
+        tuples = tolerant.apply(table, lambda row: (number(row), 1), axis=1, result_type="expand")
+        dicts = tolerant.apply(table, lambda row: {"n": number(row)}, axis=1, result_type="expand")
 
-    for found in (raw, wide["n"], arrays[0]):
+    for found in (raw, wide["n"], arrays[0], tuples[0], dicts["n"]):
         pd.testing.assert_series_equal(found, expected, check_names=False)
+
+
+def test_the_refusal_of_return_exceptions_says_where_the_errors_of_rows_are(cluster):
+    with pytest.raises(TypeError, match=r"on_error=None.*runs\[-1\]\.errors"):
+        cluster.options(return_exceptions=True)
+
+    cluster.options(on_error=None).apply(pd.Series(["1", "two"]), int)
+
+    assert [(name, type(error)) for name, error in cluster.runs[-1].errors.items()] == [("int[1]", ValueError)]
 
 
 def test_a_group_keeps_its_kind_of_missing_value(cluster):
