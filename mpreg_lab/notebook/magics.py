@@ -342,7 +342,7 @@ def _notation_help() -> str:
 _NOTATION = """A workflow cell, also written %%mpreg, has one line for each step:
 
   rows    = parse_csv(text)                 @ "csv-parser"
-  clean   = clean_rows(rows, drop=["note"]) @ "cleaner" | retries(3, backoff=0.2)
+  clean   = clean_rows(rows, drop=["id"])   @ "clean" | retries(3, backoff=0.2)
   summary = aggregate(clean, by="region")   @ ("gpu", "model") | timeout(5)
   scores  = [score(c, summary) @ "gpu" for c in chunks]
   report  = format_report(summary, title=f"{year}") | node("output")

@@ -141,7 +141,7 @@ def test_help_lists_all_options_and_the_notation(shell: InteractiveShell):
     with capture_output() as shown:
         shell.run_cell("%%mpreg_workflow --help\n")
 
-    for word in ("--cluster", "--out", "--timeout", "--dry-run", "--plain", "retry(", "timeout(", "on(", "@"):
+    for word in ("--cluster", "--out", "--timeout", "--dry-run", "--plain", "retries(", "timeout(", "node(", "@"):
         assert word in shown.stdout
 
 
