@@ -62,7 +62,7 @@ class BatchSizes:
         Args:
             share: The number of waiting steps for each slot. Batches shrink at the end, so that all slots end together.
             in_chain: Whether the steps would otherwise be sent together with their dependents.
-            is_ahead: Whether the batch waits behind others on its node. Sharing brief steps then gains nothing.
+            is_ahead: Whether the nodes are busy with batches that have proved brief. Sharing the rest gains nothing.
         """
         sum_s, calls = self._measured.get(function, (1.0, 1.0))
         mean_s = sum_s / calls
