@@ -365,18 +365,23 @@ class Run(SavedRun):
     @property
     def advice(self) -> str:
         """How to get the results of a fan-out of which only some steps have failed. Empty: there is no such fan-out."""
+        return ". ".join(self._advice_for("run"))
+
+    def _advice_for(self, variable: str) -> list[str]:
+        """Return the sentences of `advice`, for a user who has the run in this variable."""
         record = self.record
         failed = {step.name: step._key for step in record.failed if step.fallback is None}
         for group in record.groups if failed else ():
             first = next((failed[step] for step in group.steps if step in failed), None)
             if first is not None and (stopped := self._stopped_batch(first, self.workflow.steps[first])):
-                return stopped
+                return [stopped]
             if first is not None and (good := sum(record.steps[step].status.succeeded for step in group.steps)):
-                return (
-                    f"{good:,} of {len(group.steps):,} steps of {group.name!r} have results: run.frame({group.name!r})"
-                    '. To go on without the others, add | on_error("skip") or | on_error(None) (in a Step: on_error=)'
-                )
-        return ""
+                name = repr(group.name)
+                return [
+                    f"{good:,} of {len(group.steps):,} steps of {name} have results: {variable}.frame({name})",
+                    'To go on without the others, add | on_error("skip") or | on_error(None) (in a Step: on_error=)',
+                ]
+        return []
 
     def _stopped_batch(self, key: int, step: Step) -> str:
         """Return a note if a step has failed although it has `on_error`, because too many others have."""

@@ -95,8 +95,7 @@ def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: str) -
         shown += [f"... and {others} more: {variable}.record.failed", ""]
     if skipped := run.record.skipped:
         shown.append(f"Skipped as a result: {listed((plain(step.name) for step in skipped), 8)}")
-    advice = plain(run.advice).replace(" run.frame(", f" {variable}.frame(", 1)
-    return [*shown, _kept(run), *filter(None, advice.split(". ", 1))]
+    return [*shown, _kept(run), *map(plain, run._advice_for(variable))]
 
 
 def _failed_step(run: Run, step: StepRecord, cell: str, lines: Mapping[StepName, int]) -> list[str]:
