@@ -71,7 +71,10 @@ MEMBERS = {
         results_bytes running shares_process slots speaks spilled_bytes steps_per_s waiting
     """,
     # Calls and loops
-    "client.futures.CallFuture": "add_done_callback cancel cancelled done exception ref result run running",
+    "client.futures.CallFuture": """
+        add_done_callback cancel cancelled done exception ref result run running set_exception set_result
+        set_running_or_notify_cancel
+    """,
     "client.loop.mapping.MapResults": "close",
     "client.options.CallOptions": "apply map options shutdown submit",
     "step_context.CurrentStep": "attempt key node progress run seed step",
@@ -172,23 +175,10 @@ def public_members(kind: type) -> set[str]:
 
 def public_dir(self: object) -> Iterable[str]:
     """The `__dir__` of a class with plumbing. What it leaves out keeps working."""
-    return _shown(type(self), object.__dir__(self))
-
-
-class HidesPlumbing(type):
-    """A metaclass that hides the plumbing in `dir` of the class too, which Tab adds if IPython does not use Jedi.
-
-    It makes `isinstance` a little slower, so it is not for classes that each argument of a call is compared with.
-    """
-
-    def __dir__(cls) -> Iterable[str]:
-        return _shown(cls, super().__dir__())
-
-
-def _shown(kind: type, names: Iterable[str]) -> list[str]:
+    kind = type(self)
     shown = public_members(kind)
     for base in kind.__mro__:
         if base.__module__.partition(".")[0] == "mpreg_lab":
             break
         shown.update(vars(base))  # All that a user's subclass defines.
-    return [name for name in names if name in shown or name.startswith("__")]
+    return [name for name in object.__dir__(self) if name in shown or name.startswith("__")]

@@ -186,6 +186,8 @@ def cancel_started(run: RunId, step: StepName, attempt: int) -> None:
 Lend = Callable[[], Callable[[], object]]
 _LEND = "mpreg_lend"
 """The attribute of a thread. A thread-local object of this module would always belong to the default runtime."""
+_LENT = "mpreg_lent"
+"""The attribute of a thread that has the Lend which is in effect."""
 
 
 def lend_while_waiting(lend: Lend | None) -> Lend | None:
@@ -204,12 +206,17 @@ def lend_while_waiting(lend: Lend | None) -> Lend | None:
 
 
 class release_slot:  # noqa: N801  # used like a function: with release_slot(): ...
-    """Releases the slot of the current thread for the duration of the context."""
+    """Releases the slot of the current thread for the duration of the context. An inner one has no effect."""
 
     def __enter__(self) -> None:
-        lend: Lend | None = vars(runtime.current_thread()).get(_LEND)
-        self._take_back = None if lend is None else lend()
+        self._thread = vars(runtime.current_thread())
+        self._take_back: Callable[[], object] | None = None
+        lend: Lend | None = self._thread.get(_LEND)
+        if lend is not None and self._thread.get(_LENT) is not lend:
+            self._take_back = lend()
+            self._thread[_LENT] = lend
 
     def __exit__(self, *_: object) -> None:
         if self._take_back is not None:
+            self._thread.pop(_LENT, None)
             self._take_back()

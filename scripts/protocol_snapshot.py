@@ -68,6 +68,8 @@ def _default(field: inspect.Field) -> str:
     if field.required:
         return ""
     default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
+    if default is msgspec.NODEFAULT:
+        return " = unset"
     # The fields of a struct have their own entries.
     return " = {}" if isinstance(default, msgspec.Struct) else f" = {msgspec.json.encode(default).decode()}"
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from mpreg_lab import files, runtime
 from mpreg_lab.errors import DebugError, MpregError, SavedRunError, UnknownStepError, require
 from mpreg_lab.protocol.messages import Message, RunDone, RunUpdate
-from mpreg_lab.public import HidesPlumbing, public_dir
+from mpreg_lab.public import public_dir
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.compare import Comparison
@@ -54,7 +54,7 @@ class Unavailable:
         return self._cause
 
 
-class SavedRun(metaclass=HidesPlumbing):
+class SavedRun:
     """A run that was loaded from a file, or an earlier run of which only the record was kept.
 
     Attributes:

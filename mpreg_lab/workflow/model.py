@@ -10,6 +10,7 @@ from os import PathLike
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, Self, SupportsIndex
 
 import msgspec
+from msgspec import UNSET, UnsetType
 from msgspec.structs import astuple, force_setattr
 
 from mpreg_lab.errors import InvalidStepError, ReferenceValueError, UnknownStepError, WorkflowError
@@ -146,17 +147,17 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
 
     # A struct takes no keywords but its fields, and the fields above keep their names in messages and stores. So these
     # only receive a value: `_check_options` moves it to the field above, and reading them returns that field.
-    backoff: float | None = None
+    backoff: float | UnsetType | None = UNSET
     """The spelling of `backoff_s` in all options."""
-    timeout: float | None = None
+    timeout: float | UnsetType | None = UNSET
     """The spelling of `timeout_s` in all options."""
-    wait_for: float | None = None
+    wait_for: float | UnsetType | None = UNSET
     """The spelling of `wait_for_s` in all options."""
-    rate_per: float | None = None
+    rate_per: float | UnsetType | None = UNSET
     """The spelling of `rate_per_s` in all options."""
-    ttl: float | None = None
+    ttl: float | UnsetType | None = UNSET
     """The spelling of `cache_ttl_s` in all options."""
-    files: tuple[str, ...] | None = None
+    files: tuple[str, ...] | UnsetType | None = UNSET
     """The spelling of `cache_files` in all options."""
 
     if TYPE_CHECKING:
@@ -222,7 +223,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
         if type(self.resources) is not frozenset:
             force_setattr(self, "resources", _resources(name, self.resources))
         # `cache=0` equals the default, but nodes would reject it. An array as `on_error` cannot be compared.
-        options = astuple(self)[5:]
+        options = astuple(self)[5 : 5 + len(_KEYWORDS)]  # A subclass can have further fields.
         if (
             self.on_error is not RAISE
             or options != _NO_OPTIONS
@@ -234,9 +235,10 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     def _check_options(self, options: tuple[Any, ...]) -> None:
         for keyword, given in compress(zip(_KEYWORDS, options, strict=True), map(is_not, options, _NO_OPTIONS)):
             value, switch = _OPTION_VALUES[keyword]
-            if not value.accepts(given):
+            is_off = given is None and OPTION_DEFAULTS[value.field] is None
+            if not is_off and not value.accepts(given):
                 raise _wrong(self.name, keyword, value.expected, given)
-            if switch and not getattr(self, switch):
+            if not is_off and switch and not getattr(self, switch):
                 raise _wrong(self.name, keyword, f"given together with {switch}=True", given)
             if keyword != value.field:
                 self._move(keyword, value.field, given)
@@ -263,10 +265,14 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
             raise InvalidStepError(f"step {self.name!r} has both cache and always_run. Remove one", step=self.name)
 
     def _move(self, keyword: str, field: str, given: object) -> None:
-        if getattr(self, field) != OPTION_DEFAULTS[field]:
-            raise InvalidStepError(f"step {self.name!r} has both {keyword} and {field}. Remove {field}", step=self.name)
+        # Both are equal in a copy that is made field by field.
+        if getattr(self, field) not in (OPTION_DEFAULTS[field], given):
+            raise InvalidStepError(
+                f"step {self.name!r} has both {keyword} and {field}. Remove one. To change a step, replace its {field}",
+                step=self.name,
+            )
         force_setattr(self, field, given)
-        _RECEIVERS[keyword].__set__(self, None)
+        _RECEIVERS[keyword].__set__(self, UNSET)
 
     def __repr__(self) -> str:
         fields = (field for field in self.__struct_fields__ if field not in _RECEIVERS)
@@ -279,7 +285,7 @@ OPTION_DEFAULTS = {field: default for field, default in zip(_KEYWORDS, _NO_OPTIO
 """The fields of `Step` after `resources` that hold options, and their defaults."""
 
 _RECEIVERS = {keyword: vars(Step)[keyword] for keyword in _KEYWORDS if keyword not in OPTION_DEFAULTS}
-"""The slots of the fields that only receive a value. They are None in every finished step."""
+"""The slots of the fields that only receive a value. They are UNSET in every finished step."""
 for _keyword in _RECEIVERS:
     _field_name = VALUES[_keyword].field
     setattr(Step, _keyword, property(attrgetter(_field_name), doc=f"The same as `{_field_name}`."))

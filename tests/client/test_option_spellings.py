@@ -195,3 +195,25 @@ def test_a_keyword_of_released_cells_leads_to_the_spelling(cluster):
         cluster.options(limit=1, key="a")
     with pytest.raises(TypeError, match="Did you mean 'retries'"):
         cluster.options(retrys=1)
+
+
+def test_a_step_with_options_can_be_copied_field_by_field():
+    step = Step("a", "f", retries=1, backoff=0.5, timeout=3, cache=True, files="data")
+
+    assert Step(**{field: getattr(step, field) for field in step.__struct_fields__}) == step
+    assert Step(**msgspec.structs.asdict(step)) == step
+
+
+@pytest.mark.parametrize("timeout", [None, 9])
+def test_replacing_an_option_that_is_set_names_its_field(timeout):
+    with pytest.raises(InvalidStepError, match="replace its timeout_s"):
+        msgspec.structs.replace(Step("a", "f", timeout=3), timeout=timeout)
+
+
+def test_a_subclass_of_step_can_have_further_fields():
+    class Noted(Step, frozen=True):
+        note: str = ""
+
+    step = Noted("a", "f", timeout=3, note="mine")
+
+    assert (step.timeout_s, step.note) == (3, "mine")

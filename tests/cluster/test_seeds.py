@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import sys
 import threading
 import warnings
 
@@ -232,6 +233,26 @@ def test_inner_loops_derive_their_seeds_from_their_item(threads):
 
     drawn = [each[0] for loops, _ in found + other for loop in loops for each in loop]
     assert len(set(drawn)) == 36
+
+
+def test_items_whose_inner_loops_register_a_function_do_not_wait_for_each_other():
+    with LocalCluster(2, slots=4) as cluster:
+        for number in range(5):  # It is a race.
+            source = f"""
+def inner{number}(item): return item
+def outer(item):
+    first = random.random()
+    return first, mpreg_lab.parallel_map(inner{number}, range(2)), random.random()
+"""
+            exec(source, NOTEBOOK)
+            setattr(sys.modules["__main__"], f"inner{number}", NOTEBOOK[f"inner{number}"])
+            try:
+                found = list(cluster.options(seed=1).map(NOTEBOOK["outer"], range(8), timeout=60))
+            finally:
+                delattr(sys.modules["__main__"], f"inner{number}")
+
+            plain = cluster.options(seed=1).map(lambda _: (random.random(), [0, 1], random.random()), range(8))
+            assert found == list(plain)
 
 
 def test_joblib_in_an_item_draws_the_numbers_of_the_item(expected, threads):

@@ -1,5 +1,6 @@
 """Public names are chosen: mpreg_lab/public.py lists them, and plumbing.txt the other members of public classes."""
 
+import abc
 import inspect
 import json
 import pkgutil
@@ -137,13 +138,11 @@ def test_every_kind_of_run_shows_at_most_60_names(runs):
         assert len(shown(run)) <= 60
 
 
-@pytest.mark.parametrize("use_jedi", [True, False])
-def test_tab_offers_the_public_names(cluster, runs, use_jedi):
+def test_tab_offers_the_public_names(cluster, runs):
     with Client(cluster.url) as client:
         others = [cluster, client, cluster.submit(abs, 1), cluster.map(abs, [1]), cluster.runs, runs[0].record]
-        # Without Jedi, IPython adds the members of the class, which only runs hide.
-        for value in runs + others if use_jedi else runs:
-            completer = IPCompleter(namespace={"it": value}, global_namespace={}, use_jedi=use_jedi)
+        for value in runs + others:
+            completer = IPCompleter(namespace={"it": value}, global_namespace={}, use_jedi=True)
             # These need a shell, and complete no attributes.
             completer.disable_matchers = [f"IPCompleter.{name}_matcher" for name in ("magic", "magic_config", "file")]
             with provisionalcompleter():
@@ -156,6 +155,13 @@ def test_hidden_plumbing_keeps_working(cluster, runs):
     assert not {"submitter", "arrived_results"} & {*dir(cluster), *dir(runs[0])}
     assert cluster.submitter.caches is False
     assert runs[0].arrived_results() == {"a": [1]}
+
+
+def test_a_run_can_be_a_base_of_an_abstract_class():
+    class Abstract(Run, abc.ABC):
+        pass
+
+    assert "arrived_results" in dir(Abstract)
 
 
 def test_a_subclass_shows_its_own_members():

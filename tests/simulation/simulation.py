@@ -141,7 +141,7 @@ def _numbered_objects() -> Iterator[None]:
     modules = [module for name, module in sys.modules.items() if name.startswith("mpreg_lab.")]
     found: set[Any] = {value for module in modules for value in vars(module).values() if isinstance(value, type)}
     ours = (cls for cls in found if cls.__module__.startswith("mpreg_lab.") and cls.__dictoffset__)
-    classes = [cls for cls in ours if cls.__hash__ is object.__hash__ and not issubclass(cls, type)]
+    classes = [cls for cls in ours if cls.__hash__ is object.__hash__]
     for cls in classes:
         cls.__hash__ = number
     try:

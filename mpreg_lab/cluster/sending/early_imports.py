@@ -26,6 +26,8 @@ class EarlyImports:
     def __init__(self, launcher: Launcher) -> None:
         self._launcher = launcher
         self._libraries: frozenset[str] = frozenset()
+        self._everywhere: frozenset[str] = frozenset()
+        """Those of them that no paused node has missed."""
 
     def missing(self, steps: Sequence[Step]) -> set[str]:
         """Return the further libraries that these steps need."""
@@ -37,14 +39,17 @@ class EarlyImports:
         }
         found = only_references(list(arguments.values()))
         libraries = Parts(only_references).follow(*found.references).libraries | found.libraries
-        return libraries - self._libraries - sys.stdlib_module_names - {"mpreg_lab"}
+        return libraries - self._everywhere - sys.stdlib_module_names - {"mpreg_lab"}
 
     async def update(self, steps: Sequence[Step]) -> None:
         """Let the nodes import what these steps need."""
         if libraries := self.missing(steps):
-            awake = [handle for handle in self._launcher.alive if not handle.paused]
+            alive = self._launcher.alive
+            awake = [handle for handle in alive if not handle.paused]
             self._libraries |= libraries  # First, for nodes that start meanwhile.
             await self._launcher.on_each({handle: _import_on(handle, libraries) for handle in awake})
+            if len(awake) == len(alive):
+                self._everywhere |= libraries
 
     async def prepare(self, handle: Handle) -> None:
         """Let a new node import what the others have."""

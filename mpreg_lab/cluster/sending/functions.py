@@ -17,6 +17,7 @@ from mpreg_lab.cluster.launcher import Handle, Launcher, Location
 from mpreg_lab.errors import FunctionError, MpregError
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import BUILTINS, Function, describe
+from mpreg_lab.step_context import release_slot
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint, ReadOnce, only_references
 from mpreg_lab.values.libraries import is_importable
@@ -81,7 +82,9 @@ class FunctionRegistry:
     def offered(self, function: Function, *, waits: bool) -> FunctionName | Function:
         name = self._name_of(function)
         if name is None and self._new_name(function) is not None:
-            with self._registering:  # Other threads must not use the name before all nodes have the function.
+            # Other threads must not use the name before all nodes have the function. A step that waits for this lock
+            # must not keep its slot or its turn with `seed=`, because the one that has the lock needs them back.
+            with release_slot(), self._registering:
                 name = self._name_of(function)
                 if name is None and (name := self._new_name(function)) is not None:
                     self._loop.call(self.place(name, Registration(function, frozenset(), None)), doing="submit()")

@@ -30,3 +30,15 @@ def test_all_nodes_import_them_beforehand_but_only_for_steps_with_a_timeout(star
         cluster.kill("node-2")
         cluster.restart("node-2")
         assert other_has_pandas()
+
+
+def test_a_node_that_was_paused_imports_them_before_the_next_such_step():
+    with LocalCluster(2, processes=True) as cluster:
+        timed = cluster.options(node="node-1", timeout=60)
+        cluster.pause("node-2")
+        timed.submit(len, pd.Series([1])).result()
+        cluster.resume("node-2")
+
+        timed.submit(len, pd.Series([1])).result()
+
+        assert cluster.options(node="node-2", wait_for=60).submit(eval, HAS_PANDAS, {}).result()
