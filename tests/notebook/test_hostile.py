@@ -35,7 +35,9 @@ ELEMENTS = {
     *("table", "thead", "tbody", "tr", "th", "td"),
 }
 ATTRIBUTES = {"class", "style", "alt", "src"}
-STYLES = re.compile(r"(?:text-align: ?(?:left|right)|margin(?:-top)?:[\d px]+|white-space:pre-wrap|;)*")
+STYLES = re.compile(
+    r"(?:text-align: ?(?:left|right)|margin(?:-top)?:[\d px]+|white-space:pre-wrap|word-break:normal|;)*"
+)
 SVG_ELEMENTS = {
     *("svg", "title", "desc", "style", "defs", "marker", "g"),
     *("path", "rect", "circle", "text", "tspan"),
