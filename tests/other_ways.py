@@ -31,7 +31,7 @@ _START_PROGRAMS = (
     "tests/examples/",
     "tests/oracle/test_programs.py",
     "tests/scripts/",
-    "tests/simulation/test_simulation.py::test_a_hundred_seeds",
+    "tests/simulation/test_simulation.py",
     "tests/stored/test_several_programs.py",
     "tests/system/test_forks.py",
     "tests/test_cli",

@@ -92,6 +92,7 @@ def _is_adapted(kind: type) -> bool:
 
 
 @functools.cache
+@functools.cache  # A node asks for each item of a loop.
 def adapter(package: str) -> Any:
     """Return the module of `adapters` for a library."""
     return importlib.import_module(f"{__package__}.adapters.{package}")

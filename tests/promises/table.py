@@ -113,7 +113,7 @@ def promise(*, without=(), clusters=CLUSTERS, slow=False):
         without: The entrances for which the manual does not make this promise. Not those that break it.
         clusters: The kinds of cluster for which the manual makes it.
         slow: Whether each cell waits for seconds or restarts a node. Otherwise, one cell for each entrance
-            on threads and one on processes are fast.
+            is fast: that on processes, which loops use by default.
     """
 
     def decorate(check):
@@ -142,7 +142,7 @@ def _parameter(cell, is_slow):
     marks = []
     if cell.cluster == "dask":
         marks.append(pytest.mark.dask)
-    if cell.cluster in ("websockets", "dask") or is_slow:
+    if cell.cluster != "processes" or is_slow:
         marks.append(pytest.mark.slow)
     return pytest.param(cell, marks=marks, id="-".join(cell))
 
