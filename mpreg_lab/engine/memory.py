@@ -318,12 +318,13 @@ class Memory:
             with entry.moving:
                 has_moved = payload is None or payload.move(partial(self._disk.write, entry.run), on_load)
         except NoRoomError as error:
-            self._paused_until_s = runtime.monotonic() + _TRY_AGAIN_S
             where = "" if self._disk.folder is None else f" to {self._disk.folder}"
             self.tell(
                 f"results cannot be written{where}: {error}. They stay in memory, and none is lost. "
                 'Free some disk space, set TMPDIR to a folder on another disk, or use keep="returned"'
             )
+            # After the message, because the pause lets waiting steps go on, and their run could end without it.
+            self._paused_until_s = runtime.monotonic() + _TRY_AGAIN_S
             return 0
         if entry.is_idle:
             self.note_keeping(entry.run, runtime.monotonic() - began_s)
