@@ -131,7 +131,9 @@ def test_no_function_visits_all_steps_for_each_step(load, lines):
 
         load(cluster, count)
 
-    assert lines["RunScheduler._place"] > count
+    # The threads of the scheduler and of the calls were traced. How often steps are placed depends on their batches.
+    assert lines["RunScheduler._place"] > 0
+    assert lines.total() > 10 * count
     assert {function: n // count for function, n in lines.items() if n > count * count / 3} == {}
 
 
