@@ -91,7 +91,6 @@ def _is_adapted(kind: type) -> bool:
     return package_of(kind) in _ADAPTED and (is_of_library(kind) or is_importable(kind))
 
 
-@functools.cache
 @functools.cache  # A node asks for each item of a loop.
 def adapter(package: str) -> Any:
     """Return the module of `adapters` for a library."""

@@ -17,7 +17,8 @@ import operator
 import pickle
 import sys
 import weakref
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextvars import ContextVar
 from enum import Enum
 from itertools import chain, compress, count, repeat
 from types import (
@@ -336,6 +337,8 @@ class _Reader:
         if not self._reads_data and is_table_of_data(value, kind):
             self._libraries.add(module_of(kind).partition(".")[0])
             return b""
+        if kind is MethodType and self._reads_data:
+            value = _with_function_of_class(value)
         try:
             contents = _contents(value, kind, with_lazy=not self._reads_data or self._snapshots is not None)
         except RecursionError:
@@ -545,13 +548,63 @@ def _apart_from(value: Any, names: Mapping[str, Any]) -> Fingerprint:
 def _of_method(method: MethodType) -> Iterable[Any]:
     """Return the name of a method that its class has. A node can have several copies of its function."""
     function, owner = method.__func__, method.__self__
-    if type(function) is FunctionType and {*function.__code__.co_freevars} <= {"__class__"}:
-        kinds = owner.__mro__ if isinstance(owner, type) else type(owner).__mro__
-        for kind, name, found in [(each, *member) for each in kinds for member in vars(each).copy().items()]:
-            found = found.__func__ if type(found) is classmethod else found
-            if type(found) is FunctionType and found.__code__ == function.__code__:
-                return kind, name, owner
+    if type(function) is FunctionType and not _has_outer_variables(function):
+        for kind, name, _ in _members_with_code_of(method):
+            return kind, name, owner
     return function, owner
+
+
+def _has_outer_variables(function: FunctionType) -> bool:
+    return not {*function.__code__.co_freevars} <= {"__class__"}
+
+
+def _members_with_code_of(method: MethodType) -> Iterator[tuple[type, str, FunctionType]]:
+    """Yield the functions of the classes of a method's object that have its code, with their classes and names."""
+    owner = method.__self__
+    kinds = owner.__mro__ if isinstance(owner, type) else type(owner).__mro__
+    for kind, name, found in [(each, *member) for each in kinds for member in vars(each).copy().items()]:
+        found = found.__func__ if type(found) is classmethod else found
+        if type(found) is FunctionType and found.__code__ == method.__func__.__code__:
+            yield kind, name, found
+
+
+def _with_function_of_class(method: MethodType) -> MethodType:
+    """Return a method whose function has outer variables with the copy of that function that its class has, if any.
+
+    Otherwise, it would count whether the two are one object, which depends on how often the method has arrived.
+    Equal code is not enough: all methods with one decorator have the code of its wrapper.
+    """
+    function = method.__func__
+    if type(function) is not FunctionType or not _has_outer_variables(function) or _is_comparing.get():
+        return method
+    members = [found for _, _, found in _members_with_code_of(method)]
+    if function in members:
+        return method
+    # The outer variables can contain the method.
+    token = _is_comparing.set(True)
+    try:
+        copy = next((member for member in members if _are_copies(member, function, set())), function)
+    finally:
+        _is_comparing.reset(token)
+    return MethodType(copy, method.__self__)
+
+
+_is_comparing = ContextVar("mpreg_is_comparing", default=False)
+
+
+def _are_copies(one: Any, other: Any, assumed: set[tuple[int, int]]) -> bool:
+    """Whether two references are the same, or functions with equal code, defaults, attributes and outer variables."""
+    if one is other or (id(one), id(other)) in assumed:
+        return True
+    if type(one) is not FunctionType or type(other) is not FunctionType or one.__code__ != other.__code__:
+        return False
+    assumed.add((id(one), id(other)))
+    first, second = [
+        fingerprint((each.__closure__, each.__defaults__, each.__kwdefaults__, vars(each))) for each in (one, other)
+    ]
+    if first.unknown or first.digest != second.digest or len(first.references) != len(second.references):
+        return False
+    return all(map(_are_copies, first.references, second.references, repeat(assumed)))
 
 
 def _of_code(code: CodeType) -> Iterable[Any]:

@@ -120,6 +120,43 @@ def test_a_step_runs_again_after_an_edit_and_is_cached_without_one(cluster, cell
         assert results[0] != results[1], name
 
 
+METHODS = {
+    "closure": (
+        "def make(data):\n"
+        "  class Tool:\n    def first(self): return data[0]\n    def last(self): return data[-1]\n"
+        "  return Tool()"
+    ),
+    "decorator": (
+        "def logged(f):\n  def call(self): return f(self)\n  return call\n"
+        "class Tool:\n  @logged\n  def first(self): return self.data[0]\n"
+        "  @logged\n  def last(self): return self.data[-1]\n"
+        "def make(data):\n  tool = Tool()\n  tool.data = data\n  return tool"
+    ),
+    "closure with itself": (
+        "def make(data):\n"
+        "  class Tool:\n    def first(self): return again and data[0]\n    def last(self): return data[-1]\n"
+        "  tool = Tool()\n  again = tool.first\n  return tool"
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", METHODS)
+@pytest.mark.parametrize("size", [2, 100_000], ids=["small", "large"])
+def test_a_method_with_outer_variables_is_computed_once_although_its_class_arrives_again(cluster, cell, kind, size):
+    make = cell(METHODS[kind])["make"]
+    tool = make(b"a" * size + b"b")
+    changed = make(b"c" * size + b"b")
+
+    for method in (tool.first, tool.last, changed.first):
+        cached = []
+        for _ in range(4):
+            future = cluster.options(cache=True).submit(method)
+            assert future.result() == method()
+            cached.append(statuses(future.run) == ["cached"])
+
+        assert cached == [False, True, True, True]
+
+
 def test_a_cached_instance_belongs_to_the_class_that_the_program_has_now(cluster, cell):
     text = "import dataclasses\n@dataclasses.dataclass\nclass P: x: int\ndef answer(): return [P(1)]"
     cell(text)

@@ -15,7 +15,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from decimal import Decimal
 from fractions import Fraction
 from pathlib import Path
-from types import SimpleNamespace
+from types import MethodType, SimpleNamespace
 
 import numpy as np
 import pandas as pd
@@ -233,6 +233,21 @@ def test_code_of_the_user_is_a_reference_and_that_of_libraries_is_not():
     for found in (fingerprint(value), only_references(value)):
         assert set(found.references) == {Point, ring}
     assert fingerprint(value).libraries >= {"numpy", "pandas"}
+
+
+def test_a_method_refers_to_the_function_of_its_class_only_if_their_outer_variables_are_equal():
+    def scaled_by(factor):
+        return lambda self: factor
+
+    def logged(function):
+        return lambda self: function(self)
+
+    kind = type("Tool", (), {"scale": logged(scaled_by([2]))})
+    equal = logged(scaled_by([2]))
+    different = logged(scaled_by([3]))
+
+    assert set(fingerprint(MethodType(equal, kind())).references) == {kind, kind.scale}
+    assert set(fingerprint(MethodType(different, kind())).references) == {kind, different}
 
 
 def test_a_packed_result_keeps_its_fingerprint_and_is_still_a_pickle():
