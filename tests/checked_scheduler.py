@@ -31,8 +31,9 @@ def take_violations() -> list[str]:
 class Checker:
     """Stands between a scheduler and its placer to count slots, and keeps what a check compares with."""
 
-    def __init__(self, placer: Any, names: Any) -> None:
+    def __init__(self, placer: Any, names: Any, rows: Any) -> None:
         self._names = names
+        self._rows = rows
         self.slots: dict[tuple[str, str], int] = {}
         self._placer = placer
         self._events = 0
@@ -52,14 +53,18 @@ class Checker:
         self._placer.ended(node, step, *more)
 
     def began_many(self, node: str, step: Any, keys: Any) -> None:
-        for key in keys:
-            self._count((node, self._names[key]), 1)
+        self._count_many(node, keys, 1)
         self._placer.began_many(node, step, keys)
 
     def ended_many(self, node: str, step: Any, keys: Any, total_s: float) -> None:
-        for key in keys:
-            self._count((node, self._names[key]), -1)
+        self._count_many(node, keys, -1)
         self._placer.ended_many(node, step, keys, total_s)
+
+    def _count_many(self, node: str, keys: Any, change: int) -> None:
+        if len(self._rows) > _LARGEST:
+            return  # No check reads these slots, and they would be a part of the memory that tests measure.
+        for key in keys:
+            self._count((node, self._names[key]), change)
 
     def _count(self, slot: tuple[str, str], change: int) -> None:
         if count := self.slots.pop(slot, 0) + change:
@@ -105,7 +110,7 @@ def install() -> None:
 
     @wraps(start)
     def checked_start(self: Any, *args: Any, **kwargs: Any) -> Any:
-        checker = self._placer = Checker(self._placer, self.record.table.names)
+        checker = self._placer = Checker(self._placer, self.record.table.names, self.rows)
         self._batcher = self._batcher and checker
         todo = start(self, *args, **kwargs)
         checker.after_event(self, "start")

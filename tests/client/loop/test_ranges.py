@@ -69,7 +69,8 @@ def test_a_loop_needs_little_more_memory_than_the_list_of_its_results(cluster):
 def test_a_failure_cancels_the_rest_of_a_loop_without_a_row_for_each(cluster):
     def fail():
         with pytest.raises(ZeroDivisionError):
-            list(cluster.map(lambda x: 1 / (x - 50), range(5_000_000)))
+            # Any number of items can end before the failure is known. As small integers, their results take no blocks.
+            list(cluster.map(lambda x: 1 // (x - 50), range(5_000_000)))
 
     assert kept_blocks(fail) < 500_000  # Some batches have ended, or are on their way.
 
