@@ -180,6 +180,11 @@ class Column(Sequence[T]):
             start = len(self)
             self._spans.append(_Span(start, start + len(values), start, values))
 
+    def shorten(self, count: int) -> None:
+        """Keep only the first rows. No other thread may use the column meanwhile."""
+        self._spans = [span._replace(stop=min(span.stop, count)) for span in self._spans if span.start < count]
+        self._single = {key: value for key, value in self._single.items() if key < count}
+
     @overload
     def __getitem__(self, key: int) -> T: ...
     @overload

@@ -1,12 +1,15 @@
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
+import pytest
 
 from mpreg_lab.workflow import events, record
 from mpreg_lab.workflow.events import happen, record_of
-from mpreg_lab.workflow.record import FaultKind, RunRecord, RunStatus, StepStatus
+from mpreg_lab.workflow.model import Group
+from mpreg_lab.workflow.record import FaultKind, RunRecord, RunStatus, StepStatus, StepTable
 
 untyped: Any = events
 Cancelled, Ended, Failed, Finished, Opened, Queued, Retrying, Sent, Skipped, Started = (
@@ -225,3 +228,35 @@ def test_the_record_of_a_step_stays_the_same_object():
 
     assert held.status == "running"
     assert record.steps["a"] is held
+
+
+@pytest.mark.parametrize("has_ranges", [False, True])
+def test_a_copy_has_no_part_of_the_steps_that_are_added_meanwhile(has_ranges: bool):
+    run: Any = RunRecord(StepTable.growing(has_ranges=has_ranges))
+    table = run.table
+    table.append("a", "f", (), ())
+    table.printed[0] = "first"
+
+    class Growing(type(table.resources)):
+        """The column that is copied after the names. It does what another thread can do at that moment."""
+
+        def copy(self) -> Any:
+            table.extend(["b[0]", "b[1]"], ["g", "g"], [(0,), (0,)], [(), ()])
+            run.add_groups([Group("b", ("b[0]", "b[1]"))])
+            table.status[0:2] = [StepStatus.DONE] * 2
+            table.status[2] = StepStatus.FAILED
+            table.failure[2] = FAILURE
+            table.gone.add(1)
+            return super().copy()
+
+    table.resources = Growing()
+    table.resources.extend([()])
+
+    copy = run.copy()
+
+    columns = {name: list(column) for name, column in vars(copy.table).items() if isinstance(column, Sequence)}
+    assert {len(column) for column in columns.values()} == {1}
+    assert (columns["names"], columns["functions"], columns["status"]) == (["a"], ["f"], [StepStatus.DONE])
+    assert (copy.table.printed, copy.table.failure, copy.table.gone) == ({0: "first"}, {}, set())
+    assert copy.table.status.count(StepStatus.FAILED) == 0
+    assert copy.groups == ()
