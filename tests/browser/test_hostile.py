@@ -48,9 +48,13 @@ given
 """
 FAILED = 'failed = show([Step(f"{n} {t}", "fail", (t,)) for n, t in enumerate(texts)], texts[9])\nfailed'
 AFTER = "display(failed.compare(given), cluster.runs, given.frame(), failed.events())\ncluster"
+# Each click waits for the kernel. Otherwise, large answers queue up in front of the pings of the server, which then
+# closes the connection and discards them.
 OPEN_ALL = """async (view) => {
+  const kernel = jupyterapp.shell.currentWidget.sessionContext.session.kernel;
   for (const box of view.querySelectorAll('.mpreg-node')) {
     box.dispatchEvent(new MouseEvent('click', {bubbles: true}));
+    await kernel.requestCommInfo({target_name: 'none'});
     await new Promise(requestAnimationFrame);
   }
 }"""
@@ -89,8 +93,7 @@ def test_hostile_strings_are_only_text_live_and_saved(lab: Lab):
         view.evaluate(OPEN_ALL)
     view = lab.output(1).locator(".mpreg-run")
     view.locator(".mpreg-panel").get_by_role("button", name="Show", exact=True).click()
-    # The kernel first answers the 400 clicks before this one.
-    expect(view.frame_locator("iframe.mpreg-shown").get_by_text("its own")).to_be_visible(timeout=300_000)
+    expect(view.frame_locator("iframe.mpreg-shown").get_by_text("its own")).to_be_visible()
     lab.output(3).locator(".mpreg-cluster").evaluate(OPEN_ALL)
     lab.screenshot("hostile_live")
     assert_nothing_happened()
