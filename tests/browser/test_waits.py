@@ -16,6 +16,17 @@ def fit(i, gate="never"):
         time.sleep(0.05)
     return 1 / (i - 1)
 """
+# A loop whose results are there before the cell waits for them has no line.
+UNTIL_SHOWN = """
+import sys
+import mpreg_lab.notebook.progress_display
+from mpreg_lab.client import progress
+progress.MOMENT_S = 0
+
+def slow(i):
+    while not any(line._saved.is_shown for line in sys.modules["mpreg_lab.notebook.progress_display"]._current):
+        time.sleep(0.01)
+"""
 
 
 def reload(lab: Lab) -> None:
@@ -57,7 +68,7 @@ def test_a_wait_shows_a_line_that_opens_into_the_view_and_cancels(lab: Lab):
 
 
 def test_the_line_counts_cached_items_and_says_once_that_the_cache_needs_a_store(lab: Lab):
-    setup = SETUP + "from mpreg_lab.client import progress\nprogress.MOMENT_S = 0\ndef slow(i): time.sleep(0.1)"
+    setup = SETUP + UNTIL_SHOWN
     mapped = "results = list(cluster.options(cache=True).map(slow, range({})))"
     buffered = "results = list(cluster.map(slow, range(3), buffersize=1))"
     lab.open("cached.ipynb", notebook_of([setup, mapped.format(2), mapped.format(5), buffered]))

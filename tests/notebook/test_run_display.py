@@ -162,6 +162,7 @@ def test_the_view_offers_to_run_the_steps_whose_function_has_changed(cluster: Lo
     steps = [Step("good", "share", (2,)), Step("bad", "share", (0,))]
     names = {"run": cluster.run(Workflow(steps), check=False)}
     live = RunDisplay(names["run"], "run", names)
+    assert live.wait(30)
     cluster.register(lambda x: 6 // (x + 1), name="share")
 
     assert ask(live, "rerun_failed", 0) == {"kind": "answer", "id": 7}
