@@ -274,7 +274,6 @@ def test_an_item_is_told_that_its_single_calls_have_no_seed(threads):
 
 
 def test_a_lock_around_an_inner_loop_is_named_at_the_line_that_waits_for_it(threads, monkeypatch):
-    monkeypatch.setattr(seeding, "_STUCK_S", 0.05)
     lock = threading.Lock()
     is_wanted = threading.Event()
     told = []
@@ -296,7 +295,11 @@ def test_a_lock_around_an_inner_loop_is_named_at_the_line_that_waits_for_it(thre
     threads.register(outer)
     with warnings.catch_warnings(action="always"):
         warnings.showwarning = show
-        for future in [threads.options(seed=1).submit("outer", item) for item in range(2)]:
+        futures = [threads.options(seed=1).submit("outer", item) for item in range(2)]
+        assert is_wanted.wait(30)
+        # Not earlier, because a busy machine can stop an item at any other line for as long.
+        monkeypatch.setattr(seeding, "_STUCK_S", 0.05)
+        for future in futures:
             future.result(30)
 
     assert told == [(__file__, outer.__code__.co_firstlineno + 7)]
