@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from queue import Empty, SimpleQueue
-from random import Random, random, uniform
+from random import Random, SystemRandom
 from secrets import token_hex, token_urlsafe
 from threading import Event, Lock, RLock, Thread, current_thread, local, main_thread
 from time import process_time, sleep, thread_time, time, time_ns
@@ -49,6 +49,10 @@ __all__ = [
     "uniform",
     "use",
 ]
+
+# Not the global generator, from which an item with a seed may be drawing on another thread.
+random = SystemRandom().random
+uniform = SystemRandom().uniform
 
 loop: asyncio.AbstractEventLoop | None = None
 """The event loop of all clusters and clients. None: each of them has its own loop in a separate thread."""

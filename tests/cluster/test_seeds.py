@@ -152,6 +152,18 @@ def test_a_retry_draws_the_same_numbers(expected, threads):
     assert list(threads.options(seed=42, retries=1).map(NOTEBOOK["fails_first"], range(10))) == expected[:10]
 
 
+def test_the_jitter_of_a_retry_takes_no_numbers_from_the_global_generator(threads):
+    def fails_first(item):
+        if current_step().attempt == 1:
+            raise OSError
+        return item
+
+    before = random.getstate()
+
+    assert list(threads.options(retries=1, backoff=0.001, jitter=0.5).map(fails_first, range(3))) == [0, 1, 2]
+    assert random.getstate() == before
+
+
 def test_a_saved_failure_is_debugged_with_the_numbers_of_its_step(expected, threads, tmp_path, monkeypatch):
     def fails(item):
         raise OSError(draw(item))
