@@ -582,9 +582,15 @@ class ProcessLauncher(Launcher):
             return ""
         held = ExitStack()
         held.enter_context(self._coordinator.without_new_steps(name))
-        asyncio.get_running_loop().call_later(_END_S, held.close)
+        release_later = partial(asyncio.get_running_loop().call_later, _END_S, held.close)
         # Without a fault, hardly anything but a crash ends a connection, and a busy system reports that late.
-        return handle.reason(_REPORT_S if handle.paused or self.network.links else _SLOW_REPORT_S)
+        reason = handle.reason(_REPORT_S if handle.paused or self.network.links else _SLOW_REPORT_S)
+        if reason:
+            # A busy loop begins the restart late. Waiting steps would fail if the node were released before.
+            handle.on_end(release_later)
+        else:
+            release_later()
+        return reason
 
     def _crash_of(self, name: NodeName) -> journal.Crash | None:
         handle = self._named(name)

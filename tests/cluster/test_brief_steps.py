@@ -16,6 +16,7 @@ import numpy as np
 import pytest
 
 from mpreg_lab import Client, LocalCluster, current_step, parse_workflow
+from mpreg_lab.cluster.processes import _END_S, ProcessHandle
 from mpreg_lab.node.entry.sender import Sender
 from mpreg_lab.node.execution.batches import _shared_function
 from mpreg_lab.protocol.messages import Calls
@@ -244,9 +245,22 @@ def test_a_crash_spares_results_that_are_made_faster_than_they_are_sent(process)
             os._exit(3)
         return bytes(15_000)
 
-    found = process.map(page, range(3000), return_exceptions=True)
+    # Functions that are sent share one measured duration. That of earlier tests would size the first batches.
+    process.register(page)
+    found = process.map("page", range(3000), return_exceptions=True)
 
     assert [x for x, each in enumerate(found) if each != bytes(15_000)] == [1800]
+
+
+def test_waiting_items_outlast_a_crash_that_is_reported_late(process, tmp_path, monkeypatch):
+    set_ended = ProcessHandle._set_ended
+    monkeypatch.setattr(
+        ProcessHandle, "_set_ended", lambda handle: handle._loop.call_later(3 * _END_S, set_ended, handle)
+    )
+
+    found = process.map(crashing(tmp_path, (20,)), range(40), return_exceptions=True)
+
+    assert [x for x, each in enumerate(found) if each != {"x": x}] == [20]
 
 
 def test_a_crash_spares_the_other_chains_of_a_cell_and_other_futures(process, tmp_path):
