@@ -13,6 +13,7 @@ from mpreg_lab.errors import NodeLostError
 from mpreg_lab.node.cache import cache
 from mpreg_lab.node.cache.step_history import StepHistory
 from mpreg_lab.workflow.record import StepStatus
+from tests.cluster.ledger import until
 
 ITEMS = 300
 
@@ -87,7 +88,7 @@ def test_equal_loops_at_the_same_time_share_their_results(cluster):
     with ThreadPoolExecutor(2) as threads:
         loops = [threads.submit(cached_map, cluster, noisy, range(ITEMS)) for _ in range(2)]
 
-    # A call waits only briefly for the result of an equal one to arrive in the cache, and then computes it too.
+    # A call is computed again if the equal one ends between its lookup and its claim, or if that result is late.
     shared = [one for one, other in zip(loops[0].result(), loops[1].result(), strict=True) if one == other]
     assert len(shared) > 0.9 * ITEMS
 
@@ -126,6 +127,8 @@ def test_results_that_exceed_one_message_are_all_found(cluster):
         return random.randbytes(cache._MESSAGE_BYTES // 20)
 
     first = cached_map(cluster, page, range(100))
+    # Large results can still be on their way to the node that keeps them, and a lookup can overtake them.
+    until(lambda: None not in cached_map(cluster, page, range(100), cache_only=True, on_error=None))
 
     assert cached_map(cluster, page, range(100)) == first
 

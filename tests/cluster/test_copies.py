@@ -214,7 +214,9 @@ def test_generators_whose_draws_do_not_repeat_cause_no_warning(processes):
 
     def work():
         assert list(processes.map(names["without_draw"], range(50))) == list(range(0, 100, 2))
-        assert list(processes.map(names["seeded"], range(50))) == [random.Random(i).random() for i in range(50)]
+        # The slots of a node share `names`, so another call could seed it between a seed and its draw.
+        seeded = processes.options(n_jobs=1).map(names["seeded"], range(50))
+        assert list(seeded) == [random.Random(i).random() for i in range(50)]
         calls = [processes.submit(names["with_closure"](random.Random(seed)), 0) for seed in range(5)]
         assert [call.result() for call in calls] == [random.Random(seed).random() for seed in range(5)]
 

@@ -427,7 +427,7 @@ def test_an_error_concerns_one_task_of_a_batch(cluster: LocalCluster, size: int)
 
 
 @pytest.mark.parametrize("size", [200_000, shared_memory.SHARED_BYTES // 8 + 1])
-def test_tasks_that_share_large_arrays_are_items(cluster: LocalCluster, monkeypatch: Any, size: int):
+def test_tasks_that_share_large_arrays_are_items(cluster: LocalCluster, monkeypatch: Any, tmp_path: Path, size: int):
     first, second = np.arange(float(size)), -np.arange(400_000.0)[::2]
     single, copies = [], []
     written = shared_memory.written
@@ -436,13 +436,20 @@ def test_tasks_that_share_large_arrays_are_items(cluster: LocalCluster, monkeypa
     monkeypatch.setattr(MpregBackend, "_add_calls", lambda *args: single.append(1) or add_calls(*args))
 
     def read(i: int, x: np.ndarray, *, y: np.ndarray, rows: list[int]) -> tuple[Any, ...]:
+        if i == 0:
+            until(submitted.exists)  # An array is released, and then copied again, when no batch has it.
         rows.append(i)
         return x[i], y[i], x.flags.writeable or y.flags.writeable, rows
 
+    def tasks() -> Iterator[Any]:
+        yield from (delayed(read)(i, first, y=second, rows=rows) for i in range(80))
+        submitted.touch()
+
+    submitted = tmp_path / "submitted"
     gc.collect()
     before = shared_memory.held_bytes()
     rows = [0]
-    found = Parallel(batch_size=10, pre_dispatch="all")(delayed(read)(i, first, y=second, rows=rows) for i in range(80))
+    found = Parallel(batch_size=10, pre_dispatch="all")(tasks())
 
     assert found == [(i, -2 * i, False, [0, i]) for i in range(80)]
     assert len(copies) <= 2

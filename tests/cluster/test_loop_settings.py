@@ -131,8 +131,11 @@ def test_desc_names_the_progress_line_and_progress_hides_it(cluster, monkeypatch
     monkeypatch.delenv(progress.SETTING, raising=False)
     monkeypatch.setattr(progress, "MOMENT_S", 0)
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    drawn = threading.Event()
+    draw = progress._draw
+    monkeypatch.setattr(progress, "_draw", lambda text: (draw(text), drawn.set()))
 
-    mpreg_lab.parallel_map(time.sleep, [0.3], desc="resting")
+    mpreg_lab.parallel_map(drawn.wait, [30], desc="resting")
     assert "resting" in capsys.readouterr().err
     mpreg_lab.parallel_map(time.sleep, [0.3], desc="resting", progress=False)
     assert capsys.readouterr().err == ""
