@@ -70,20 +70,14 @@ class CallerContext:
         if _has_old_numpy():
             adapter("old_numpy").use_settings(self._old_numpy, owns_process=not program.is_here)
 
-    def enter(self) -> Context:
-        """Prepare the current thread for a step. Return context variables that only this step has."""
-        if "sklearn" in sys.modules or "torch" in sys.modules or _has_old_numpy():
-            self.enter_thread()
-        variables = self._variables.copy()
-        if self._has_decimal:
-            variables.run(_copy_decimal_context)
-        return variables
+    def enter(self, entered: Context | None = None) -> Context:
+        """Prepare the current thread for a step. Return context variables that only this step has.
 
-    def renewed(self, entered: Context) -> Context:
-        """Prepare the thread for a further step. Return its context variables, given unused ones from `enter`."""
-        if "sklearn" in sys.modules or "torch" in sys.modules:
-            self.enter_thread()
-        variables = entered.copy()
+        Args:
+            entered: Unused variables from an earlier call, with what the node has added to them.
+        """
+        self.enter_thread()
+        variables = (self._variables if entered is None else entered).copy()
         if self._has_decimal:
             variables.run(_copy_decimal_context)
         return variables
@@ -145,9 +139,16 @@ def awaited_in(variables: Context, awaitable: Awaitable[Any]) -> Generator[Any, 
             resume, value = steps.throw, error
 
 
+_is_numpy_old: bool | None = None
+"""None until NumPy has been imported."""
+
+
 def _has_old_numpy() -> bool:
     """Whether NumPy is imported, in a version whose settings are not all in context variables."""
-    return "numpy" in sys.modules and getattr(imported("numpy"), "__version__", "").startswith(("1.", "2.0."))
+    global _is_numpy_old  # a node asks for each item of a loop
+    if _is_numpy_old is None and "numpy" in sys.modules and (numpy := imported("numpy")) is not None:
+        _is_numpy_old = getattr(numpy, "__version__", "").startswith(("1.", "2.0."))
+    return _is_numpy_old is True and "numpy" in sys.modules
 
 
 def _copy_decimal_context() -> None:

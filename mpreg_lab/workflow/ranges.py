@@ -18,10 +18,13 @@ from mpreg_lab.types import StepName
 T = TypeVar("T")
 
 _first = itemgetter(0)
+_IN_SPAN: Any = object()
 
 
 def within(keys: range, others: Collection[int]) -> list[int]:
     """Return those of the other keys that are in a range, in order. Only the smaller of the two is read."""
+    if not others:
+        return []
     if len(others) < len(keys):
         return sorted(filter(keys.__contains__, tuple(others)))  # A copy, because another thread may add keys.
     return list(filter(others.__contains__, keys))
@@ -200,11 +203,10 @@ class Column(Sequence[T]):
             return found
         if key < 0:
             key += len(self)
-        try:
-            return self._single[key]
-        except KeyError:
+        value: T = self._single.get(key, _IN_SPAN)
+        if value is _IN_SPAN:
             _, _, origin, values = self._span_at(key)
-        value: T = values[key - origin]
+            value = values[key - origin]
         return value
 
     def __setitem__(self, key: int | slice, value: Any) -> None:
@@ -229,7 +231,7 @@ class Column(Sequence[T]):
 
     def _span_at(self, key: int) -> _Span:
         spans = self._spans
-        while 0 <= key < len(self):
+        while spans and 0 <= key < spans[-1].stop:
             index = bisect(spans, key, key=_first) - 1
             # Another thread can replace spans between the search and this line. Then search again.
             for span in spans[index : index + 1]:

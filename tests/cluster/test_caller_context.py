@@ -163,6 +163,20 @@ def test_changes_of_a_step_reach_neither_the_next_step_nor_the_caller(cluster: L
         assert (cluster.run(chain)["y"], settings()) == (USUAL, USUAL), kind
 
 
+def test_the_settings_of_numpy_that_an_item_changes_reach_no_other_in_a_process_without_other_libraries():
+    def work(_):
+        numpy = __import__("numpy")
+        found = numpy.geterr()["divide"], str(numpy.array([1 / 3]))
+        numpy.seterr(divide="ignore")
+        numpy.set_printoptions(precision=1)
+        return found
+
+    # With one slot, because old versions have one set of print options for all threads.
+    with LocalCluster(1, processes=True, slots=1) as cluster:
+        cluster.submit(work, 0).result()  # The import would end a range.
+        assert set(cluster.map(work, range(100), chunksize=100)) == {("warn", "[0.33333333]")}
+
+
 def test_steps_have_the_options_of_pandas(cluster: LocalCluster):
     def shown():
         return pd.Series([1 / 3]).to_string(index=False)

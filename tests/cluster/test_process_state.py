@@ -181,3 +181,24 @@ def test_options_of_pandas_reach_a_step_that_imports_it_and_its_changes_end_with
     with pd.option_context("display.precision", 3):
         assert [cluster.submit(precision_then_change).result() for _ in range(2)] == [3, 3]
     assert cluster.submit(precision_then_change).result() == 6
+
+
+@pytest.mark.slow
+def test_an_option_of_pandas_that_an_item_sets_inside_a_range_reaches_no_other():
+    def work(item, change):
+        pd = importlib.import_module("pandas")
+        before = pd.get_option("display.precision")
+        if item == 50:
+            exec(change, {"pd": pd})
+        return before
+
+    changes = (
+        "pd.set_option('display.precision', 1)",
+        "pd.options.display.precision = 1",
+        "pd.reset_option('display.precision')",
+    )
+    pd = importlib.import_module("pandas")
+    with LocalCluster(1, processes=True, slots=1) as cluster, pd.option_context("display.precision", 3):
+        assert cluster.submit(work, 0, "").result() == 3  # The import would end a range.
+        for change in changes:
+            assert list(cluster.map(work, range(100), [change] * 100, chunksize=100)) == [3] * 100, change

@@ -567,10 +567,13 @@ class ClientRuns:
                 del self._waiting[demand]
                 continue
             run = next(iter(runs.values()))
-            if run.use_slots(demand, _TURN if len(runs) > 1 or demands else sys.maxsize):
+            is_alone = len(runs) == 1 and not demands
+            if run.use_slots(demand, sys.maxsize if is_alone else _TURN):
                 del runs[run.id]
                 if demand in run.demands:
                     runs[run.id] = run  # The next run gets its turn.
+                    if is_alone and len(runs) == 1:
+                        return  # It has placed all that it could.
                 demands.append(demand)
                 # Next time, the other demands come first.
                 self._waiting[demand] = self._waiting.pop(demand)

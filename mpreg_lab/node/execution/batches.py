@@ -289,7 +289,7 @@ def _make_quick_calls(
                     entered = calls.without_arguments(at)
                     prepared = caller.enter(job, entered, printed)
                     context = context_of(run, job.settings, key)
-                variables = context.renewed(prepared)
+                variables = context.enter(prepared)
                 variables.run(set_step, (run, steps[at], 1, caller.node, printed))
                 if type(item := items[at]) is tuple:
                     args = first + item

@@ -103,7 +103,8 @@ class Dispatcher:
 
     def observe(self, executor: Slots) -> None:
         """Report the running calls of a node regularly, until it has had no jobs for some time."""
-        self._busy[executor] = _LAST_TICKS
+        # The loop starts them again at no cost. Otherwise, many nodes would take processors from the next run.
+        self._busy[executor] = 1 if self.lock.on_loop else _LAST_TICKS
         if not self._ticking:
             self._ticking = True
             self.lock.send(self._tick_later)

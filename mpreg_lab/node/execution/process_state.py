@@ -52,6 +52,9 @@ class ProcessState:
         self._environment = dict(variables())
         self._pandas: Options = {}
         self._has_pandas = False
+        self._observes_options = False
+        self._may_have_set_options = False
+        """Whether a running step may have changed an option of pandas."""
         self._running: dict[Attempt, None] = {}
         self._changed: dict[Part, set[Attempt]] = {}
         """The parts that running steps have changed."""
@@ -89,6 +92,8 @@ class ProcessState:
                 self._pandas = pandas
                 if self._has_pandas:
                     adapter("pandas").use_options(pandas)
+            if not self._running and self._observes_options:
+                self._may_have_set_options = False
             self._running[step] = None
             changes = [(part, next(iter(steps))) for part, steps in self._changed.items()]
         for part, by in changes:
@@ -99,8 +104,8 @@ class ProcessState:
         """Whether running steps have changed the process."""
         if self._changed or modules.has_changes:
             return True
-        # pandas has many ways to set an option, so they are compared. That takes about a microsecond.
-        return self._has_pandas and adapter("pandas").options() != self._pandas
+        # Comparing the options takes as long as all other work for an item.
+        return self._may_have_set_options and adapter("pandas").options() != self._pandas
 
     def end(self, step: Attempt) -> None:
         """Undo the changes of a step."""
@@ -135,6 +140,11 @@ class ProcessState:
         with self._lock:
             self._has_pandas = True
             adapter("pandas").use_options(self._pandas)
+            self._note_options()
+            self._observes_options = adapter("pandas").observe_options(self._note_options)
+
+    def _note_options(self) -> None:
+        self._may_have_set_options = True
 
     # --- changes ---
 

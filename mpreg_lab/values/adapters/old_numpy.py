@@ -44,4 +44,7 @@ def use_settings(wanted: Mapping[str, Mapping[str, Any]], *, owns_process: bool)
     if numpy.geterr() != errors:
         numpy.seterr(**errors)
     if owns_process:
-        numpy.set_printoptions(**{**_PRINTING, **wanted.get("numpy printing", {})})
+        printing = {**_PRINTING, **wanted.get("numpy printing", {})}
+        present = numpy.get_printoptions()  # Setting them takes several times as long.
+        if present["formatter"] is not None or not printing.items() <= present.items():
+            numpy.set_printoptions(**printing)
