@@ -90,6 +90,11 @@ class Loop:
         exec(compile(source, f"<cell {self.number}>", "exec"), self.notebook)
         return self.notebook[name]
 
+    def end_earlier_calls(self):
+        """End the burst of the futures of earlier cells, which a later future would otherwise join."""
+        if (run := self._cluster.submitter._calls_run()) is not None:
+            run.close()
+
     def shown(self):
         """Return the output and the warnings since the last call."""
         text = "".join(self._capture.readouterr())

@@ -308,6 +308,7 @@ def test_progress_counts_items(loop):
     def work(item):
         return value(item) != BAD or wait_for(shown.exists)
 
+    loop.end_earlier_calls()
     with pytest.MonkeyPatch.context() as patch, redirect_stderr(Terminal(shown)) as terminal:
         patch.delenv("MPREG_PROGRESS", raising=False)
         loop(work, ITEMS)

@@ -140,10 +140,23 @@ class ProcessState:
         with self._lock:
             self._has_pandas = True
             adapter("pandas").use_options(self._pandas)
-            self._note_options()
-            self._observes_options = adapter("pandas").observe_options(self._note_options)
+            self._observe_options()
 
-    def _note_options(self) -> None:
+    def _observe_options(self) -> None:
+        """Notice when an option of pandas is set. If this version does not allow that, they are always compared."""
+
+        def observed(look_up: Callable[[str], Any]) -> Callable[[str], Any]:
+            def noting(name: str) -> Any:
+                self._may_have_set_options = True
+                return look_up(name)
+
+            return noting
+
+        config = sys.modules["pandas._config.config"]
+        # Libraries hold `set_option` under their own names. It calls this function, and `get_option` does not.
+        Patch(config, "_get_registered_option", observed).apply()
+        config.set_option("display.precision", config.get_option("display.precision"))
+        self._observes_options = self._may_have_set_options
         self._may_have_set_options = True
 
     # --- changes ---

@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from types import MappingProxyType
 from typing import Any
 
-from mpreg_lab.patches import Patch
 from mpreg_lab.values.class_rules import Rules, package_of
 from mpreg_lab.values.copying import Memo, are_constant, copy_item, copy_object, share
 from mpreg_lab.values.libraries import changed_options
@@ -221,26 +220,6 @@ def options() -> Options:
         changed = changed_options({name: _at(before, name, default) for name, default in defaults.items()}, defaults)
         _last = before, changed
     return changed
-
-
-def observe_options(note: Callable[[], object]) -> bool:
-    """Call a function before each change of an option. Return False if this version of pandas does not allow that."""
-    config = sys.modules["pandas._config.config"]
-    has_noted = False
-
-    def observed(look_up: Callable[[str], Any]) -> Callable[[str], Any]:
-        def noting(name: str) -> Any:
-            nonlocal has_noted
-            has_noted = True
-            note()
-            return look_up(name)
-
-        return noting
-
-    # Libraries hold `set_option` under their own names. It calls this function, and `get_option` does not.
-    Patch(config, "_get_registered_option", observed).apply()
-    config.set_option("display.precision", config.get_option("display.precision"))
-    return has_noted
 
 
 def use_options(wanted: Options) -> None:
