@@ -145,17 +145,15 @@ class ProcessState:
     def _observe_options(self) -> None:
         """Notice when an option of pandas is set. If this version does not allow that, they are always compared."""
 
-        def observed(look_up: Callable[[str], Any]) -> Callable[[str], Any]:
-            def noting(name: str) -> Any:
+        def observed(function: Callable[..., Any]) -> Callable[..., Any]:
+            def noting(*args: Any, **kwargs: Any) -> Any:
                 self._may_have_set_options = True
-                return look_up(name)
+                return function(*args, **kwargs)
 
             return noting
 
-        config = sys.modules["pandas._config.config"]
-        # Libraries hold `set_option` under their own names. It calls this function, and `get_option` does not.
-        Patch(config, "_get_registered_option", observed).apply()
-        config.set_option("display.precision", config.get_option("display.precision"))
+        Patch(*adapter("pandas").called_to_set_option(), observed).apply()
+        adapter("pandas").set_an_option_again()
         self._observes_options = self._may_have_set_options
         self._may_have_set_options = True
 

@@ -222,6 +222,20 @@ def options() -> Options:
     return changed
 
 
+def called_to_set_option() -> tuple[Any, str]:
+    """Return the module and the name of a function that `set_option` calls, and `get_option` does not.
+
+    Replacing `set_option` itself would miss the modules that have imported it.
+    """
+    return sys.modules["pandas._config.config"], "_get_registered_option"
+
+
+def set_an_option_again() -> None:
+    """Set an option to the value that it has. This shows whether `called_to_set_option` holds for this version."""
+    config = sys.modules["pandas._config.config"]
+    config.set_option("display.precision", config.get_option("display.precision"))
+
+
 def use_options(wanted: Options) -> None:
     """Set these options of pandas, and reset all others. pandas must have been imported."""
     config = sys.modules["pandas._config.config"]
