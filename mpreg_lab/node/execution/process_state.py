@@ -152,7 +152,8 @@ class ProcessState:
 
             return noting
 
-        Patch(*adapter("pandas").called_to_set_option(), observed).apply()
+        module, name = adapter("pandas").called_to_set_option()
+        Patch(module, name, observed).apply()
         adapter("pandas").set_an_option_again()
         self._observes_options = self._may_have_set_options
         self._may_have_set_options = True
