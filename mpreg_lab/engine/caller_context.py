@@ -139,16 +139,9 @@ def awaited_in(variables: Context, awaitable: Awaitable[Any]) -> Generator[Any, 
             resume, value = steps.throw, error
 
 
-_is_numpy_old: bool | None = None
-"""None until NumPy has been imported."""
-
-
 def _has_old_numpy() -> bool:
     """Whether NumPy is imported, in a version whose settings are not all in context variables."""
-    global _is_numpy_old  # a node asks for each item of a loop
-    if _is_numpy_old is None and "numpy" in sys.modules and (numpy := imported("numpy")) is not None:
-        _is_numpy_old = getattr(numpy, "__version__", "").startswith(("1.", "2.0."))
-    return _is_numpy_old is True and "numpy" in sys.modules
+    return "numpy" in sys.modules and getattr(imported("numpy"), "__version__", "").startswith(("1.", "2.0."))
 
 
 def _copy_decimal_context() -> None:
