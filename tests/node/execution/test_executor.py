@@ -612,5 +612,10 @@ async def test_calls_that_wait_behind_a_batch_of_brief_calls_stay(monkeypatch):
         assert [bench.executor.report_running() for _ in range(10)] == [True] * 10
     gate.set()
 
-    assert CallHandedBack not in map(type, await bench.ended(3))
+    # Brief calls of a batch are reported together, so the number of outcomes varies.
+    outcomes = await bench.ended()
+    while type(outcomes[-1]) is not CallReturned or outcomes[-1].key != behind.key:
+        outcomes += await bench.ended()
+        assert CallHandedBack not in map(type, outcomes)
+    assert bench.executor.ended == 3
     bench.executor.stop()
