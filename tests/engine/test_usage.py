@@ -39,6 +39,7 @@ def compute_in_threads(seconds: float) -> None:
 
 
 def array(size_bytes: int) -> np.ndarray:
+    time.sleep(2 * MEASURED_S)  # A shorter step is not measured, and a fast machine would be done before.
     return np.ones(size_bytes // 8)
 
 
@@ -47,6 +48,7 @@ def use_memory(size_bytes: int) -> int:
 
 
 def total(values: np.ndarray) -> float:
+    time.sleep(2 * MEASURED_S)
     return float(values.sum())
 
 
