@@ -61,7 +61,7 @@ async def wait() -> None:
     await asyncio.sleep(0.002)
 
 
-FUNCTIONS = (compute, compute_in_threads, time.sleep, array, use_memory, total, fail, wait)
+FUNCTIONS = (compute, compute_in_threads, time.sleep, sum, array, use_memory, total, fail, wait)
 
 
 def usage(run: Run | SavedRun, step: str) -> Usage:
@@ -87,7 +87,7 @@ def test_nodes_of_one_process_know_only_the_processor_time():
         for function in FUNCTIONS:
             cluster.register(function)
         steps = [Step("compute", "compute", (0.01,)), Step("sleep", "sleep", (0.01,)), Step("wait", "wait")]
-        steps += [Step(f"short {i}", "total", (np.ones(2),)) for i in range(20)]
+        steps += [Step(f"short {i}", "sum", (np.ones(2),)) for i in range(20)]
         run = cluster.run(Workflow(steps))
 
     compute_s, sleep_s = usage(run, "compute").cpu_s, usage(run, "sleep").cpu_s
