@@ -19,18 +19,16 @@ __all__ = ["main"]
 ROOT = Path(__file__).parents[1]
 FIRST = "notebooks/01_first_workflow.ipynb"
 START = """
-import json, subprocess, sys, time, urllib.request
-from pathlib import Path
-from jupyter_core.paths import jupyter_runtime_dir
+import subprocess, sys, time, urllib.request
+from jupyter_server.serverapp import list_running_servers
 
-runtime = Path(jupyter_runtime_dir())
 flags = ["--no-browser", "--ip=127.0.0.1", "--port=0", "--ServerApp.allow_root=True"]
 server = subprocess.Popen([sys.executable, "-m", "jupyterlab", *flags], stderr=subprocess.DEVNULL)
 try:
-    while not (found := list(runtime.glob("jpserver-*.json"))):
+    # The file of a server exists before it has a content, and this function skips it until then.
+    while not (told := next(list_running_servers(), None)):
         assert server.poll() is None, "JupyterLab does not start"
         time.sleep(0.1)
-    told = json.loads(found[0].read_text())
     page = f"{told['url']}lab/tree/notebooks/01_first_workflow.ipynb?token={told['token']}"
     assert urllib.request.urlopen(page, timeout=30).status == 200
 finally:
