@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,7 @@ import pytest
 
 from mpreg_lab import DaskCluster, LocalCluster, Ref, Step, Workflow, current_step
 from mpreg_lab.errors import ClusterError, ClusterSpecError, NodeLostError, RoutingError
+from mpreg_lab.node.entry.sender import Sender
 from tests.cluster.launching import WAYS_TO_START_OFTEN
 
 PATIENCE_S = 60.0
@@ -90,6 +92,34 @@ def test_large_results_of_futures_and_of_ended_runs_are_handed_over(way):
         assert cluster.submit(np.sum, futures).result() == 15 * 10**6
         assert [future.result()[-1] for future in futures] == [*range(6)]
         assert run["xa"][-1] == run["xb"][-1] == 10**6 - 1
+
+
+def test_a_run_that_starts_while_its_input_is_handed_over_gets_it(tmp_path, monkeypatch):
+    fetching, started, fetch = threading.Event(), threading.Event(), Sender.fetch
+
+    async def slow_fetch(*arguments):
+        fetching.set()
+        await asyncio.to_thread(started.wait, PATIENCE_S)
+        return await fetch(*arguments)
+
+    with launched({"a": [], "b": []}, "ws") as cluster, ThreadPoolExecutor(1) as pool:
+        cluster.register(gated)
+        cluster.register(lambda values, _: len(values), name="count")
+        large = cluster.options(node="b").submit(np.arange, 10**6)
+        assert large.exception() is None
+        monkeypatch.setattr(Sender, "fetch", slow_fetch)
+        stopping = pool.submit(cluster.stop_node, "b")
+        assert fetching.wait(PATIENCE_S)
+
+        # With a single gate, the steps would be a chain, whose node fetches all inputs at once.
+        gates = [Step(name, "gated", (str(tmp_path),)) for name in ("x", "y")]
+        run = cluster.submit(Workflow([*gates, Step("count", "count", (large.ref(), [Ref("x"), Ref("y")]))]))
+        wait_until((tmp_path / "started on a").exists)
+        started.set()
+        stopping.result(PATIENCE_S)
+        (tmp_path / "open").touch()
+
+        assert run.wait()["count"] == 10**6
 
 
 def test_steps_that_no_other_node_can_run_are_finished_first(tmp_path):

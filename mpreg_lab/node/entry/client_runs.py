@@ -41,6 +41,7 @@ from mpreg_lab.protocol.messages import (
     LocalRun,
     Message,
     Outcome,
+    RemoteResult,
     RunDone,
     RunUpdate,
     Submit,
@@ -291,8 +292,12 @@ class ClientRuns:
 
     async def save_results(self, node: NodeName) -> None:
         """Fetch the results that are on a node, because the node is about to end."""
-        saving = (served.run.values.save(node) for served in list(self._served.values()))
+        saved: dict[RemoteResult, Payload] = {}
+        saving = (served.run.values.save(node, saved) for served in list(self._served.values()))
         await asyncio.gather(*saving, return_exceptions=True)
+        with self._lock:  # A run that has borrowed one of them in the meantime only knows its location.
+            for served in self._served.values():
+                served.run.values.use_saved(node, saved)
 
     def stop(self) -> None:
         """Cancel all runs and accept no new ones."""

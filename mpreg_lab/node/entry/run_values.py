@@ -188,10 +188,10 @@ class RunValues:
                 step=step,
             ) from exc
 
-    async def save(self, node: NodeName) -> None:
-        """Fetch the results that are on a node, because the node is about to end."""
+    async def save(self, node: NodeName, saved: dict[RemoteResult, Payload]) -> None:
+        """Fetch the results that are on a node, because the node is about to end. They are also put into `saved`."""
         with self._lock:
-            keys = self.results.only_on(node)
+            locations = {key: self.results.values[key] for key in self.results.only_on(node)}
         turn = asyncio.Semaphore(_SAVED_AT_ONCE)
 
         async def save(key: int) -> None:
@@ -202,8 +202,15 @@ class RunValues:
             with self._lock:
                 self._memory.add(value, self.run)
                 self.results.replace(key, value)
+            saved[locations[key]] = value
 
-        await asyncio.gather(*map(save, keys), return_exceptions=True)
+        await asyncio.gather(*map(save, locations), return_exceptions=True)
+
+    def use_saved(self, node: NodeName, saved: Mapping[RemoteResult, Payload]) -> None:
+        """Take the results that other runs have fetched from a node, instead of their locations."""
+        for key in self.results.only_on(node):
+            if (value := saved.get(self.results.values[key])) is not None:
+                self.results.replace(key, value)
 
     def _why_no_result(self, key: int) -> str:
         step = self._rows.steps[key].name
