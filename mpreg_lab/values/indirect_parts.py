@@ -47,13 +47,21 @@ def add_indirect(parts: Parts, arguments: Iterable[Any]) -> None:
 
 def inspects_process(parts: Parts) -> bool:
     """Whether `add_indirect` can find other parts later, although no variable has changed."""
-    for function in parts.references:
-        if type(function) is FunctionType and not is_library(function.__globals__.get("__name__")):
-            names = mentions(function.__code__).names
-            if not names.isdisjoint((*_ENVIRONMENT, *_ANNOTATIONS, "__subclasses__")):
-                return True
+    if _mentions_any(parts, (*_ENVIRONMENT, *_ANNOTATIONS, "__subclasses__")):
+        return True
     extensions = [part for part in parts.found if isinstance(part.owner, type) and not part.is_variable]
     return any(part.attribute != CODE for part in extensions)
+
+
+def reads_environment(parts: Parts) -> bool:
+    """Whether the user's code in some parts can read environment variables."""
+    return _mentions_any(parts, _ENVIRONMENT)
+
+
+def _mentions_any(parts: Parts, names: tuple[str, ...]) -> bool:
+    functions = [each for each in parts.references if type(each) is FunctionType]
+    own = [each for each in functions if not is_library(each.__globals__.get("__name__"))]
+    return any(not mentions(function.__code__).names.isdisjoint(names) for function in own)
 
 
 def names_in_arguments(arguments: Iterable[Any]) -> list[str]:

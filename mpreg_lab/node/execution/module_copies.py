@@ -6,7 +6,7 @@ import copy
 import functools
 import importlib
 import sys
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from types import FunctionType, ModuleType
@@ -20,6 +20,7 @@ from mpreg_lab.errors import ClusterError
 from mpreg_lab.values.bytecode import mentions
 from mpreg_lab.values.code_pickling import always_as_code, received_caches
 from mpreg_lab.values.fingerprint import LARGE, fingerprint, is_plain, only_references
+from mpreg_lab.values.indirect_parts import reads_environment
 from mpreg_lab.values.libraries import own_modules
 from mpreg_lab.values.main_module import is_stand_in, stand_in_for
 from mpreg_lab.values.module_state import Place, content_at, places_in
@@ -106,7 +107,10 @@ class ModuleCopies:
             for place in assigned:
                 self._note(place, digests[place])
                 self._live[place] = content_at(place).digest
-            self._clear_caches(assigned)
+            for function in self._cached_functions():
+                with suppress(AttributeError, KeyError):
+                    if {*assigned} & {*places_in(parts_of(function, only_references))}:
+                        function.cache_clear()
 
     def delete(self, places: Iterable[Place]) -> None:
         """Delete variables and attributes that the notebook has deleted."""
@@ -179,19 +183,28 @@ class ModuleCopies:
         """Empty the functions with `functools.cache` if steps have other settings of libraries than the last one."""
         if settings != self._library_settings:
             self._library_settings = settings
-            self._clear_caches(None)
-            for function in tuple(received_caches):
+            for function in (*self._cached_functions(), *received_caches):
                 function.cache_clear()
 
-    def _clear_caches(self, changed: Collection[Place] | None) -> None:
-        """Empty the functions with `functools.cache` that use one of these places. None: all."""
+    def forget_environment(self) -> None:
+        """Empty the functions with `functools.cache` that read the environment, because the notebook has changed it.
+
+        A node cannot see `cache_clear()`. The other functions keep their values, which can be models that load slowly.
+        """
+        for function in (*self._cached_functions(), *received_caches):
+            if reads_environment(parts_of(function, only_references)):
+                function.cache_clear()
+
+    def _cached_functions(self) -> list[Any]:
+        """Return the functions with `functools.cache` in the modules that steps use."""
+        found = []
         for place in tuple(self._digests):
             with suppress(AttributeError, KeyError):
                 value = place.value()
                 value = value.__func__ if type(value) in (staticmethod, classmethod) else value
-                is_cached = type(value) is functools._lru_cache_wrapper
-                if is_cached and (changed is None or {*changed} & {*places_in(parts_of(value, only_references))}):
-                    value.cache_clear()
+                if type(value) is functools._lru_cache_wrapper:
+                    found.append(value)
+        return found
 
     def _changed(self, modules: Mapping[str, ModuleType]) -> list[str]:
         """Return the modules whose files have changed, each followed by those that have imported objects from it."""

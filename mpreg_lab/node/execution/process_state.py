@@ -77,9 +77,12 @@ class ProcessState:
             self._directory, self._umask = directory, umask
             self._import_path = list(import_path)
             self._extend_path(self._added)
+            has_changed = any(value != self._environment.get(name) for name, value in environment.items())
             for name, value in environment.items():
                 self._keep_variable(name, value)
             self._restore()
+        if has_changed:
+            modules.forget_environment()
 
     def begin(self, step: Attempt, pandas: Options) -> None:
         """Prepare the process for a step."""

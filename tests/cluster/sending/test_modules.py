@@ -208,6 +208,36 @@ def test_a_function_with_a_cache_forgets_what_it_has_computed_from_an_earlier_va
     assert seen == [1, 2]
 
 
+_READS_ENVIRONMENT = """
+import functools, os
+def read(name): return os.environ.get(name)
+@functools.cache
+def setting(name): return read(name)
+@functools.cache
+def model(): return os.urandom(8)
+"""
+
+
+@pytest.mark.parametrize("place", ["module", "notebook"])
+@pytest.mark.parametrize("way", ["itself", "lambda"])
+def test_a_function_with_a_cache_forgets_what_it_has_read_from_an_earlier_environment(
+    cluster, write, monkeypatch, place, way
+):
+    variables = vars(write(_READS_ENVIRONMENT)) if place == "module" else {"__name__": "__main__"}
+    if place == "notebook":
+        exec(_READS_ENVIRONMENT, variables)
+    setting, model = variables["setting"], variables["model"]
+    seen, models = [], set()
+    for value in ("1", "2", None):
+        monkeypatch.setenv("MPREG_TEST", value) if value else monkeypatch.delenv("MPREG_TEST")
+        setting.cache_clear()
+        seen.append(cluster.submit(setting if way == "itself" else lambda name: setting(name), "MPREG_TEST").result())
+        models.add(cluster.submit(model).result())
+
+    assert seen == ["1", "2", None]
+    assert len(models) == 1
+
+
 def test_the_notebook_overrides_an_environment_variable_that_a_module_sets(cluster, write, monkeypatch):
     monkeypatch.setenv("MPREG_TEST", "")
     mode = write("import os\nos.environ['MPREG_TEST'] = 'module'\ndef get(): return os.environ['MPREG_TEST']")
