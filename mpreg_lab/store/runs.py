@@ -279,6 +279,7 @@ class Store:
         with self._existing() as db:
             if db is None:
                 return found
+            db.execute("BEGIN")  # Another program can remove the run between two queries.
             about = "SELECT number, python FROM run WHERE id = ?"
             number, python = db.execute(about, (run,)).fetchone() or (None, None)
             ranges: dict[int, list[Any] | None] = {}
@@ -299,6 +300,7 @@ class Store:
                     damaged += 1
                 elif (safe := without_foreign_code(packed, python)) is packed or not omit_foreign:
                     found[key] = Payload.packed(*safe)
+            db.execute("COMMIT")
             if damaged and db.execute(about, (run,)).fetchone():
                 _logger.warning(
                     "the files of %s in %r are missing or incomplete. Run their steps again",

@@ -222,6 +222,47 @@ def test_a_loaded_value_outlives_its_run(store):
     assert payload.value() == LARGE
 
 
+def test_a_run_that_is_removed_while_it_is_loaded_leaves_its_record(store, monkeypatch, caplog):
+    with LocalCluster(1, store=store) as cluster:
+        cluster.run(ECHO)
+    load = Store.load
+
+    def load_and_remove(self, run):
+        loaded = load(self, run)
+        self.clear()
+        return loaded
+
+    monkeypatch.setattr(Store, "load", load_and_remove)
+    with LocalCluster(1, store=store) as cluster:
+        [run] = cluster.runs
+
+    assert not isinstance(run, Run)
+    assert run.record.steps["data"].status is StepStatus.DONE
+    assert caplog.text == ""
+
+
+def test_the_results_of_a_loop_that_is_removed_while_they_are_read_are_whole(store, monkeypatch):
+    with LocalCluster(1, store=store) as cluster:
+        assert list(cluster.map(abs, range(20), chunksize=10)) == [*range(20)]
+    [run], connect, statements = store.runs, store.connect, []
+
+    def remove_after_range(statement):
+        if any("min(step)" in earlier for earlier in statements):
+            Store(store.folder).remove(run)
+        statements.append(statement)
+
+    def traced(timeout_s):
+        db = connect(timeout_s)
+        db.set_trace_callback(remove_after_range)
+        return db
+
+    monkeypatch.setattr(store, "connect", traced)
+    found = store.values(run.id, range(20))
+
+    assert [payload.value() for payload in found.values()] == [*range(20)]
+    assert store.runs == ()
+
+
 def test_an_incomplete_file_is_reported(store, caplog):
     save(store, "mine").close()
     os.truncate(store.folder / "values" / "mine" / "0", 70_000)

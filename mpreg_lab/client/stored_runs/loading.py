@@ -56,13 +56,15 @@ def _runnable(step: Step) -> Step:
     return replace(step, function=SENT_FUNCTION, args=(refuse, *references(step)), kwargs={})
 
 
-def _run(loaded: LoadedRun, client: Starter, store: Store) -> Run:
-    """Return a run that has ended, with the results and exceptions in the store."""
+def _run(loaded: LoadedRun, client: Starter, store: Store) -> Run | None:
+    """Return a run that has ended, with the results and exceptions in the store. None: it has just been removed."""
     try:
         workflow: Workflow = map_steps(_value(store, loaded.id, WORKFLOW), _runnable)
         template = workflow if isinstance(workflow, GrowingWorkflow) else None
         plan = _grown(loaded, template, store) if template or not workflow.steps else validate(workflow)
     except (StoreError, UnserialisableResultError) as error:
+        if store.load(loaded.id) is None:
+            return None
         _logger.warning("the results of the run are available by name, but its workflow is not: %s", error)
         template, plan = None, _without_calls(loaded.record, error)
     record, names = loaded.record, tuple(plan.keys)

@@ -94,7 +94,7 @@ class StoredRuns:
         """The consequence of the last problem that was logged, until the store works again."""
 
     def attach(self, restore: Callable[[LoadedRun], Run | None]) -> None:
-        """Set the function that returns a run which can run again, or None if there is no client for that."""
+        """Set the function that returns a run which can run again, or None if it or its client is gone."""
         self._restore = restore
 
     # --- saving ---
