@@ -22,14 +22,14 @@ if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
     from mpreg_lab.client.aio import AsyncClient
-    from mpreg_lab.client.cache_check import CacheCheck
-    from mpreg_lab.client.failed_items import debug, results_so_far
-    from mpreg_lab.client.futures import CallFuture
+    from mpreg_lab.client.cache.cache_check import CacheCheck
+    from mpreg_lab.client.cache.prediction import Prediction
+    from mpreg_lab.client.calls.futures import CallFuture
+    from mpreg_lab.client.calls.open_run import OpenRun
     from mpreg_lab.client.loop.mapping import MapResults
-    from mpreg_lab.client.open_run import OpenRun
     from mpreg_lab.client.options import CallOptions
-    from mpreg_lab.client.prediction import Prediction
-    from mpreg_lab.client.run import Run
+    from mpreg_lab.client.runs.failed_items import debug, results_so_far
+    from mpreg_lab.client.runs.run import Run
     from mpreg_lab.client.sync import Client
     from mpreg_lab.cluster.automatic import apply, options, parallel_map
     from mpreg_lab.cluster.dask import DaskCluster
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from mpreg_lab.step_context import CurrentStep, current_step
     from mpreg_lab.store import Store
     from mpreg_lab.transport.tls import Tls
-    from mpreg_lab.values.class_rules import register_class
+    from mpreg_lab.values.copies.class_rules import register_class
     from mpreg_lab.workflow.model import Group, Ref, Step, Workflow
     from mpreg_lab.workflow.notation import parse_workflow
     from mpreg_lab.workflow.plan import levels, validate
@@ -107,14 +107,14 @@ __version__ = "0.3.0"
 
 _MODULES = {
     "client.aio": ("AsyncClient",),
-    "client.failed_items": ("debug", "results_so_far"),
-    "client.futures": ("CallFuture",),
+    "client.runs.failed_items": ("debug", "results_so_far"),
+    "client.calls.futures": ("CallFuture",),
     "client.loop.mapping": ("MapResults",),
-    "client.open_run": ("OpenRun",),
+    "client.calls.open_run": ("OpenRun",),
     "client.options": ("CallOptions",),
-    "client.cache_check": ("CacheCheck",),
-    "client.prediction": ("Prediction",),
-    "client.run": ("Run",),
+    "client.cache.cache_check": ("CacheCheck",),
+    "client.cache.prediction": ("Prediction",),
+    "client.runs.run": ("Run",),
     "client.sync": ("Client",),
     "cluster.automatic": ("apply", "options", "parallel_map"),
     "cluster.dask": ("DaskCluster",),
@@ -125,7 +125,7 @@ _MODULES = {
     "step_context": ("CurrentStep", "current_step"),
     "store": ("Store",),
     "transport.tls": ("Tls",),
-    "values.class_rules": ("register_class",),
+    "values.copies.class_rules": ("register_class",),
     "workflow.model": ("Group", "Ref", "Step", "Workflow"),
     "workflow.notation": ("parse_workflow",),
     "workflow.plan": ("levels", "validate"),

@@ -71,7 +71,7 @@ MEMBERS = {
         results_bytes running shares_process slots speaks spilled_bytes steps_per_s waiting
     """,
     # Calls and loops
-    "client.futures.CallFuture": """
+    "client.calls.futures.CallFuture": """
         add_done_callback cancel cancelled done exception ref result run running set_exception set_result
         set_running_or_notify_cancel
     """,
@@ -90,19 +90,19 @@ MEMBERS = {
     "workflow.model.Workflow": "groups keep name returns step steps",
     "workflow.plan.Plan": "dependents keys needs order returns workflow",
     # Runs
-    "client.saved_run.SavedRun": """
+    "client.runs.saved_run.SavedRun": """
         compare debug events faults frame from_json graph latency load_failure partial plain record results
         save_failure status time_left timeline to_dot to_html to_json to_mermaid to_svg to_trace
     """,
-    "client.saved_run.OtherRun": "done id on_change",
-    "client.run.Run": """
+    "client.runs.saved_run.OtherRun": "done id on_change",
+    "client.runs.run.Run": """
         as_completed cancel done errors exception id join join_async on_change on_end print_output ref rerun
         rerun_async result_async timeout to_python wait wait_async workflow
     """,
-    "client.open_run.OpenRun": "close collecting",
+    "client.calls.open_run.OpenRun": "close collecting",
     "client.history.Runs": "clear count frame index records",
-    "client.cache_check.CacheCheck": "different headline same unchecked",
-    "client.prediction.Prediction": "expected_s frame headline reasons record states will_run workflow",
+    "client.cache.cache_check.CacheCheck": "different headline same unchecked",
+    "client.cache.prediction.Prediction": "expected_s frame headline reasons record states will_run workflow",
     "store.runs.Store": "clear folder frame max_bytes remove runs size_bytes",
     "workflow.record.RunRecord": """
         began_at copy count duration_s earlier_s failed failed_calls faults group groups label members name nodes now_s

@@ -11,9 +11,18 @@ import sys
 from typing import Any, TextIO
 
 from mpreg_lab.step_context import is_in_step
-from mpreg_lab.values.step_warnings import issuing
-from mpreg_lab.workflow.notices import NOTICE_MARK, is_repeat, parts_of, without_notices
-from mpreg_lab.workflow.text import ERROR_MARK, FIGURE, FIGURE_MARK, MARKED, MOST_FIGURES, figure_mark, plain, unmarked
+from mpreg_lab.values.copies.step_warnings import issuing
+from mpreg_lab.workflow.steps.notices import NOTICE_MARK, is_repeat, parts_of, without_notices
+from mpreg_lab.workflow.steps.text import (
+    ERROR_MARK,
+    FIGURE,
+    FIGURE_MARK,
+    MARKED,
+    MOST_FIGURES,
+    figure_mark,
+    plain,
+    unmarked,
+)
 
 _ERRORS = "mpreg_lab.terminal"
 """The name of the error handler for codecs."""

@@ -182,7 +182,13 @@ def commands() -> Snapshot:
     from mpreg_lab.notebook.commands import COMMANDS, FAULTS
     from mpreg_lab.notebook.magics import FUNCTIONS, WORKFLOW, MpregMagics
     from mpreg_lab.notebook.settings import SETTINGS
-    from mpreg_lab.workflow.step_options import LOOP_OPTIONS, RELEASED_IN_CALLS, STEP_OPTIONS, VALUES, released_in_cells
+    from mpreg_lab.workflow.steps.step_options import (
+        LOOP_OPTIONS,
+        RELEASED_IN_CALLS,
+        STEP_OPTIONS,
+        VALUES,
+        released_in_cells,
+    )
 
     snapshot: Snapshot = {}
     for kind, prefix in (("line", "%"), ("cell", "%%")):

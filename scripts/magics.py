@@ -12,7 +12,7 @@ from mpreg_lab.client.keywords import KEYWORDS
 from mpreg_lab.notebook.command_line import Command
 from mpreg_lab.notebook.commands import COMMANDS
 from mpreg_lab.notebook.magics import FUNCTIONS, WORKFLOW
-from mpreg_lab.workflow.step_options import STEP_OPTIONS, signature
+from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature
 
 DOCS = Path(__file__).parents[1] / "docs"
 PAGES = (DOCS / "magics.md", DOCS / "notation.md", DOCS / "options.md")

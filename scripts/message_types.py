@@ -11,7 +11,11 @@ import msgspec
 from msgspec import inspect
 
 from mpreg_lab.notebook import widgets
-from mpreg_lab.view import cluster, graph, progress, state, values
+from mpreg_lab.view import cluster
+from mpreg_lab.view.drawing import graph
+from mpreg_lab.view.formats import values
+from mpreg_lab.view.reports import state
+from mpreg_lab.view.summaries import progress
 
 __all__ = ["declarations", "main"]
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any
 
-from mpreg_lab.workflow import scheduler as module
-from mpreg_lab.workflow.scheduler import RunScheduler
+from mpreg_lab.workflow.scheduling import scheduler as module
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from tests.invariants import run_violations, violations
 
 _SMALL = 40

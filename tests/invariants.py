@@ -10,8 +10,8 @@ from collections.abc import Iterator, Mapping
 
 from mpreg_lab.types import POOL, NodeName, StepName
 from mpreg_lab.workflow.record import RunStatus, StepStatus
-from mpreg_lab.workflow.scheduler import RunScheduler
-from mpreg_lab.workflow.throttles import throttle_of
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
+from mpreg_lab.workflow.scheduling.throttles import throttle_of
 
 Slots = Mapping[tuple[NodeName, StepName], int]
 """For a node and a step: the calls of `Placer.began` minus those of `Placer.ended`. Zeros are left out."""

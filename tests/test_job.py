@@ -14,7 +14,7 @@ import pytest
 
 from mpreg_lab import LocalCluster, Run
 from mpreg_lab.cli import main
-from mpreg_lab.engine.assignments import AssignmentError, value_of
+from mpreg_lab.engine.settings.assignments import AssignmentError, value_of
 
 STEPS = """
 import math, os, random, time

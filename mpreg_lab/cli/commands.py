@@ -21,8 +21,8 @@ from mpreg_lab.cluster.base_cluster import status_text
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.cluster.spec import default_slots, memory_limit_bytes, resource_names
 from mpreg_lab.cluster.standalone import StandaloneNode, run_node
+from mpreg_lab.engine.calling.usage import measure_process
 from mpreg_lab.engine.program import program
-from mpreg_lab.engine.usage import measure_process
 from mpreg_lab.errors import MpregError, require
 from mpreg_lab.examples import EXAMPLES, load, offer
 from mpreg_lab.protocol.messages import Described
@@ -33,7 +33,7 @@ from mpreg_lab.transport.tls import Tls
 from mpreg_lab.transport.websocket import url_of
 from mpreg_lab.types import Secret
 from mpreg_lab.workflow.plan import DEFINE
-from mpreg_lab.workflow.text import plain as plain_text
+from mpreg_lab.workflow.steps.text import plain as plain_text
 
 from .functions import load_offered
 from .run import run_file, show

@@ -15,19 +15,19 @@ from types import ModuleType
 from typing import Literal, NoReturn
 
 from mpreg_lab import files, terminal
-from mpreg_lab.client.run import Run
+from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.dask import DaskCluster
 from mpreg_lab.cluster.local import LocalCluster
-from mpreg_lab.engine.assignments import AssignmentError, assignments, value_of
+from mpreg_lab.engine.settings.assignments import AssignmentError, assignments, value_of
 from mpreg_lab.errors import NotationError
 from mpreg_lab.examples import offer
 from mpreg_lab.protocol.mpreg import plain
 from mpreg_lab.system import console
-from mpreg_lab.view.log import RunLog
-from mpreg_lab.view.state import headline, took
-from mpreg_lab.view.style import line
-from mpreg_lab.view.text import closing_text, progress_text, run_text
+from mpreg_lab.view.formats.style import line
+from mpreg_lab.view.reports.log import RunLog
+from mpreg_lab.view.reports.state import headline, took
+from mpreg_lab.view.reports.text import closing_text, progress_text, run_text
 from mpreg_lab.workflow.cache_options import with_cache
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.notation import format_error, parse, parse_workflow

@@ -15,9 +15,9 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.deprecation import warn_deprecated
-from mpreg_lab.engine.caller_context import CallerContext, contexts
+from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.program import program
-from mpreg_lab.engine.workers import WorkerThreads
+from mpreg_lab.engine.settings.caller_context import CallerContext, contexts
 from mpreg_lab.errors import (
     ConnectError,
     ConnectionLostError,
@@ -48,19 +48,19 @@ from mpreg_lab.transport.base import OPEN_TIMEOUT_S, Connection
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import FunctionName, RunId, Secret, StepName
-from mpreg_lab.values.copying import SubmittedMemo, copied_arguments
+from mpreg_lab.values.copies.copying import SubmittedMemo, copied_arguments
 from mpreg_lab.values.items import payload_of
 from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.workflow.chunks import shape_of
 from mpreg_lab.workflow.model import Keep, Step, Workflow, references
 from mpreg_lab.workflow.plan import Plan, validate, with_sent_functions
 from mpreg_lab.workflow.ranges import RangeValues
-from mpreg_lab.workflow.rows import NO_STEPS
+from mpreg_lab.workflow.scheduling.rows import NO_STEPS
 
 from .arguments import check_arguments, check_wholly, have_plain_arguments, keeping, shared_arguments
 from .history import Runs
-from .rows import RowRun
-from .run import Run, note_functions
+from .runs.rows import RowRun
+from .runs.run import Run, note_functions
 from .session import FIRST_PAUSE_S, OVERDUE_S, Dialer, Session, call_soon, pauses
 
 MAX_RUNS = 50_000

@@ -9,12 +9,12 @@ from typing import Any
 from mpreg_lab.errors import UnserialisableArgumentError
 from mpreg_lab.protocol.messages import SharedArgument
 from mpreg_lab.types import StepName
-from mpreg_lab.values.copying import Memo, copied, copied_arguments
+from mpreg_lab.values.copies.copying import Memo, copied, copied_arguments
 from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
 from mpreg_lab.values.shared_memory import SHARED_BYTES
-from mpreg_lab.workflow.containers import is_container
 from mpreg_lab.workflow.model import Keep, Ref, Step, Workflow, references
 from mpreg_lab.workflow.plan import SENT_FUNCTION, function_name
+from mpreg_lab.workflow.steps.containers import is_container
 
 _LONG_TEXT = 1024
 """A string of at least this many characters is sent only once when several steps have it as an argument."""

@@ -21,7 +21,7 @@ from typing import Any
 import msgspec
 
 from mpreg_lab import files, terminal
-from mpreg_lab.engine.seeds import Seed, seed_of, seeded
+from mpreg_lab.engine.settings.seeds import Seed, seed_of, seeded
 from mpreg_lab.errors import (
     DebugError,
     NodeLostError,
@@ -30,17 +30,17 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.step_context import CurrentStep, enter_step, leave_step
 from mpreg_lab.types import StepName
-from mpreg_lab.values.copying import copied_arguments
-from mpreg_lab.values.handles import packing_for
-from mpreg_lab.values.parts import variables_of
+from mpreg_lab.values.comparing.parts import variables_of
+from mpreg_lab.values.copies.copying import copied_arguments
+from mpreg_lab.values.copies.handles import packing_for
 from mpreg_lab.values.payload import CannotTravelError, Payload, message_of
 from mpreg_lab.values.stand_in import StandIn
-from mpreg_lab.view.tracebacks import library_of
-from mpreg_lab.view.values import encodable
+from mpreg_lab.view.formats.tracebacks import library_of
+from mpreg_lab.view.formats.values import encodable
 from mpreg_lab.workflow.chunks import CHUNK, for_each_call
 from mpreg_lab.workflow.model import Ref, Step, follow, substitute
 from mpreg_lab.workflow.plan import SENT_FUNCTION
-from mpreg_lab.workflow.text import whole
+from mpreg_lab.workflow.steps.text import whole
 
 from .blocking import user_frames
 from .frontend import frontend

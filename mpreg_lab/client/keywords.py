@@ -17,7 +17,7 @@ from os import PathLike
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict, TypeVar
 
 from mpreg_lab.workflow.model import OPTION_DEFAULTS
-from mpreg_lab.workflow.step_options import LOOP_OPTIONS, VALUES
+from mpreg_lab.workflow.steps.step_options import LOOP_OPTIONS, VALUES
 
 from .loop.settings import LoopSettings
 

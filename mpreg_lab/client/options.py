@@ -13,15 +13,15 @@ from mpreg_lab.public import public_dir
 from mpreg_lab.types import Fallback, Result
 from mpreg_lab.values.blocks import Parts
 from mpreg_lab.workflow.model import Step, Workflow
-from mpreg_lab.workflow.step_options import RELEASED_IN_CALLS, SKIP, SPELLINGS, VALUES, exceptions_in
+from mpreg_lab.workflow.steps.step_options import RELEASED_IN_CALLS, SKIP, SPELLINGS, VALUES, exceptions_in
 
 from .blocking import checking_arguments, hide_internal_frames
-from .futures import CallFuture
+from .calls.futures import CallFuture
+from .calls.submitter import Submitting
 from .keywords import KEYWORDS, MapArguments, NoResult, Options, lists_options
 from .loop.mapping import Mapping as MapCalls
 from .loop.mapping import MapResults
 from .loop.settings import LoopSettings, hint_for, jobs_among, settings_in
-from .submitter import Submitting
 
 if TYPE_CHECKING:
     from .loop.apply import PandasEngine

@@ -17,8 +17,8 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.output import Printed
-from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.errors import (
     ConnectError,
     ConnectionLostError,
@@ -33,12 +33,12 @@ from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.types import FunctionName, RunId, StepName
-from mpreg_lab.view.style import listed
+from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.record import RunRecord, in_doubt
 
-from .row_queue import Row
-from .rows import RowRun
-from .run import Run
+from .runs.row_queue import Row
+from .runs.rows import RowRun
+from .runs.run import Run
 from .weak import release_unused
 
 FIRST_PAUSE_S = 0.05

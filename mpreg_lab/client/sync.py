@@ -17,12 +17,12 @@ from mpreg_lab.view.cluster_status import ClusterStatus
 
 from .aio import AsyncClient
 from .blocking import async_variant, hide_internal_frames, in_a_thread
+from .calls.futures import CallFuture
+from .calls.shutdown import wait_at_exit
+from .calls.starter import Starter
 from .frontend import frontend
-from .futures import CallFuture
-from .run import Run
+from .runs.run import Run
 from .session import Session
-from .shutdown import wait_at_exit
-from .starter import Starter
 from .verbs import Verbs
 from .watch import RemoteWatch, StatusWatch, when_heard
 

@@ -9,29 +9,29 @@ from functools import partial
 from typing import Any, Literal, Never, ParamSpec, Self, TypeVar, Unpack, overload
 
 from mpreg_lab.deprecation import warn_deprecated
-from mpreg_lab.engine import unfinished_imports
 from mpreg_lab.engine.program import program
+from mpreg_lab.engine.settings import unfinished_imports
 from mpreg_lab.public import public_dir
 from mpreg_lab.types import Fallback
 from mpreg_lab.workflow.model import GrowingWorkflow, Keep, Step, Workflow
 
-from .advice import advise
 from .aio import result_of_call
 from .arguments import keeping
 from .blocking import async_variant, hide_internal_frames, in_a_thread, wait, wait_async
-from .cache_check import CacheCheck, check_cache
-from .futures import CallFuture
-from .growing_run import start_growing
+from .cache.cache_check import CacheCheck, check_cache
+from .cache.outdated import mark_when_awaited, predict
+from .cache.prediction import Prediction
+from .calls.advice import advise
+from .calls.futures import CallFuture
+from .calls.growing_run import start_growing
+from .calls.open_run import OpenRun
+from .calls.shutdown import cancel_calls, shut_down
+from .calls.starter import CancelledByInterrupt, Starter
 from .history import Runs
 from .keywords import MapArguments, NoResult, Options, lists_options
 from .loop.mapping import Mapping, MapResults
-from .open_run import OpenRun
 from .options import CallOptions
-from .outdated import mark_when_awaited, predict
-from .prediction import Prediction
-from .run import Run, in_coroutine, started_run
-from .shutdown import cancel_calls, shut_down
-from .starter import CancelledByInterrupt, Starter
+from .runs.run import Run, in_coroutine, started_run
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -11,8 +11,8 @@ from mpreg_lab import runtime
 from mpreg_lab.client.blocking import checking_arguments, hide_internal_frames
 from mpreg_lab.client.keywords import NoResult, Options, lists_options
 from mpreg_lab.client.loop.settings import jobs_among, settings_in
-from mpreg_lab.engine import unfinished_imports
 from mpreg_lab.engine.program import program
+from mpreg_lab.engine.settings import unfinished_imports
 from mpreg_lab.step_context import is_in_step, release_slot
 from mpreg_lab.system import IN_BROWSER, after_fork
 from mpreg_lab.system.machine import usable_processors

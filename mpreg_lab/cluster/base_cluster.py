@@ -23,8 +23,8 @@ from mpreg_lab.client.history import Runs, add_other_run
 from mpreg_lab.client.sync import Client
 from mpreg_lab.client.verbs import Verbs
 from mpreg_lab.client.watch import StatusWatch
-from mpreg_lab.engine import unfinished_imports
 from mpreg_lab.engine.per_node import PerNode, clear_here, family_to_clear, per_node
+from mpreg_lab.engine.settings import unfinished_imports
 from mpreg_lab.errors import ClusterSpecError, ClusterStoppedError, ConnectError
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import BUILTINS, function_name
@@ -34,12 +34,12 @@ from mpreg_lab.transport.auth import TokenFile
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource
 from mpreg_lab.view.cluster_status import ClusterStatus
-from mpreg_lab.view.html import without_math
-from mpreg_lab.view.style import counted
+from mpreg_lab.view.formats.style import counted
+from mpreg_lab.view.reports.html import without_math
 from mpreg_lab.workflow.model import Step, Workflow
-from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.plan import SENT_FUNCTION
-from mpreg_lab.workflow.text import plain
+from mpreg_lab.workflow.steps.names import normal_name
+from mpreg_lab.workflow.steps.text import plain
 
 from .launcher import Handle, Launcher, ListenConfig, all_done
 from .sending.functions import FunctionRegistry
@@ -122,7 +122,7 @@ class BaseCluster(Verbs):
         self.submitter = self._client.submitter
         self.submitter.caches, self.submitter.cluster = bool(cache), weakref.ref(self)
         if self._stored_runs is not None:
-            from mpreg_lab.client.stored_runs.loading import restore_for  # It imports the store.
+            from mpreg_lab.client.calls.loading import restore_for  # It imports the store.
 
             self._stored_runs.attach(restore_for(self.submitter, self._stored_runs.store))
             self._aio.runs = Runs(self._stored_runs)

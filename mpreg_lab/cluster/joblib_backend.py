@@ -32,31 +32,31 @@ from joblib.parallel import (
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.client.blocking import hide_internal_frames, wait
+from mpreg_lab.client.calls.futures import CallFuture
+from mpreg_lab.client.calls.open_run import OpenRun, open_run_of
 from mpreg_lab.client.frontend import frontend
-from mpreg_lab.client.futures import CallFuture
 from mpreg_lab.client.loop.pushed import PushedLoop, PushedRange
-from mpreg_lab.client.open_run import OpenRun, open_run_of
 from mpreg_lab.deprecation import warn_caller
-from mpreg_lab.engine.caller_context import CallerContext
+from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.errors import MpregError, NoStepError, RunCancelledError
 from mpreg_lab.step_context import current_step, has_seed, release_slot
 from mpreg_lab.types import StepName
 from mpreg_lab.values import shared_memory
 from mpreg_lab.values.blocks import LARGEST_BYTES
-from mpreg_lab.values.copying import StepMemo, copied
-from mpreg_lab.values.differences import warn_again, warn_of_uncopied
-from mpreg_lab.values.handles import is_mapped
+from mpreg_lab.values.copies.copying import StepMemo, copied
+from mpreg_lab.values.copies.differences import warn_again, warn_of_uncopied
+from mpreg_lab.values.copies.handles import is_mapped
+from mpreg_lab.values.inspection.libraries import imported, module_of
 from mpreg_lab.values.items import SCALARS, FlatArguments
-from mpreg_lab.values.libraries import imported, module_of
-from mpreg_lab.values.moved_values import MovedValue, NoRoomError
+from mpreg_lab.values.packing.moved_values import MovedValue, NoRoomError
 from mpreg_lab.values.payload import Payload, Separate, add_note
 from mpreg_lab.values.stand_in import StandIn, as_buffers
 from mpreg_lab.values.unpickling import loads
-from mpreg_lab.view.values import short_text
+from mpreg_lab.view.formats.values import short_text
 from mpreg_lab.workflow.model import ParameterValue, Step
 from mpreg_lab.workflow.parameters import arguments_of, candidate_of
 from mpreg_lab.workflow.plan import SENT_FUNCTION
-from mpreg_lab.workflow.wrappers import name_of, wrapper
+from mpreg_lab.workflow.steps.wrappers import name_of, wrapper
 
 from .dask import DaskCluster
 from .local import Launched, find_cluster

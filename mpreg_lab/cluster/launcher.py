@@ -14,8 +14,8 @@ from typing import Protocol
 import msgspec
 
 from mpreg_lab import runtime
-from mpreg_lab.engine import process_settings
-from mpreg_lab.engine.workers import WorkerThreads
+from mpreg_lab.engine.calling.workers import WorkerThreads
+from mpreg_lab.engine.settings import process_settings
 from mpreg_lab.errors import ClusterSpecError
 from mpreg_lab.node.entry.client_runs import RunObserver
 from mpreg_lab.node.execution.module_copies import Differences
@@ -28,7 +28,7 @@ from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.faulty import Network, NetworkFaults
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import FunctionName, NodeName, Secret
-from mpreg_lab.values.module_state import Place
+from mpreg_lab.values.packing.module_state import Place
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.record import FaultNote
 

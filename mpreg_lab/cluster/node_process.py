@@ -14,11 +14,11 @@ from contextlib import suppress
 import msgspec
 
 from mpreg_lab import runtime
-from mpreg_lab.engine import pools
-from mpreg_lab.engine.assignments import assignments
-from mpreg_lab.engine.process_settings import Follower
+from mpreg_lab.engine.calling.usage import measure_process
 from mpreg_lab.engine.program import program
-from mpreg_lab.engine.usage import measure_process
+from mpreg_lab.engine.settings import pools
+from mpreg_lab.engine.settings.assignments import assignments
+from mpreg_lab.engine.settings.process_settings import Follower
 from mpreg_lab.errors import MpregError
 from mpreg_lab.node.execution import journal
 from mpreg_lab.node.execution.module_copies import Differences, modules
@@ -31,9 +31,9 @@ from mpreg_lab.transport import websocket
 from mpreg_lab.transport.faulty import Network, NetworkFaults
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.types import ClusterId, Secret
-from mpreg_lab.values.libraries import is_library
-from mpreg_lab.values.main_module import stand_in_for_main
-from mpreg_lab.values.module_state import Place
+from mpreg_lab.values.inspection.libraries import is_library
+from mpreg_lab.values.packing.main_module import stand_in_for_main
+from mpreg_lab.values.packing.module_state import Place
 
 from .inprocess import InProcessHandle, InProcessLauncher
 from .launcher import ListenConfig, Location

@@ -12,8 +12,8 @@ import pandas as pd
 
 from mpreg_lab.client.loop.apply import plain_label
 from mpreg_lab.client.loop.table_parts import places_of_nans, put_nans
-from mpreg_lab.values.error_pickling import add_note
-from mpreg_lab.workflow.wrappers import wrapper
+from mpreg_lab.values.packing.error_pickling import add_note
+from mpreg_lab.workflow.steps.wrappers import wrapper
 
 _PLACE = "while the function was applied to"
 

@@ -41,7 +41,7 @@ from mpreg_lab.transport.faulty import NetworkFaults
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName
 from mpreg_lab.values.mappings import place_of
-from mpreg_lab.values.module_state import Place
+from mpreg_lab.values.packing.module_state import Place
 from mpreg_lab.values.payload import Payload
 
 from .draining import save_results

@@ -12,8 +12,8 @@ import msgspec
 from mpreg_lab.errors import ClusterSpecError
 from mpreg_lab.system.machine import usable_memory_bytes, usable_processors
 from mpreg_lab.types import NodeName, Resource
-from mpreg_lab.workflow.limits import limited
-from mpreg_lab.workflow.text import has_surrogates
+from mpreg_lab.workflow.steps.limits import limited
+from mpreg_lab.workflow.steps.text import has_surrogates
 
 MAX_NODES = 200
 _SIZE = re.compile(r"(?P<number>[0-9]+(_[0-9]+)*(\.[0-9]+)?(e[0-9]+)?) *((?P<unit>[kmgt])(?P<binary>i)?)?b?")

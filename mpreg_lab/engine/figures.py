@@ -12,7 +12,7 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.step_context import place_of_step
 from mpreg_lab.types import RunId
-from mpreg_lab.workflow.text import MOST_FIGURES, figure_mark, whole
+from mpreg_lab.workflow.steps.text import MOST_FIGURES, figure_mark, whole
 
 from .program import program
 

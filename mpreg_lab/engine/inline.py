@@ -19,12 +19,17 @@ from mpreg_lab.deprecation import user_line
 from mpreg_lab.errors import UnknownFunctionError
 from mpreg_lab.step_context import enter_step, leave_step
 from mpreg_lab.types import NodeName, RunId, StepName
-from mpreg_lab.workflow.fallbacks import ShortenedLists, fallbacks_for, kinds_outside_function, with_fallbacks
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION, did_you_mean, validate
 from mpreg_lab.workflow.record import RunRecord
-from mpreg_lab.workflow.retries import asked_delay_s, kinds_of, notice_of_delay
-from mpreg_lab.workflow.scheduler import (
+from mpreg_lab.workflow.scheduling.fallbacks import (
+    ShortenedLists,
+    fallbacks_for,
+    kinds_outside_function,
+    with_fallbacks,
+)
+from mpreg_lab.workflow.scheduling.retries import asked_delay_s, kinds_of, notice_of_delay
+from mpreg_lab.workflow.scheduling.scheduler import (
     Abort,
     Began,
     Event,
@@ -37,9 +42,9 @@ from mpreg_lab.workflow.scheduler import (
     failure_of,
 )
 
+from .calling.invoke import Arguments, arguments_of, invoke_async, is_of_function
 from .driver import Driver
-from .invoke import Arguments, arguments_of, invoke_async, is_of_function
-from .seeds import seed_of
+from .settings.seeds import seed_of
 
 HERE = NodeName("here")
 """The name of the only node."""

@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.values.fingerprint import LARGE, Fingerprint, ReadOnce
-from mpreg_lab.values.parts import CODE, Parts, State
-from mpreg_lab.values.reducers import restored_generators
-from mpreg_lab.values.snapshots import Snapshots
+from mpreg_lab.values.comparing.fingerprint import LARGE, Fingerprint, ReadOnce
+from mpreg_lab.values.comparing.parts import CODE, Parts, State
+from mpreg_lab.values.comparing.snapshots import Snapshots
+from mpreg_lab.values.copies.reducers import restored_generators
 from mpreg_lab.values.stand_in import as_buffers
 from mpreg_lab.values.unpickling import Packed, loads
 

@@ -19,7 +19,7 @@ from mpreg_lab import runtime
 from mpreg_lab.system import IN_BROWSER
 from mpreg_lab.system.machine import private_bytes, return_freed_memory
 from mpreg_lab.values import shared_memory
-from mpreg_lab.values.moved_values import NoRoomError
+from mpreg_lab.values.packing.moved_values import NoRoomError
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.values.shared_memory import SHARED_BYTES
 

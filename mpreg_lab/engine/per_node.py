@@ -14,16 +14,16 @@ from typing import Any, ParamSpec, Protocol, TypeVar, overload
 from mpreg_lab import runtime
 from mpreg_lab.errors import FunctionError
 from mpreg_lab.step_context import current_step, is_in_step, place_of_step, report_set_up
-from mpreg_lab.values.copying import copied
+from mpreg_lab.values.copies.copying import copied
 from mpreg_lab.values.payload import add_note
 from mpreg_lab.workflow.record import SetUp
-from mpreg_lab.workflow.text import whole
+from mpreg_lab.workflow.steps.text import whole
 
-from .caller_context import awaited_in
-from .definitions import family_of
-from .per_node_values import POLL_S, Entry, PerNodeValues, Use, nodes_here
 from .program import program
-from .set_up_arguments import ArgumentsKey
+from .set_ups.definitions import family_of
+from .set_ups.per_node_values import POLL_S, Entry, PerNodeValues, Use, nodes_here
+from .set_ups.set_up_arguments import ArgumentsKey
+from .settings.caller_context import awaited_in
 from .tracking import FileWatch, KeptFiles
 
 P = ParamSpec("P")

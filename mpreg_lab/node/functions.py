@@ -11,9 +11,9 @@ from typing import Any
 from mpreg_lab.errors import FunctionError
 from mpreg_lab.protocol.messages import FunctionInfo, Parameter, ParameterKind
 from mpreg_lab.types import FunctionName, Resource
-from mpreg_lab.workflow.attributes import attribute_of, signature_of
-from mpreg_lab.workflow.names import normal_name
-from mpreg_lab.workflow.text import has_surrogates, whole
+from mpreg_lab.workflow.steps.attributes import attribute_of, signature_of
+from mpreg_lab.workflow.steps.names import normal_name
+from mpreg_lab.workflow.steps.text import has_surrogates, whole
 
 Function = Callable[..., Any]
 _ANY_ARGUMENTS = {"args": ParameterKind.VAR_POSITIONAL, "kwargs": ParameterKind.VAR_KEYWORD}

@@ -9,8 +9,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.memory import Memory
-from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.errors import (
     ProtocolError,
 )

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.usage import has_own_process
+from mpreg_lab.engine.calling.usage import has_own_process
 from mpreg_lab.protocol.messages import (
     Watch,
     Watched,

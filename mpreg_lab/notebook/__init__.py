@@ -12,11 +12,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pdb import Pdb
 
+    from mpreg_lab.client.calls.open_run import OpenRun
+    from mpreg_lab.client.calls.progress import Progress
     from mpreg_lab.client.frontend import Waitable, Watchable
     from mpreg_lab.client.history import OtherRun
-    from mpreg_lab.client.open_run import OpenRun
-    from mpreg_lab.client.progress import Progress
-    from mpreg_lab.client.run import Run
+    from mpreg_lab.client.runs.run import Run
     from mpreg_lab.client.sync import Client
 
     from .cluster_display import ClusterDisplay

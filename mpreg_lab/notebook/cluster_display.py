@@ -15,7 +15,7 @@ from mpreg_lab.cluster.local import Launched
 from mpreg_lab.errors import ClusterStoppedError, MpregError
 from mpreg_lab.view.cluster import ActionProgress, ActionRequest, cluster_html, cluster_text
 from mpreg_lab.view.cluster_status import ClusterStatus, NodeState
-from mpreg_lab.view.style import line
+from mpreg_lab.view.formats.style import line
 
 from .shell import notebook_shell
 

@@ -14,8 +14,8 @@ from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.local import Launched, LocalCluster, find_cluster, running_clusters
 from mpreg_lab.errors import MagicError
 from mpreg_lab.protocol.messages import Member
-from mpreg_lab.workflow.names import normal_name
 from mpreg_lab.workflow.plan import did_you_mean
+from mpreg_lab.workflow.steps.names import normal_name
 
 from . import settings
 

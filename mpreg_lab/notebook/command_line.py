@@ -18,8 +18,8 @@ from typing import Any, NamedTuple, NoReturn
 
 from mpreg_lab.errors import MagicError
 from mpreg_lab.system.paths import ESCAPE
-from mpreg_lab.workflow.names import normal_name
-from mpreg_lab.workflow.typed import pasted_character, without_comment
+from mpreg_lab.workflow.cells.typed import pasted_character, without_comment
+from mpreg_lab.workflow.steps.names import normal_name
 
 _WIDTH = 80
 _COLUMN = 26

@@ -19,20 +19,20 @@ import msgspec
 
 from mpreg_lab import examples, files
 from mpreg_lab.client.history import Runs, SavedRun
-from mpreg_lab.client.run import Run, start_rerun
+from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.faults import Action, Faults, Playing
 from mpreg_lab.cluster.local import Launched, LocalCluster, running_clusters
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, require
 from mpreg_lab.system import children
-from mpreg_lab.view.compare import Comparison
-from mpreg_lab.view.html import without_math
-from mpreg_lab.view.style import counted
-from mpreg_lab.workflow.names import normal_name
+from mpreg_lab.view.formats.style import counted
+from mpreg_lab.view.reports.compare import Comparison
+from mpreg_lab.view.reports.html import without_math
 from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.record import RunStatus
-from mpreg_lab.workflow.text import plain
+from mpreg_lab.workflow.steps.names import normal_name
+from mpreg_lab.workflow.steps.text import plain
 
 from . import settings
 from .clusters import Notebook, members, start, stop

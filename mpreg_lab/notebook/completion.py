@@ -26,7 +26,7 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.examples import EXAMPLES
 from mpreg_lab.protocol.messages import FunctionInfo, Member, ParameterKind
 from mpreg_lab.view.cluster_status import Life
-from mpreg_lab.workflow.step_options import STEP_OPTIONS, option_name, signature
+from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, option_name, signature
 
 from .clusters import Notebook, members
 from .command_line import Command, Parameter, names

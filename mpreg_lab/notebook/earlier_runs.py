@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping
 
-from mpreg_lab.client.outdated import outdated_results
-from mpreg_lab.client.run import Run
+from mpreg_lab.client.cache.outdated import outdated_results
+from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
 from mpreg_lab.types import StepName
-from mpreg_lab.view.style import line
+from mpreg_lab.view.formats.style import line
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.record import RunRecord
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 import IPython
 
 from mpreg_lab import runtime
-from mpreg_lab.client.futures import CallFuture
-from mpreg_lab.client.run import Run
+from mpreg_lab.client.calls.futures import CallFuture
+from mpreg_lab.client.runs.run import Run
 from mpreg_lab.cluster.local import Launched, running_clusters
 
 from .cluster_display import ClusterDisplay

@@ -15,28 +15,28 @@ from IPython.core import magic as ipython
 from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 
 from mpreg_lab import runtime, terminal
-from mpreg_lab.client.advice import advise
-from mpreg_lab.client.cache_check import CacheCheck
-from mpreg_lab.client.outdated import mark_outdated
-from mpreg_lab.client.prediction import Prediction
-from mpreg_lab.client.run import Run
+from mpreg_lab.client.cache.cache_check import CacheCheck
+from mpreg_lab.client.cache.outdated import mark_outdated
+from mpreg_lab.client.cache.prediction import Prediction
+from mpreg_lab.client.calls.advice import advise
+from mpreg_lab.client.runs.run import Run
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, MpregError, NotationError
 from mpreg_lab.parsing import parse_module
 from mpreg_lab.types import StepName
-from mpreg_lab.values.bytecode import mentions
-from mpreg_lab.values.fingerprint import fingerprint
-from mpreg_lab.values.libraries import is_library
-from mpreg_lab.view.style import duration, line
+from mpreg_lab.values.comparing.fingerprint import fingerprint
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import is_library
+from mpreg_lab.view.formats.style import duration, line
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.cache_options import every_step, with_cache
+from mpreg_lab.workflow.cells.syntax import WITH_ITEMS
 from mpreg_lab.workflow.model import Keep, Workflow
 from mpreg_lab.workflow.notation import Draft, Nested, parse
 from mpreg_lab.workflow.plan import with_earlier_results
-from mpreg_lab.workflow.step_options import STEP_OPTIONS, signature
-from mpreg_lab.workflow.syntax import WITH_ITEMS
-from mpreg_lab.workflow.text import plain as plain_text
+from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature
+from mpreg_lab.workflow.steps.text import plain as plain_text
 
 from . import notebook_shell, settings
 from .clusters import AnyCluster, Notebook, client_of, members

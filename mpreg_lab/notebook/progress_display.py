@@ -12,9 +12,9 @@ from IPython.display import display
 from ipywidgets import VBox
 
 from mpreg_lab.client.aio import RunOwner
-from mpreg_lab.client.progress import EVERY_S, Progress
-from mpreg_lab.view.html import note_html
-from mpreg_lab.view.progress import ProgressLine
+from mpreg_lab.client.calls.progress import EVERY_S, Progress
+from mpreg_lab.view.reports.html import note_html
+from mpreg_lab.view.summaries.progress import ProgressLine
 from mpreg_lab.workflow.record import RunStatus
 
 from .run_display import CellOutput, RunDisplay, in_progress, release_with_cell
@@ -23,7 +23,7 @@ from .widgets.progress_view import ProgressView
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
-    from mpreg_lab.client.run import Run
+    from mpreg_lab.client.runs.run import Run
 
 _current: list[ProgressDisplay] = []
 """The line of the cell that is executing, if it has one. All its waits share it, so that a loop adds no outputs."""

@@ -18,21 +18,21 @@ from IPython.core.getipython import get_ipython
 from IPython.display import display
 
 from mpreg_lab import runtime
-from mpreg_lab.client.open_run import OpenRun
-from mpreg_lab.client.progress import MOMENT_S, is_wanted
-from mpreg_lab.client.reuse import Reuse
-from mpreg_lab.client.run import Run, start_rerun
-from mpreg_lab.client.saved_run import DRAWING, OtherRun
+from mpreg_lab.client.calls.open_run import OpenRun
+from mpreg_lab.client.calls.progress import MOMENT_S, is_wanted
+from mpreg_lab.client.runs.reuse import Reuse
+from mpreg_lab.client.runs.run import Run, start_rerun
+from mpreg_lab.client.runs.saved_run import DRAWING, OtherRun
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import MpregError
 from mpreg_lab.loop_thread import uninterrupted
 from mpreg_lab.notebook.widgets import View
 from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.types import StepName
-from mpreg_lab.view.html import note_html, run_html, timing, without_math
-from mpreg_lab.view.state import headline
-from mpreg_lab.view.style import counted, line
-from mpreg_lab.view.values import Rendered, rendered
+from mpreg_lab.view.formats.style import counted, line
+from mpreg_lab.view.formats.values import Rendered, rendered
+from mpreg_lab.view.reports.html import note_html, run_html, timing, without_math
+from mpreg_lab.view.reports.state import headline
 from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.growth import sketch
 from mpreg_lab.workflow.model import Workflow

@@ -27,7 +27,7 @@ from mpreg_lab.client import blocking
 from mpreg_lab.client.blocking import plain_wait
 from mpreg_lab.client.frontend import Waitable
 from mpreg_lab.loop_thread import LoopThread
-from mpreg_lab.values.libraries import imported
+from mpreg_lab.values.inspection.libraries import imported
 
 _WAITS = (LoopThread.wait.__code__, blocking.wait.__code__)
 """The functions in which a callback waits for a cluster."""

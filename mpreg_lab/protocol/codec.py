@@ -17,7 +17,7 @@ from mpreg_lab.types import Frame, RunId, StepName
 from mpreg_lab.values.payload import CannotTravelError, Payload, message_of, notes_of
 from mpreg_lab.values.shared_memory import pieces
 from mpreg_lab.workflow.model import Ref
-from mpreg_lab.workflow.text import END_MARK, ERROR_MARK, whole
+from mpreg_lab.workflow.steps.text import END_MARK, ERROR_MARK, whole
 
 from .messages import Calls, Message, Submit
 

@@ -30,11 +30,11 @@ from mpreg_lab.errors import (
 from mpreg_lab.parsing import literal_value
 from mpreg_lab.types import ClusterId, Frame, FunctionName, Resource, RunId, StepName
 from mpreg_lab.values.payload import Payload, message_of
-from mpreg_lab.workflow.limits import limited
 from mpreg_lab.workflow.model import Ref, Step, Workflow, with_references
 from mpreg_lab.workflow.plan import levels, validate
 from mpreg_lab.workflow.record import RunRecord
-from mpreg_lab.workflow.text import whole
+from mpreg_lab.workflow.steps.limits import limited
+from mpreg_lab.workflow.steps.text import whole
 
 from .codec import items_to_json, no_json_type, to_json
 from .messages import Message, Refused, RunDone, RunUpdate, Submit

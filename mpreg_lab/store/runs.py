@@ -19,8 +19,8 @@ from mpreg_lab.public import public_dir
 from mpreg_lab.system.files import remove
 from mpreg_lab.types import RunId
 from mpreg_lab.values.payload import Packed, Payload
-from mpreg_lab.view.style import counted
-from mpreg_lab.view.tables import data_frame
+from mpreg_lab.view.formats.style import counted
+from mpreg_lab.view.summaries.tables import data_frame
 from mpreg_lab.workflow.record import RangeState, RecordChanges, RunRecord, RunStatus, StepState
 
 from .cache import CacheFolder

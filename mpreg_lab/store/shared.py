@@ -15,7 +15,7 @@ from pathlib import Path
 from mpreg_lab import runtime
 from mpreg_lab.system import files
 from mpreg_lab.system.permissions import make_folder
-from mpreg_lab.values.hashing import digest_of, new_hash
+from mpreg_lab.values.comparing.hashing import digest_of, new_hash
 from mpreg_lab.values.mappings import place_of
 from mpreg_lab.values.payload import Packed
 

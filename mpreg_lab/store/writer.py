@@ -14,11 +14,11 @@ import msgspec
 from mpreg_lab import runtime
 from mpreg_lab.system.permissions import make_folder
 from mpreg_lab.types import RunId
-from mpreg_lab.values.hashing import digest_of
+from mpreg_lab.values.comparing.hashing import digest_of
 from mpreg_lab.values.payload import Packed
-from mpreg_lab.view.values import encodable
+from mpreg_lab.view.formats.values import encodable
 from mpreg_lab.workflow.record import RangeState, RecordChanges
-from mpreg_lab.workflow.text import whole
+from mpreg_lab.workflow.steps.text import whole
 
 from .database import store_errors, transaction
 from .files import LARGE_BYTES

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 from mpreg_lab.errors import UnknownStepError
 from mpreg_lab.types import StepName
-from mpreg_lab.view.style import counted
+from mpreg_lab.view.formats.style import counted
 from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 

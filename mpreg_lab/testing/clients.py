@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any, Self
 
 from mpreg_lab.client.blocking import hide_internal_frames_async
-from mpreg_lab.client.run import Run
+from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
 from mpreg_lab.errors import ClusterSpecError
 from mpreg_lab.protocol.mpreg import RPCCommand

@@ -10,7 +10,7 @@ from mpreg_lab.errors import MpregError, RunCancelledError
 from mpreg_lab.protocol.messages import CallFailed, CallReturned
 from mpreg_lab.step_context import cancel_with_step
 from mpreg_lab.types import NodeName, RunId
-from mpreg_lab.values.differences import warn_again
+from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.values.payload import add_note, loaded_error
 from mpreg_lab.workflow.model import Step
 

@@ -17,7 +17,7 @@ from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
-from .fingerprint import is_plain
+from .comparing.fingerprint import is_plain
 from .items import BRIEF_TYPES, FlatArguments, Item, ToCopy, arguments_in, as_payload
 from .payload import CannotTravelError, Payload, check_serialisable
 from .unpickling import loads

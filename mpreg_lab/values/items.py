@@ -7,10 +7,10 @@ from collections.abc import Iterator, Sequence
 from sys import getsizeof
 from typing import Any, overload
 
-from .copying import copied_arguments
-from .fingerprint import is_plain
+from .comparing.fingerprint import is_plain
+from .copies.copying import copied_arguments
+from .packing.pickling import pack_value
 from .payload import Payload
-from .pickling import pack_value
 from .unpickling import load_plain, loads
 
 Brief = bytes | int | float | str | None

@@ -12,19 +12,19 @@ from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import Ref, follow, substitute
 
 from . import shared_memory
-from .blame import CannotTravelError, check_serialisable, is_plain
-from .code_pickling import _cached, _made_code, _set_class_state, code_pickler, module_as_code
-from .copying import IMMUTABLE, StepMemo, copied, copied_arguments
-from .differences import received
-from .error_pickling import _load_error, _set_state, add_note, message_of, notes_of, pack_error
-from .fingerprint import Fingerprint, fingerprint, from_trailer, trailer_of
-from .libraries import module_of
+from .comparing.fingerprint import Fingerprint, fingerprint, from_trailer, trailer_of
+from .copies.copying import IMMUTABLE, StepMemo, copied, copied_arguments
+from .copies.differences import received
+from .copies.reducers import _new_error, _variable
+from .copies.sizes import SCALARS, estimated_bytes
+from .inspection.libraries import module_of
 from .mappings import place_of
-from .moved_values import LocalPickle, MovedValue, NoRoomError, Write
-from .pickling import are_mainly_buffers, pack_by_value, pack_value
-from .reducers import _new_error, _variable
+from .packing.blame import CannotTravelError, check_serialisable, is_plain
+from .packing.code_pickling import _cached, _made_code, _set_class_state, code_pickler, module_as_code
+from .packing.error_pickling import _load_error, _set_state, add_note, message_of, notes_of, pack_error
+from .packing.moved_values import LocalPickle, MovedValue, NoRoomError, Write
+from .packing.pickling import are_mainly_buffers, pack_by_value, pack_value
 from .shared_memory import SHARED_BYTES
-from .sizes import SCALARS, estimated_bytes
 from .unpickling import Packed, loads
 
 __all__ = [

@@ -7,6 +7,7 @@ import pickle
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from .earlier_names import MOVED, current_module
 from .mappings import writable
 
 Packed = tuple[bytes | memoryview, tuple[bytes | memoryview, ...]]
@@ -28,7 +29,7 @@ def loads(packed: Packed, copy: Callable[[Any], Any] = writable) -> Any:
     try:
         return pickle.loads(head, buffers=buffers and copy(buffers))  # noqa: S301 - the sender has the token
     except ModuleNotFoundError as error:
-        if error.name not in _MOVED:
+        if error.name not in MOVED:
             raise
     return _EarlierUnpickler(io.BytesIO(head), buffers=buffers and copy(buffers)).load()
 
@@ -44,27 +45,8 @@ def load_with(data: bytes, objects: Sequence[Any]) -> Any:
     return Unpickler(io.BytesIO(data)).load()
 
 
-_SAME_NAME = (
-    *("blame", "code_pickling", "copying", "differences", "error_pickling", "fingerprint"),
-    *("module_state", "moved_values", "payload", "reducers", "skeletons"),
-)
-_MOVED = {
-    **{f"mpreg_lab.protocol.{name}": f"mpreg_lab.values.{name}" for name in _SAME_NAME},
-    "mpreg_lab.node.call_keys": "mpreg_lab.node.cache.call_keys",
-    "mpreg_lab.protocol.resources": "mpreg_lab.values.handles",
-    "mpreg_lab.protocol.cached_results": "mpreg_lab.node.cache.cached_results",
-}
-"""The modules that the pickles of earlier releases can name, and their current names."""
-_MOVED_FUNCTIONS = {
-    "array_as": "mpreg_lab.values.adapters.numpy",
-    "mapped_array": "mpreg_lab.values.adapters.numpy",
-    "restore_figure": "mpreg_lab.values.adapters.matplotlib",
-}
-"""The functions that have left these modules, and their current modules."""
-
-
 class _EarlierUnpickler(pickle.Unpickler):
     """Loads pickles that name modules which have moved. It is slower, so only these pickles use it."""
 
     def find_class(self, module: str, name: str) -> Any:
-        return super().find_class(_MOVED_FUNCTIONS.get(name, _MOVED[module]) if module in _MOVED else module, name)
+        return super().find_class(current_module(module, name), name)

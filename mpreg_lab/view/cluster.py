@@ -16,11 +16,11 @@ from mpreg_lab.workflow.record import StepStatus
 
 from .cluster_status import Belief, ClusterStatus, Life, LinkFault, NodeState, NodeStatus
 from .cluster_usage import UsageTable, usage_table
-from .graph import EDGE, LABEL_PX, LINE_PX, SUBLABEL_PX, TEXT_LEFT
-from .html import HIDE_WIDGET_ERRORS, html_table, without_math
-from .layout import Point
-from .style import BOLD, MARK_PATH, PALETTE, counted, line, listed, shorten, state_css, text_width
-from .values import data_uri
+from .drawing.graph import EDGE, LABEL_PX, LINE_PX, SUBLABEL_PX, TEXT_LEFT
+from .drawing.layout import Point
+from .formats.style import BOLD, MARK_PATH, PALETTE, counted, line, listed, shorten, state_css, text_width
+from .formats.values import data_uri
+from .reports.html import HIDE_WIDGET_ERRORS, html_table, without_math
 
 # --- states and their colours -------------------------------------------------------------------------------------
 

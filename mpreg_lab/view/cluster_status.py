@@ -8,7 +8,7 @@ import msgspec
 
 from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, NodeName, Resource
-from mpreg_lab.workflow.text import plain
+from mpreg_lab.workflow.steps.text import plain
 
 
 class Belief(StrEnum):

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from .cluster_status import ClusterStatus, Life, NodeStatus
-from .style import line, size
+from .formats.style import line, size
 
 _SHARED = "The nodes share one process, and so its CPU, memory (large results only) and spilled data."
 

@@ -18,11 +18,11 @@ from mpreg_lab.parsing import parse_expression
 from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 
-from .containers import SCALARS, TooDeepError, find, is_container, replaced
-from .limits import limited
-from .names import known_name, normal_name
-from .step_options import RAISE, SPELLINGS, STEP_OPTIONS, VALUES, exceptions_in, paths_in
-from .wrappers import name_of
+from .steps.containers import SCALARS, TooDeepError, find, is_container, replaced
+from .steps.limits import limited
+from .steps.names import known_name, normal_name
+from .steps.step_options import RAISE, SPELLINGS, STEP_OPTIONS, VALUES, exceptions_in, paths_in
+from .steps.wrappers import name_of
 
 SENT_FUNCTION = FunctionName("sent function")
 """Calls its first argument, a function that was sent, with the other arguments."""

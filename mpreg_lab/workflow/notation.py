@@ -23,16 +23,9 @@ import msgspec
 from mpreg_lab.errors import InvalidStepError, NotationError
 from mpreg_lab.types import FunctionName, StepName
 
-from .containers import TemporaryList, find
-from .export import to_notation as to_notation
-from .limits import MAX_STEPS
-from .model import EACH, FanOut, Group, GrowingWorkflow, Ref, ReferenceKeyError, Step, Workflow, substitute, wrong_field
-from .names import normal_name
-from .parameters import parameters_of, step_with
-from .plan import SENT_FUNCTION, is_expression
-from .statements import Statements, free_name, items_of
-from .step_options import STEP_OPTIONS
-from .syntax import (
+from .cells.export import to_notation as to_notation
+from .cells.statements import Statements, free_name, items_of
+from .cells.syntax import (
     INNER_STEP,
     ITEM,
     KNOWN,
@@ -46,7 +39,14 @@ from .syntax import (
     root_of,
     show_source,
 )
-from .syntax import format_error as format_error
+from .cells.syntax import format_error as format_error
+from .model import EACH, FanOut, Group, GrowingWorkflow, Ref, ReferenceKeyError, Step, Workflow, substitute, wrong_field
+from .parameters import parameters_of, step_with
+from .plan import SENT_FUNCTION, is_expression
+from .steps.containers import TemporaryList, find
+from .steps.limits import MAX_STEPS
+from .steps.names import normal_name
+from .steps.step_options import STEP_OPTIONS
 
 MAX_FAN_OUT = MAX_STEPS
 """The maximum number of steps of a fan-out. An infinite iterable causes an error instead of an endless loop."""

@@ -14,8 +14,8 @@ from typing import Any
 from mpreg_lab.errors import UnknownStepError
 from mpreg_lab.types import StepName
 
-from .attributes import attribute_of, signature_of
 from .model import Group, ParameterValue, Ref
+from .steps.attributes import attribute_of, signature_of
 
 _LONGEST = 40
 """The maximum number of characters of a value. Longer texts are numbered."""

@@ -26,7 +26,6 @@ from mpreg_lab.errors import (
 from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, NodeName, StepName
 
-from .limits import MAX_STEPS as MAX_STEPS
 from .model import SENT_FUNCTION as SENT_FUNCTION
 from .model import (
     Group,
@@ -39,11 +38,12 @@ from .model import (
     references,
     with_references,
 )
-from .names import normal_name
 from .parameters import parameters_of_calls
 from .record import RunRecord, StepRecord, StepTable
-from .text import plain
-from .wrappers import name_of
+from .steps.limits import MAX_STEPS as MAX_STEPS
+from .steps.names import normal_name
+from .steps.text import plain
+from .steps.wrappers import name_of
 
 if TYPE_CHECKING:
     from .events import Opened

@@ -51,9 +51,20 @@ LEVELS = {
 """The level of each module and package directly in `mpreg_lab`. These units may import units of lower levels."""
 
 INNER_LEVELS = {
-    "node": {"peers": 1, "cache": 2, "execution": 3, "entry": 4, "mpreg": 4, "node": 5},
+    "workflow": ("steps", "*", "cells", "notation", "scheduling"),
+    "values": ("inspection", "*", "copies", "comparing", "packing", "payload items blocks adapters"),
+    "view": ("formats", "summaries", "drawing", "reports", "*"),
+    "engine": ("*", "settings", "set_ups", "calling", "per_node driver inline"),
+    "client": (
+        *("*", "runs", "session stored_runs history aio watch"),
+        *("calls", "cache", "loop", "keywords options verbs sync"),
+    ),
+    "node": ("*", "peers", "cache", "execution", "entry", "mpreg", "node"),
 }
-"""The levels within a package. Its other modules have level 0."""
+"""The levels within a package, from the lowest. Each may import itself and those before it. "*": all other modules."""
+
+INDEPENDENT = {("node.mpreg", "node.entry")}
+"""The first must not import the second in spite of their levels."""
 
 SENDING_SEES = ("cluster.sending", "cluster.launcher", "cluster.spec")
 """The parts of `cluster` that `cluster.sending` may import."""
@@ -75,9 +86,9 @@ EVERYWHERE = {"msgspec"}
 
 _APPLY = ("client.loop.apply", "client.loop.table_parts", "cluster.pandas_apply")
 LIBRARIES = {
-    "annotationlib": ("values.parts",),  # part of Python 3.14
+    "annotationlib": ("values.comparing.parts",),  # part of Python 3.14
     "anywidget": ("notebook",),
-    "cloudpickle": ("values.code_pickling", "cluster.dask_pool.agent.host", "cluster.dask_pool.in_worker"),
+    "cloudpickle": ("values.packing.code_pickling", "cluster.dask_pool.agent.host", "cluster.dask_pool.in_worker"),
     "comm": ("notebook",),
     "dask": ("cluster.dask_pool",),
     "distributed": ("cluster.dask_pool",),
@@ -90,7 +101,7 @@ LIBRARIES = {
     "joblib": ("cluster.joblib_backend",),
     "jupyter_client": ("notebook",),
     "marshal": (),
-    "matplotlib": ("engine.pyplot", "notebook", "view.figures"),
+    "matplotlib": ("engine.pyplot", "notebook", "view.reports.figures"),
     "msgpack": ("cluster.dask_pool.agent.pipe",),
     "nest_asyncio2": ("notebook.waiting",),
     "numpy": (*_APPLY, "examples.ml_inference", "testing", "view"),
@@ -108,7 +119,7 @@ LIBRARIES = {
     "typing_extensions": (),  # only for type checkers, which bring it along
     "traitlets": ("notebook",),
     "websockets": ("transport.websocket",),
-    "xxhash": ("values.hashing",),
+    "xxhash": ("values.comparing.hashing",),
     "zmq": ("notebook.waiting",),
 }
 """The parts of the package that may import a library. Other third-party libraries must not be imported."""
@@ -138,6 +149,14 @@ IMPURE_LIBRARIES = {
 PRIVATE_EXCEPTIONS = {"_threading_local"}
 """Modules that may be imported in spite of their names. This one implements `threading.local` in Python."""
 
+STORED_NAMES = {
+    ("client.calls.loading", "client.stored_runs"),
+    ("values.payload", "values.copies.reducers"),
+    ("values.payload", "values.packing.code_pickling"),
+    ("values.payload", "values.packing.error_pickling"),
+}
+"""The first may import private names of the second. Stored pickles contain them, so they keep their underscores."""
+
 RUNTIME = {"queue", "random", "secrets", "threading", "time"}
 RUNTIME_USERS = (
     *("client", "cluster", "engine", "node", "protocol", "transport", "values", "workflow"),
@@ -158,8 +177,8 @@ SEES_ONLY = {
         "view",
         "workflow.record",
         "workflow.cache_notes",
-        "workflow.notices",
-        "workflow.text",
+        "workflow.steps.notices",
+        "workflow.steps.text",
         "workflow.model",
         "errors",
         "public",
@@ -171,7 +190,7 @@ SEES_ONLY = {
         "system",
         "view",
         "workflow.record",
-        "workflow.text",
+        "workflow.steps.text",
         "workflow.model",
         "types",
     ),
@@ -327,9 +346,11 @@ def _inner_problems(module: Module, imported: Import) -> Iterator[str]:
         return
     if unit != other and other not in BASE and (unit, other) not in ALSO and LEVELS[other] >= LEVELS[unit]:
         yield f"{unit} (level {LEVELS[unit]}) must not import {other} (level {LEVELS[other]})"
-    if unit == other and (levels := INNER_LEVELS.get(unit)):
+    if unit == other and unit in INNER_LEVELS:
+        levels = {name: level for level, names in enumerate(INNER_LEVELS[unit]) for name in names.split()}
         own, used = ([*name.split("."), ""][1] for name in (module.name, imported.target))
-        if own != used and used in levels and levels[used] >= levels.get(own, 0):
+        is_higher = levels.get(used, levels["*"]) > levels.get(own, levels["*"])
+        if is_higher or (f"{unit}.{own}", f"{unit}.{used}") in INDEPENDENT:
             yield f"{f'{unit}.{own}' if own in levels else unit} must not import {unit}.{used}"
     is_seen = other != "cluster" or any(_inside(imported.target, part) for part in SENDING_SEES)
     if _inside(module.name, "cluster.sending") and not is_seen:
@@ -359,7 +380,7 @@ def _library_problems(module: Module, imported: Import) -> Iterator[str]:
 
 def _private_problems(module: Module, imported: Import, tree: Tree) -> Iterator[str]:
     """Names with an underscore may only be imported within the package that contains them."""
-    if imported.target in PRIVATE_EXCEPTIONS:
+    if imported.target in PRIVATE_EXCEPTIONS or (module.name, imported.target) in STORED_NAMES:
         return
     path = [*imported.target.split("."), *([imported.name] if imported.name else [])]
     for depth, name in enumerate(path):

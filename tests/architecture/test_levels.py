@@ -86,7 +86,7 @@ def test_the_package_is_found_at_all():
         (
             "notebook/widgets/run_view.py",
             "from mpreg_lab.client.sync import Client",
-            "notebook.widgets knows only notebook.widgets, browser, system, view, workflow.record, workflow.text, "
+            "notebook.widgets knows only notebook.widgets, browser, system, view, workflow.record, workflow.steps.text, "
             "workflow.model, types; not client.sync",
         ),
         ("client/aio.py", "import websockets", "websockets may be imported by transport.websocket; not by client.aio"),
@@ -120,6 +120,9 @@ def test_the_package_is_found_at_all():
             "if TYPE_CHECKING:\n    from mpreg_lab.cluster.local import LocalCluster",
             "client (level 5) must not import cluster (level 6)",
         ),
+        ("client/runs/run.py", "import mpreg_lab.client.session", "client.runs must not import client.session"),
+        ("workflow/model.py", "import mpreg_lab.workflow.cells.syntax", "workflow must not import workflow.cells"),
+        ("workflow/steps/text.py", "import mpreg_lab.workflow.model", "workflow.steps must not import workflow.model"),
         ("errors.py", "import msgspec", "msgspec may be imported from level 1 up; not by errors"),
         ("client/aio.py", "import pydantic", "pydantic is no library of ours: say in LIBRARIES who may import it"),
         ("workflow/scheduler.py", "import asyncio", "workflow.scheduler is pure and must not import asyncio"),
@@ -156,7 +159,7 @@ def test_a_wrong_import_is_found_with_file_and_line(path: str, line: str, proble
         ("client/sync.py", "from mpreg_lab import errors, types"),
         ("client/sync.py", "from mpreg_lab.workflow.model import Ref\nfrom .aio import AsyncClient"),
         ("transport/websocket.py", "import websockets.asyncio.client\nfrom mpreg_lab import runtime"),
-        ("values/code_pickling.py", "import pickle\nimport cloudpickle"),
+        ("values/packing/code_pickling.py", "import pickle\nimport cloudpickle"),
         ("cluster/dask_pool/pool.py", "from distributed import Client"),
         (
             "notebook/magics.py",

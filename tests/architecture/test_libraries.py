@@ -13,21 +13,39 @@ ROOT = Path(__file__).parents[2] / "mpreg_lab"
 LIBRARY = r"(duckdb|matplotlib|numpy|pandas|pint|polars|pyarrow|sklearn|torch)"
 ABOUT_LIBRARIES = ("values.adapters.", "engine.tracking.duckdb.", "engine.tracking.native.", "engine.pyplot.")
 """These may use internals. Tracking needs the ledger, which is above the level of the adapters."""
-USERS = ("view.", "notebook.", "examples.", "testing.", "cluster.pandas_apply.", "client.saved_run.")
+USERS = ("view.", "notebook.", "examples.", "testing.", "cluster.pandas_apply.", "client.runs.saved_run.")
 USERS += ("client.loop.apply.", "client.loop.table_parts.")
 """These show values, or compute with the public functions of libraries."""
 MAY_NAME = {
     # They call adapters.
-    *("values.class_rules", "engine.caller_context", "engine.process_settings", "node.execution.process_state"),
+    *(
+        "values.copies.class_rules",
+        "engine.settings.caller_context",
+        "engine.settings.process_settings",
+        "node.execution.process_state",
+    ),
     # They have tables of names, with rows for several libraries.
-    *("browser", "system.paths", "engine.generators", "engine.output", "values.indirect_parts", "values.payload"),
-    *("values.lazy_attributes", "values.reducers", "engine.seeds"),
+    *(
+        "browser",
+        "system.paths",
+        "engine.calling.generators",
+        "engine.output",
+        "values.comparing.indirect_parts",
+        "values.payload",
+    ),
+    *("values.inspection.lazy_attributes", "values.copies.reducers", "engine.settings.seeds"),
     *("engine.tracking.hooks", "engine.tracking.named", "engine.tracking.watch"),
     # They recognize a public class, usually the array of NumPy.
-    *("client.cache_check", "client.kept_arguments", "cluster.joblib_backend", "cluster.sending.variables"),
-    *("node.execution.batches", "protocol.codec", "values.fingerprint", "values.mappings", "workflow.parameters"),
-    *("values.differing_parts", "node.execution.copied_generators"),
-    "workflow.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
+    *("client.cache.cache_check", "client.calls.kept_arguments", "cluster.joblib_backend", "cluster.sending.variables"),
+    *(
+        "node.execution.batches",
+        "protocol.codec",
+        "values.comparing.fingerprint",
+        "values.mappings",
+        "workflow.parameters",
+    ),
+    *("values.comparing.differing_parts", "node.execution.copied_generators"),
+    "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
 }
 PATCHED = {"matplotlib._pylab_helpers"}
 """The private modules in the tables of patches."""

@@ -4,7 +4,7 @@ import re
 
 from playwright.sync_api import FloatRect, Locator, expect
 
-from mpreg_lab.view.style import PALETTE
+from mpreg_lab.view.formats.style import PALETTE
 from mpreg_lab.workflow.record import StepStatus
 from tests.browser.lab import Lab, notebook_of
 

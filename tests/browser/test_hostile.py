@@ -10,7 +10,7 @@ from tests.hostile import HOSTILE
 
 SETUP = """
 import json, sys
-from mpreg_lab.workflow.text import whole
+from mpreg_lab.workflow.steps.text import whole
 from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.notebook.run_display import RunDisplay
 texts = json.load(open("hostile.json"))

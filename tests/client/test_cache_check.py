@@ -13,7 +13,7 @@ import pytest
 from matplotlib.figure import Figure
 
 from mpreg_lab import LocalCluster, WorkflowError, parse_workflow
-from mpreg_lab.values.differing_parts import first_difference
+from mpreg_lab.values.comparing.differing_parts import first_difference
 
 
 def note(name):

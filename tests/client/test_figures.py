@@ -11,7 +11,7 @@ import pandas as pd
 import pytest
 
 from mpreg_lab import LocalCluster, parse_workflow
-from mpreg_lab.workflow.text import MOST_FIGURES
+from mpreg_lab.workflow.steps.text import MOST_FIGURES
 
 LATER_TASK_ENDED = threading.Event()
 

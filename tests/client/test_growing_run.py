@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from mpreg_lab import LocalCluster, current_step
-from mpreg_lab.client.growing_run import GrowingRun
+from mpreg_lab.client.calls.growing_run import GrowingRun
 from mpreg_lab.errors import RunCancelledError, RunTimeoutError, UnknownFunctionError, UnknownStepError
 from mpreg_lab.workflow.notation import parse_workflow
 from mpreg_lab.workflow.record import RunStatus, StepStatus

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from mpreg_lab import LocalCluster
-from mpreg_lab.client import progress
-from mpreg_lab.view.progress import Counts, progress_bar, progress_line
+from mpreg_lab.client.calls import progress
+from mpreg_lab.view.summaries.progress import Counts, progress_bar, progress_line
 
 SHOWN = threading.Event()
 WAITS: dict[str, Callable[[LocalCluster], list[int]]] = {

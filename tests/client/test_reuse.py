@@ -7,7 +7,7 @@ import types
 import pytest
 
 from mpreg_lab import LocalCluster, parse_workflow
-from mpreg_lab.view.reasons import reasons_line
+from mpreg_lab.view.summaries.reasons import reasons_line
 
 FIRST = """
 import pathlib

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from mpreg_lab.client.run import Run
+from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import (
     ConnectionLostError,
     RunCancelledError,

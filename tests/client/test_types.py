@@ -14,7 +14,7 @@ from IPython.core.oinspect import Inspector
 import mpreg_lab
 from mpreg_lab import CallFuture, CallOptions, LocalCluster, MapResults
 from mpreg_lab.client.keywords import KEYWORDS, Options
-from mpreg_lab.workflow.step_options import LOOP_OPTIONS, RELEASED_IN_CALLS, VALUES
+from mpreg_lab.workflow.steps.step_options import LOOP_OPTIONS, RELEASED_IN_CALLS, VALUES
 
 ROOT = Path(__file__).parents[2]
 PROGRAM = Path(__file__).with_name("typed_program.txt").read_text(encoding="utf-8")

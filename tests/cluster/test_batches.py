@@ -14,9 +14,9 @@ import pytest
 
 from mpreg_lab import Client, Group, LocalCluster, Ref, Step, Workflow, current_step, parse_workflow
 from mpreg_lab.errors import InvalidStepError, NodeLostError, RunFailedError, StepTimeoutError
-from mpreg_lab.view.html import run_html
-from mpreg_lab.view.state import state
-from mpreg_lab.view.text import run_text
+from mpreg_lab.view.reports.html import run_html
+from mpreg_lab.view.reports.state import state
+from mpreg_lab.view.reports.text import run_text
 from mpreg_lab.workflow.record import RunStatus, StepStatus
 from tests.cluster.ledger import until
 from tests.cluster.timeouts import postpone_timeouts

@@ -22,7 +22,7 @@ import sklearn
 from joblib import Parallel, delayed
 
 from mpreg_lab import AsyncClient, Client, LocalCluster, Ref, Step, Workflow
-from mpreg_lab.engine import generators
+from mpreg_lab.engine.calling import generators
 from mpreg_lab.protocol.messages import Submit
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.peer import Peer

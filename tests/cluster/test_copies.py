@@ -15,7 +15,7 @@ import numpy as np
 import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
-from mpreg_lab.values.differences import CopyWarning
+from mpreg_lab.values.copies.differences import CopyWarning
 
 
 @pytest.fixture(scope="module")

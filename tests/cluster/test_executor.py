@@ -16,8 +16,8 @@ import pytest
 from msgspec.structs import replace
 
 from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow, WorkflowError, parse_workflow
-from mpreg_lab.client import call_runs, kept_arguments, shutdown
 from mpreg_lab.client.blocking import plain_wait
+from mpreg_lab.client.calls import call_runs, kept_arguments, shutdown
 from mpreg_lab.client.loop import mapping
 from mpreg_lab.client.weak import release_unused
 from mpreg_lab.errors import (

@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow
-from mpreg_lab.client.run import Run
+from mpreg_lab.client.runs.run import Run
 from mpreg_lab.cluster import processes
 from mpreg_lab.cluster.faults import (
     Action,

@@ -10,7 +10,7 @@ import polars as pl
 import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
-from mpreg_lab.view.reasons import reasons_line
+from mpreg_lab.view.summaries.reasons import reasons_line
 
 
 @pytest.fixture(scope="module", params=[False, True], ids=["threads", "processes"])

@@ -17,7 +17,7 @@ import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
 from mpreg_lab.errors import StepNotFinishedError, UnserialisableResultError
-from mpreg_lab.view.reasons import reasons_line
+from mpreg_lab.view.summaries.reasons import reasons_line
 from mpreg_lab.workflow.record import Usage
 
 COUNT = 20_000

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from mpreg_lab import LocalCluster
+from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.output import Printed
-from mpreg_lab.engine.workers import WorkerThreads
 
 # An interrupt can arrive before a coroutine starts, or while Python calls a destructor, which ignores it.
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")

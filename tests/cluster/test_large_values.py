@@ -17,7 +17,7 @@ from mpreg_lab import LocalCluster, Ref, Step, Workflow
 from mpreg_lab.errors import NotEnoughMemoryError
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.values import shared_memory
-from mpreg_lab.values.copying import SubmittedMemo, copied
+from mpreg_lab.values.copies.copying import SubmittedMemo, copied
 
 COUNT = 2_500_000
 

@@ -12,7 +12,7 @@ import pytest
 
 import mpreg_lab
 from mpreg_lab import LocalCluster
-from mpreg_lab.client import progress
+from mpreg_lab.client.calls import progress
 from mpreg_lab.node.execution import executor
 
 

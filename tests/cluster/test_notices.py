@@ -8,13 +8,13 @@ import msgspec
 import pytest
 
 from mpreg_lab import Client, LocalCluster, Step, Workflow, parse_workflow, terminal
-from mpreg_lab.client.call_runs import CallsRun
+from mpreg_lab.client.calls.call_runs import CallsRun
 from mpreg_lab.engine.output import LIMIT, capture, install, uninstall
 from mpreg_lab.protocol.codec import encode
 from mpreg_lab.protocol.messages import CallReturned
-from mpreg_lab.values.step_warnings import warn_of_step
-from mpreg_lab.workflow.notices import NOTICE_MARK, Notice, NoticeKind, notices_in
-from mpreg_lab.workflow.text import figure_mark
+from mpreg_lab.values.copies.step_warnings import warn_of_step
+from mpreg_lab.workflow.steps.notices import NOTICE_MARK, Notice, NoticeKind, notices_in
+from mpreg_lab.workflow.steps.text import figure_mark
 
 NOTICE = Notice(NoticeKind.NOT_CACHED, ("db",), "some words")
 CELL = """

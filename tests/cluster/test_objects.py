@@ -16,11 +16,11 @@ import numpy as np
 import pytest
 
 from mpreg_lab import LocalCluster, register_class
-from mpreg_lab.values.blame import CannotTravelError, check_serialisable
-from mpreg_lab.values.class_rules import registrations
-from mpreg_lab.values.copying import copied
-from mpreg_lab.values.differences import CopyWarning
-from mpreg_lab.values.fingerprint import fingerprint
+from mpreg_lab.values.comparing.fingerprint import fingerprint
+from mpreg_lab.values.copies.class_rules import registrations
+from mpreg_lab.values.copies.copying import copied
+from mpreg_lab.values.copies.differences import CopyWarning
+from mpreg_lab.values.packing.blame import CannotTravelError, check_serialisable
 from mpreg_lab.values.payload import Payload
 
 WAYS = copied, lambda value: Payload.packed(*Payload(value).pack()).value()

@@ -12,7 +12,7 @@ from mpreg_lab import DaskCluster, Group, LocalCluster, Ref, Step, Workflow, par
 from mpreg_lab.client.loop import mapping
 from mpreg_lab.errors import NotCachedError
 from mpreg_lab.node.cache import changes
-from mpreg_lab.view.reasons import cache_texts, changed_lines, reasons_line
+from mpreg_lab.view.summaries.reasons import cache_texts, changed_lines, reasons_line
 from tests.cluster.launching import ON_DASK
 
 DEFINITIONS = """

@@ -12,9 +12,9 @@ import pytest
 
 from mpreg_lab import DaskCluster, LocalCluster, Step, Workflow, parse_workflow, per_node
 from mpreg_lab.errors import FunctionError
-from mpreg_lab.view.charts import timeline, timeline_svg
-from mpreg_lab.view.state import headline
-from mpreg_lab.view.tables import usage_texts
+from mpreg_lab.view.drawing.charts import timeline, timeline_svg
+from mpreg_lab.view.reports.state import headline
+from mpreg_lab.view.summaries.tables import usage_texts
 from tests.cluster.sending.test_definitions import Notebook
 
 MODEL = """

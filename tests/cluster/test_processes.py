@@ -45,8 +45,8 @@ from mpreg_lab.errors import (
 from mpreg_lab.system.processes import kill
 from mpreg_lab.types import NodeName
 from mpreg_lab.values import shared_memory
-from mpreg_lab.view.charts import timeline
 from mpreg_lab.view.cluster_status import NodeState
+from mpreg_lab.view.drawing.charts import timeline
 from tests.cluster import stuck
 
 

@@ -12,9 +12,9 @@ import pytest
 
 import mpreg_lab
 from mpreg_lab import DaskCluster, LocalCluster, Step, Workflow, current_step, parse_workflow
-from mpreg_lab.engine import seeds as seeding
-from mpreg_lab.engine.seeds import Seed
-from mpreg_lab.values.reducers import CopyWarning
+from mpreg_lab.engine.settings import seeds as seeding
+from mpreg_lab.engine.settings.seeds import Seed
+from mpreg_lab.values.copies.reducers import CopyWarning
 from tests.promises.entrances import ENTRANCES
 
 COUNT = 300

@@ -9,11 +9,11 @@ import numpy as np
 import pytest
 
 from mpreg_lab import LocalCluster
-from mpreg_lab.values.class_rules import adapter
-from mpreg_lab.values.differences import CopyWarning
-from mpreg_lab.values.fingerprint import fingerprint
+from mpreg_lab.values.comparing.fingerprint import fingerprint
+from mpreg_lab.values.copies.class_rules import adapter
+from mpreg_lab.values.copies.differences import CopyWarning
+from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.values.sizes import estimated_bytes
 
 pytestmark = pytest.mark.slow
 

@@ -17,7 +17,7 @@ import pytest
 
 from mpreg_lab import Client, DaskCluster, LocalCluster, Ref, Step, Workflow
 from mpreg_lab.transport.websocket import WebSocketConnection
-from mpreg_lab.values.copying import SubmittedMemo, copied
+from mpreg_lab.values.copies.copying import SubmittedMemo, copied
 from tests.cluster.launching import WAYS, launched
 from tests.cluster.ledger import until
 

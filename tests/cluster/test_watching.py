@@ -124,7 +124,7 @@ def test_the_numbers_of_running_and_waiting_steps_are_reported():
 
 @pytest.mark.parametrize("processes", [False, True])
 def test_the_processor_time_and_the_throughput_of_a_busy_node_are_reported(processes: bool, monkeypatch):
-    monkeypatch.setattr("mpreg_lab.engine.usage._process", None)  # Other tests run the program of a node here.
+    monkeypatch.setattr("mpreg_lab.engine.calling.usage._process", None)  # Other tests run the program of a node here.
     with LocalCluster({"busy": ["cpu"], "idle": []}, slots=1, processes=processes) as cluster:
         onlooker = Onlooker(cluster)
         cluster.register(lambda: sum(range(2_000_000)), name="add")

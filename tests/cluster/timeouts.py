@@ -10,7 +10,7 @@ import pytest
 from mpreg_lab.client import aio, session
 from mpreg_lab.engine.driver import Driver
 from mpreg_lab.workflow.record import RunRecord
-from mpreg_lab.workflow.scheduler import RunScheduler
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from tests.cluster.ledger import PATIENCE_S
 
 __all__ = ["postpone_timeouts", "wait_for_entry_nodes"]

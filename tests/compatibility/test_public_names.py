@@ -13,7 +13,7 @@ from IPython.core.completer import IPCompleter, provisionalcompleter
 import mpreg_lab
 import mpreg_lab.testing.faults
 from mpreg_lab import Client, LocalCluster, Run, Step, Workflow, parse_workflow
-from mpreg_lab.client.saved_run import OtherRun, SavedRun
+from mpreg_lab.client.runs.saved_run import OtherRun, SavedRun
 from mpreg_lab.public import MEMBERS, MODULES, public_dir, public_members
 from scripts.api_snapshot import breaks, commands, current, describe, listed_api, listed_names
 

@@ -6,7 +6,7 @@ import msgspec
 
 from mpreg_lab.engine.tracking import FileWatch
 from mpreg_lab.protocol.file_states import Observed
-from mpreg_lab.values.parts import Parts
+from mpreg_lab.values.comparing.parts import Parts
 
 
 def observe(function, *args, declared=()):

@@ -13,7 +13,7 @@ from types import ModuleType
 import pytest
 
 from mpreg_lab import LocalCluster
-from mpreg_lab.engine.interrupt import _running, interrupt, interruptible
+from mpreg_lab.engine.calling.interrupt import _running, interrupt, interruptible
 from tests.cluster.ledger import until
 
 

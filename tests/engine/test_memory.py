@@ -21,8 +21,8 @@ from mpreg_lab.engine import disk
 from mpreg_lab.engine import memory as module
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.system.machine import is_in_memory, usable_memory_bytes
+from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.values.sizes import estimated_bytes
 
 MB = 1_000_000
 

@@ -8,7 +8,7 @@ import threading
 from collections.abc import Iterator
 
 from mpreg_lab.engine.output import LIMIT, Printed, capture, install, uninstall
-from mpreg_lab.workflow.text import marked
+from mpreg_lab.workflow.steps.text import marked
 
 
 # Not a fixture, because pytest replaces the streams between the setup and the call of a test.

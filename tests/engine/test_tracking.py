@@ -33,7 +33,7 @@ import pytest
 from polars import read_csv as polars_read_csv
 
 from mpreg_lab.engine.tracking import FileWatch, digests, file_changes, keep_digests_in
-from mpreg_lab.values.parts import Parts
+from mpreg_lab.values.comparing.parts import Parts
 from tests.engine.observing import observe
 
 

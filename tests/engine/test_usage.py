@@ -11,7 +11,7 @@ import pytest
 
 from mpreg_lab import DaskCluster, LocalCluster, Ref, Run, Step, Workflow
 from mpreg_lab.client.history import SavedRun
-from mpreg_lab.engine.usage import Meter
+from mpreg_lab.engine.calling.usage import Meter
 from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 
@@ -21,7 +21,7 @@ MB = 1_000_000
 @pytest.fixture(autouse=True)
 def _notebook(monkeypatch: pytest.MonkeyPatch) -> None:
     """Treat this process as that of a notebook, even if another test has started the program `mpreg-lab node` in it."""
-    monkeypatch.setattr("mpreg_lab.engine.usage._process", None)
+    monkeypatch.setattr("mpreg_lab.engine.calling.usage._process", None)
 
 
 def compute(seconds: float) -> None:

@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.output import Printed
-from mpreg_lab.engine.workers import WorkerThreads
 from tests.cluster.ledger import until
 
 

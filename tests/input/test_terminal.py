@@ -6,9 +6,9 @@ import sys
 
 from mpreg_lab import LocalCluster, Step, Workflow, terminal
 from mpreg_lab.cli import main
-from mpreg_lab.view.charts import FAULT_MARK
-from mpreg_lab.view.outlook import FRESHNESS_MARK
-from mpreg_lab.view.style import MARK, duration
+from mpreg_lab.view.drawing.charts import FAULT_MARK
+from mpreg_lab.view.formats.style import MARK, duration
+from mpreg_lab.view.summaries.outlook import FRESHNESS_MARK
 from tests.each import each
 
 TEXT = "é 日本 \U0001f427 \x1b[2J \x9b \u202e \udce9"

@@ -1,6 +1,6 @@
 """What the header of a run says about a cached cell."""
 
-from mpreg_lab.view.reasons import reasons_line
+from mpreg_lab.view.summaries.reasons import reasons_line
 from tests.notebook.test_magics import run, shell
 
 __all__ = ["shell"]

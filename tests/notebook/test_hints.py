@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 from jupyter_client.blocking.client import BlockingKernelClient
 
-from mpreg_lab.workflow.step_options import STEP_OPTIONS
+from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS
 from tests.notebook.real_kernel import WAIT_S, real_kernel, run_cell
 
 pytestmark = [pytest.mark.slow]

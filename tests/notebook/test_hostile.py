@@ -24,9 +24,9 @@ from mpreg_lab.errors import FunctionError, RunFailedError
 from mpreg_lab.notebook import errors as cell_errors
 from mpreg_lab.notebook.run_display import RunDisplay
 from mpreg_lab.protocol.messages import FunctionInfo, Member
-from mpreg_lab.view.html import HIDE_WIDGET_ERRORS
-from mpreg_lab.view.values import rendered
-from mpreg_lab.workflow.text import whole
+from mpreg_lab.view.formats.values import rendered
+from mpreg_lab.view.reports.html import HIDE_WIDGET_ERRORS
+from mpreg_lab.workflow.steps.text import whole
 from tests.each import each
 from tests.hostile import HOSTILE
 

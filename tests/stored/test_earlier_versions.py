@@ -13,7 +13,7 @@ import pandas as pd
 import pytest
 
 from mpreg_lab import LocalCluster, Run, Store
-from mpreg_lab.values.fingerprint import fingerprint
+from mpreg_lab.values.comparing.fingerprint import fingerprint
 from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, continued, copy_of_store, runs_of
 
 OF_THIS_PYTHON = [name for name, python in WITH_CODE.items() if python == PYTHON]

@@ -18,7 +18,7 @@ from mpreg_lab import LocalCluster, Ref, Step, Store, Workflow
 from mpreg_lab.engine.disk import Disk
 from mpreg_lab.store import StoreWriter
 from mpreg_lab.store.shared import size_once
-from mpreg_lab.values.moved_values import use_existing_files
+from mpreg_lab.values.packing.moved_values import use_existing_files
 from mpreg_lab.values.payload import Payload
 from tests.stored.test_several_programs import changes
 

@@ -24,7 +24,7 @@ import pyarrow as pa
 import pytest
 
 from mpreg_lab.errors import UnserialisableResultError
-from mpreg_lab.values.copying import StepMemo, SubmittedMemo, copied, copied_result
+from mpreg_lab.values.copies.copying import StepMemo, SubmittedMemo, copied, copied_result
 from mpreg_lab.values.payload import CannotTravelError, Payload
 
 SEEDS = 100

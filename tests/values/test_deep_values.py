@@ -2,7 +2,7 @@
 
 import pytest
 
-from mpreg_lab.values.blame import CannotTravelError, check_serialisable
+from mpreg_lab.values.packing.blame import CannotTravelError, check_serialisable
 
 
 class Text(str):

@@ -25,9 +25,9 @@ import scipy.sparse
 import tblib.pickling_support
 from sklearn.tree import DecisionTreeRegressor
 
-from mpreg_lab.values import reducers
-from mpreg_lab.values.copying import copied
-from mpreg_lab.values.fingerprint import fingerprint, only_references
+from mpreg_lab.values.comparing.fingerprint import fingerprint, only_references
+from mpreg_lab.values.copies import reducers
+from mpreg_lab.values.copies.copying import copied
 from mpreg_lab.values.payload import Payload
 
 
@@ -180,7 +180,7 @@ def test_each_item_of_a_large_value_counts():
 
 def test_digests_do_not_depend_on_the_hash_seed():
     script = (
-        "from mpreg_lab.values.fingerprint import fingerprint\n"
+        "from mpreg_lab.values.comparing.fingerprint import fingerprint\n"
         "words = set('a an the of in on to at'.split())\n"
         "print(fingerprint([words, {'stop': [frozenset(words)]}, {(word, 1) for word in words}]).digest.hex())"
     )
@@ -279,7 +279,7 @@ def test_exceptions_are_compared_and_copied_alike_after_dask_has_registered_them
 
 def test_values_are_compared_without_xxhash_too():
     script = (
-        "import sys\nsys.modules['xxhash'] = None\nfrom mpreg_lab.values.fingerprint import fingerprint\n"
+        "import sys\nsys.modules['xxhash'] = None\nfrom mpreg_lab.values.comparing.fingerprint import fingerprint\n"
         "print(len({fingerprint(value).digest for value in ([1], [1], [2], {1: bytearray(9)})}))"
     )
 

@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow
-from mpreg_lab.values import fingerprint as fingerprints
-from mpreg_lab.values.fingerprint import fingerprint
+from mpreg_lab.values.comparing import fingerprint as fingerprints
+from mpreg_lab.values.comparing.fingerprint import fingerprint
 
 CALLS = []
 GRAPHS = """

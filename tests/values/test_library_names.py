@@ -7,8 +7,8 @@ from random import seed
 
 import numpy as np
 
-from mpreg_lab.values.library_names import Use, library_names
-from mpreg_lab.values.parts import Parts
+from mpreg_lab.values.comparing.library_names import Use, library_names
+from mpreg_lab.values.comparing.parts import Parts
 
 
 def names(function):

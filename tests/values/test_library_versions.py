@@ -4,7 +4,7 @@ import sys
 from importlib import metadata
 from importlib.machinery import PathFinder
 
-from mpreg_lab.values.libraries import version_of, would_be_library
+from mpreg_lab.values.inspection.libraries import version_of, would_be_library
 
 
 def test_a_library_that_is_found_twice_has_the_same_version(monkeypatch):

@@ -10,9 +10,9 @@ from types import ModuleType, SimpleNamespace
 
 import pytest
 
-from mpreg_lab.engine.caller_context import CallerContext
-from mpreg_lab.values.fingerprint import fingerprint
-from mpreg_lab.values.libraries import own_modules
+from mpreg_lab.engine.settings.caller_context import CallerContext
+from mpreg_lab.values.comparing.fingerprint import fingerprint
+from mpreg_lab.values.inspection.libraries import own_modules
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.weak_set import WeakSet
 

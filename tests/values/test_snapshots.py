@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
-from mpreg_lab.values.fingerprint import fingerprint
-from mpreg_lab.values.snapshots import Snapshots, addresses_of
+from mpreg_lab.values.comparing.fingerprint import fingerprint
+from mpreg_lab.values.comparing.snapshots import Snapshots, addresses_of
 
 
 def test_the_addresses_of_items_are_their_ids():

@@ -1,7 +1,7 @@
 """A variable is unchanged if it is as a function found it or left it."""
 
-from mpreg_lab.values.parts import parts_of
-from mpreg_lab.values.variables import Variable, record
+from mpreg_lab.values.comparing.parts import parts_of
+from mpreg_lab.values.comparing.variables import Variable, record
 
 
 def test_a_variable_is_unchanged_as_it_was_found_and_as_its_last_call_and_run_left_it():

@@ -4,7 +4,7 @@ import pandas as pd
 import pytest
 
 from mpreg_lab.types import StepName
-from mpreg_lab.view.values import Argument, Piece, arguments
+from mpreg_lab.view.formats.values import Argument, Piece, arguments
 from mpreg_lab.workflow.model import Ref, Step
 
 INDEX = {StepName("rows"): 0, StepName("other"): 1}

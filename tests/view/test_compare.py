@@ -9,7 +9,7 @@ from xml.etree import ElementTree
 import pytest
 from msgspec.structs import replace
 
-from mpreg_lab.view.compare import MOST, Comparison
+from mpreg_lab.view.reports.compare import MOST, Comparison
 from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import RunRecord
 from tests.each import each

@@ -6,8 +6,8 @@ import pytest
 
 from mpreg_lab import LocalCluster
 from mpreg_lab.types import NodeName, StepName
-from mpreg_lab.view.graph import picture
-from mpreg_lab.view.state import Estimate, estimate, most_at_once, time_left
+from mpreg_lab.view.drawing.graph import picture
+from mpreg_lab.view.reports.state import Estimate, estimate, most_at_once, time_left
 from mpreg_lab.workflow.events import Ended, Event, Finished, Opened, Started, record_of
 from mpreg_lab.workflow.ranges import Column
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepPlan, StepState

@@ -12,9 +12,9 @@ import pytest
 from mpreg_lab import Run
 from mpreg_lab.errors import SavedRunError
 from mpreg_lab.types import StepName
-from mpreg_lab.view import values as preview
-from mpreg_lab.view.files import dot, from_json, mermaid, to_json, trace
-from mpreg_lab.view.html import run_html
+from mpreg_lab.view.formats import values as preview
+from mpreg_lab.view.reports.files import dot, from_json, mermaid, to_json, trace
+from mpreg_lab.view.reports.html import run_html
 from mpreg_lab.workflow.events import Failed, Finished, Opened, happen, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import Failure, RunRecord, StepPlan, Usage

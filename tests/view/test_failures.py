@@ -1,8 +1,8 @@
 """Equal errors are shown once."""
 
-from mpreg_lab.view.failures import failure_groups
-from mpreg_lab.view.html import run_html
-from mpreg_lab.view.text import run_text
+from mpreg_lab.view.reports.html import run_html
+from mpreg_lab.view.reports.text import run_text
+from mpreg_lab.view.summaries.failures import failure_groups
 from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import Failure, RunRecord, StepStatus
 from tests.events import write

@@ -5,12 +5,12 @@ import json
 import pytest
 
 from mpreg_lab.types import NodeName, StepName
-from mpreg_lab.view.charts import fault_bands, fault_before, fault_rows, outages, timeline, timeline_svg, when
-from mpreg_lab.view.files import trace
-from mpreg_lab.view.html import run_html
-from mpreg_lab.view.state import detail
-from mpreg_lab.view.tables import faults_frame
-from mpreg_lab.view.text import run_text
+from mpreg_lab.view.drawing.charts import fault_bands, fault_before, fault_rows, outages, timeline, timeline_svg, when
+from mpreg_lab.view.reports.files import trace
+from mpreg_lab.view.reports.html import run_html
+from mpreg_lab.view.reports.state import detail
+from mpreg_lab.view.reports.text import run_text
+from mpreg_lab.view.summaries.tables import faults_frame
 from mpreg_lab.workflow import events
 from mpreg_lab.workflow.events import Opened
 

@@ -5,7 +5,7 @@ from statistics import fmean
 import pytest
 from matplotlib.colors import to_rgb
 
-from mpreg_lab.view import figures
+from mpreg_lab.view.reports import figures
 from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import RunRecord
 

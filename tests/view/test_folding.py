@@ -3,7 +3,7 @@
 import pytest
 
 from mpreg_lab.types import StepName
-from mpreg_lab.view.graph import boxes, folds, page_scene
+from mpreg_lab.view.drawing.graph import boxes, folds, page_scene
 from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import RunRecord

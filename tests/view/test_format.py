@@ -2,8 +2,8 @@
 
 import pytest
 
-from mpreg_lab.view.style import clip, counted, duration, line, size
-from mpreg_lab.workflow.text import plain
+from mpreg_lab.view.formats.style import clip, counted, duration, line, size
+from mpreg_lab.workflow.steps.text import plain
 
 
 @pytest.mark.parametrize(

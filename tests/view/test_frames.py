@@ -2,7 +2,7 @@
 
 import pytest
 
-from mpreg_lab.view.tables import frame
+from mpreg_lab.view.summaries.tables import frame
 from mpreg_lab.workflow.record import RunRecord, Usage
 
 from . import runs

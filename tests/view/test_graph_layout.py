@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mpreg_lab.view.layout import (
+from mpreg_lab.view.drawing.layout import (
     ROW_LIMIT_PX,
     Box,
     Direction,

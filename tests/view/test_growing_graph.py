@@ -7,8 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mpreg_lab.types import StepName
-from mpreg_lab.view.graph import PAGE_BOXES, Drawing, page_scene
-from mpreg_lab.view.layout import extended, layout
+from mpreg_lab.view.drawing.graph import PAGE_BOXES, Drawing, page_scene
+from mpreg_lab.view.drawing.layout import extended, layout
 from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import StepPlan

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from mpreg_lab.view.charts import latency
+from mpreg_lab.view.drawing.charts import latency
 from mpreg_lab.workflow.record import RunRecord, Usage
 
 from . import runs

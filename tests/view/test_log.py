@@ -1,6 +1,6 @@
 """The log of a run in progress."""
 
-from mpreg_lab.view.log import RunLog
+from mpreg_lab.view.reports.log import RunLog
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import FaultKind, FaultNote, RunRecord, StepPlan, StepState, StepStatus, StepTable
 

@@ -8,11 +8,11 @@ import pytest
 
 from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.types import NodeName
-from mpreg_lab.view.graph import page_scene, svg
-from mpreg_lab.view.html import run_html
-from mpreg_lab.view.legend import LOOKS, tally
-from mpreg_lab.view.outlook import Freshness, Outlook
-from mpreg_lab.view.state import headline
+from mpreg_lab.view.drawing.graph import page_scene, svg
+from mpreg_lab.view.drawing.legend import LOOKS, tally
+from mpreg_lab.view.reports.html import run_html
+from mpreg_lab.view.reports.state import headline
+from mpreg_lab.view.summaries.outlook import Freshness, Outlook
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.model import Group

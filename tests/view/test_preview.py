@@ -4,7 +4,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from mpreg_lab.view.values import result_preview
+from mpreg_lab.view.formats.values import result_preview
 
 
 class Raises:

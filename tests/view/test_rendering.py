@@ -6,7 +6,7 @@ import pandas as pd
 import pytest
 from matplotlib.figure import Figure
 
-from mpreg_lab.view.values import LIMIT, rendered
+from mpreg_lab.view.formats.values import LIMIT, rendered
 
 
 class Shows:

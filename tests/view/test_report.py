@@ -6,9 +6,9 @@ import pandas as pd
 import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow
-from mpreg_lab.view.files import from_json, to_json
-from mpreg_lab.view.full_tables import MOST_ROWS, full_table
-from mpreg_lab.view.html import run_page
+from mpreg_lab.view.formats.full_tables import MOST_ROWS, full_table
+from mpreg_lab.view.reports.files import from_json, to_json
+from mpreg_lab.view.reports.html import run_page
 from tests.view import runs
 
 

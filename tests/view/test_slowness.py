@@ -2,8 +2,8 @@
 
 import pytest
 
-from mpreg_lab.client.advice import advise
-from mpreg_lab.view.slowness import why_not_faster
+from mpreg_lab.client.calls.advice import advise
+from mpreg_lab.view.summaries.slowness import why_not_faster
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepTable, Usage
 
 MB = 10**6

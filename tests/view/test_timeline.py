@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 
 from mpreg_lab.types import NodeName
-from mpreg_lab.view.charts import critical_path, ticks, timeline, timeline_svg
+from mpreg_lab.view.drawing.charts import critical_path, ticks, timeline, timeline_svg
 from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 from tests.events import write

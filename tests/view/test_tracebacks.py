@@ -2,7 +2,7 @@
 
 import pytest
 
-from mpreg_lab.view.tracebacks import folded_trace, own_frame, trace_parts
+from mpreg_lab.view.formats.tracebacks import folded_trace, own_frame, trace_parts
 
 OWN = '  File "notebook cell", line 3, in clean\n    return frame.loc[key]\n           ~~~~~~^^^^^\n'
 PANDAS = (

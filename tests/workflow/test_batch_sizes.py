@@ -1,6 +1,6 @@
 """How many brief steps are sent together."""
 
-from mpreg_lab.workflow.batch_sizes import BATCH_S, BatchSizes
+from mpreg_lab.workflow.scheduling.batch_sizes import BATCH_S, BatchSizes
 
 MANY = 10**6
 

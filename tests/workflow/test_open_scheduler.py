@@ -8,8 +8,8 @@ from mpreg_lab.errors import WorkflowError
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import Earlier, Reuse
 from mpreg_lab.workflow.record import RunStatus
-from mpreg_lab.workflow.rows import NO_STEPS
-from mpreg_lab.workflow.scheduler import (
+from mpreg_lab.workflow.scheduling.rows import NO_STEPS
+from mpreg_lab.workflow.scheduling.scheduler import (
     Abort,
     Added,
     Closed,

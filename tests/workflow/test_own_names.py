@@ -5,7 +5,7 @@ import warnings
 import pytest
 
 from mpreg_lab import LocalCluster, parse_workflow
-from mpreg_lab.workflow.step_options import FIRST_OPTIONS, STEP_OPTIONS
+from mpreg_lab.workflow.steps.step_options import FIRST_OPTIONS, STEP_OPTIONS
 
 
 def defaults():

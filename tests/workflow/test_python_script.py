@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from mpreg_lab.errors import WorkflowError
 from mpreg_lab.workflow import model
-from mpreg_lab.workflow.export import python_script
+from mpreg_lab.workflow.cells.export import python_script
 from mpreg_lab.workflow.notation import parse_workflow
 
 untyped: Any = model

@@ -5,10 +5,10 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from mpreg_lab.workflow import results, scheduler
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import validate
-from mpreg_lab.workflow.rows import NO_STEPS
+from mpreg_lab.workflow.scheduling import results, scheduler
+from mpreg_lab.workflow.scheduling.rows import NO_STEPS
 
 events: Any = scheduler
 RemoteResult: Any = results.RemoteResult

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from mpreg_lab.errors import NodeLostError, RoutingError, StepTimeoutError
 from mpreg_lab.types import NodeName
-from mpreg_lab.workflow import scheduler
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import FaultKind, FaultNote, RunStatus, StepStatus
-from mpreg_lab.workflow.scheduler import Abort, Execute, RunScheduler, failure_of
+from mpreg_lab.workflow.scheduling import scheduler
+from mpreg_lab.workflow.scheduling.scheduler import Abort, Execute, RunScheduler, failure_of
 from tests.dags import Needs, below, dags
 
 untyped: Any = scheduler

@@ -11,7 +11,7 @@ from mpreg_lab.notebook.completion import KnownNames, complete_cell, described
 from mpreg_lab.notebook.magics import WORKFLOW
 from mpreg_lab.workflow.model import OPTION_DEFAULTS, Group, Step, Workflow
 from mpreg_lab.workflow.notation import parse_workflow, to_notation
-from mpreg_lab.workflow.step_options import STEP_OPTIONS, StepOption
+from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, StepOption
 from scripts.magics import with_reference
 
 

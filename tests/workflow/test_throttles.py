@@ -15,11 +15,11 @@ import pytest
 from mpreg_lab import Ref, Step, parse_workflow
 from mpreg_lab.engine.inline import InlineEngine
 from mpreg_lab.errors import InvalidStepError
-from mpreg_lab.workflow.export import python_script, to_notation
-from mpreg_lab.workflow.fallbacks import LeftOutError, with_fallbacks
+from mpreg_lab.workflow.cells.export import python_script, to_notation
 from mpreg_lab.workflow.record import LEFT_OUT, Fallback
-from mpreg_lab.workflow.retries import asked_delay_s, delay_s
-from mpreg_lab.workflow.throttles import RunPermits, Throttles, throttle_of
+from mpreg_lab.workflow.scheduling.fallbacks import LeftOutError, with_fallbacks
+from mpreg_lab.workflow.scheduling.retries import asked_delay_s, delay_s
+from mpreg_lab.workflow.scheduling.throttles import RunPermits, Throttles, throttle_of
 
 
 def test_a_rate_spaces_starts_and_counts_those_that_are_still_queued():

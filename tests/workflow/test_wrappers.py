@@ -10,7 +10,7 @@ import pytest
 from sklearn.utils.parallel import delayed
 
 from mpreg_lab import LocalCluster, apply
-from mpreg_lab.workflow.wrappers import contents_of, name_of, user_function, wrapper
+from mpreg_lab.workflow.steps.wrappers import contents_of, name_of, user_function, wrapper
 
 
 def resize(width, factor=1):

@@ -16,12 +16,12 @@ import numpy as np
 import pandas as pd
 from pandas.api.typing import DataFrameGroupBy, SeriesGroupBy
 
-from mpreg_lab.client.failed_items import ItemNote, ResultsNote, results_note
+from mpreg_lab.client.runs.failed_items import ItemNote, ResultsNote, results_note
 from mpreg_lab.values.blocks import Parts
-from mpreg_lab.values.error_pickling import notes_of
 from mpreg_lab.values.items import Item
-from mpreg_lab.workflow.step_options import RELEASED_IN_CALLS, VALUES
-from mpreg_lab.workflow.wrappers import layers_of, wrapper
+from mpreg_lab.values.packing.error_pickling import notes_of
+from mpreg_lab.workflow.steps.step_options import RELEASED_IN_CALLS, VALUES
+from mpreg_lab.workflow.steps.wrappers import layers_of, wrapper
 
 from .mapping import MapResults
 from .settings import LoopSettings, hint_for

@@ -7,7 +7,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Any
 
-from mpreg_lab.client.rows import RowRun
+from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.errors import MpregError
 
 

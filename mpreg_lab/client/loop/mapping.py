@@ -21,41 +21,41 @@ from typing import Any, Self
 from msgspec.structs import replace
 
 from mpreg_lab import runtime, terminal
-from mpreg_lab.client.advice import advise
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.arguments import is_small
 from mpreg_lab.client.blocking import checking_arguments, hide_internal_frames, their_frames
-from mpreg_lab.client.call_runs import MOST_CALLS, without_arguments
-from mpreg_lab.client.failed_items import results_note, set_note
-from mpreg_lab.client.futures import futures_in
-from mpreg_lab.client.progress import Progress
-from mpreg_lab.client.rows import RowRun
-from mpreg_lab.client.submitter import Submitter, with_futures_as_references, with_keys
-from mpreg_lab.engine.caller_context import CallerContext
-from mpreg_lab.engine.seeds import seed_of_inner_loop
+from mpreg_lab.client.calls.advice import advise
+from mpreg_lab.client.calls.call_runs import MOST_CALLS, without_arguments
+from mpreg_lab.client.calls.futures import futures_in
+from mpreg_lab.client.calls.inputs import read_arguments, steady, unpacked
+from mpreg_lab.client.calls.progress import Progress
+from mpreg_lab.client.calls.submitter import Submitter, with_futures_as_references, with_keys
+from mpreg_lab.client.runs.failed_items import results_note, set_note
+from mpreg_lab.client.runs.items import Items
+from mpreg_lab.client.runs.map_run import MapRun
+from mpreg_lab.client.runs.rows import RowRun
+from mpreg_lab.engine.settings.caller_context import CallerContext
+from mpreg_lab.engine.settings.seeds import seed_of_inner_loop
 from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, Result, StepName
 from mpreg_lab.values.blocks import BlockKind, Blocks, Parts, size_of
-from mpreg_lab.values.differences import warn_again
+from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.payload import add_note
 from mpreg_lab.values.unpickling import load_plain
-from mpreg_lab.workflow.batch_sizes import can_be_batched
-from mpreg_lab.workflow.fallbacks import FEWEST_FOR_SHARE, are_too_many
-from mpreg_lab.workflow.limits import MAX_STEPS, length_of_shortest
 from mpreg_lab.workflow.model import Group, Step, Workflow
 from mpreg_lab.workflow.parameters import parameters_of_calls
 from mpreg_lab.workflow.plan import SENT_FUNCTION, validate
 from mpreg_lab.workflow.ranges import ItemNames
 from mpreg_lab.workflow.record import StepStatus
-from mpreg_lab.workflow.step_options import RAISE, SKIP
-from mpreg_lab.workflow.wrappers import name_of
+from mpreg_lab.workflow.scheduling.batch_sizes import can_be_batched
+from mpreg_lab.workflow.scheduling.fallbacks import FEWEST_FOR_SHARE, are_too_many
+from mpreg_lab.workflow.steps.limits import MAX_STEPS, length_of_shortest
+from mpreg_lab.workflow.steps.step_options import RAISE, SKIP
+from mpreg_lab.workflow.steps.wrappers import name_of
 
 from .finished import finished_results
-from .inputs import read_arguments, steady, unpacked
-from .items import Items
-from .map_run import MapRun
 from .settings import DEFAULT_SETTINGS, LoopSettings
 
 MAP_TIMEOUT = "the next result was not available in time, so the remaining calls were cancelled"

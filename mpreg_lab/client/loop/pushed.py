@@ -10,21 +10,20 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.arguments import is_small
-from mpreg_lab.client.call_runs import MOST_CALLS
-from mpreg_lab.client.futures import with_exit
-from mpreg_lab.client.open_run import OpenRun
-from mpreg_lab.client.rows import RowRun
-from mpreg_lab.client.submitter import Submitter
-from mpreg_lab.engine.caller_context import CallerContext
+from mpreg_lab.client.calls.call_runs import MOST_CALLS
+from mpreg_lab.client.calls.futures import with_exit
+from mpreg_lab.client.calls.open_run import OpenRun
+from mpreg_lab.client.calls.submitter import Submitter
+from mpreg_lab.client.runs.items import Items
+from mpreg_lab.client.runs.map_run import MapRun
+from mpreg_lab.client.runs.rows import RowRun
+from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.types import StepName
 from mpreg_lab.values.blocks import Blocks, size_of
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.unpickling import load_plain
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.ranges import ItemNames
-
-from .items import Items
-from .map_run import MapRun
 
 _MOST_BYTES = 32 << 20
 """A run keeps its items and small results. The next run begins when they take this much."""

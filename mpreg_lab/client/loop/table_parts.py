@@ -13,10 +13,10 @@ import numpy as np
 import pandas as pd
 
 from mpreg_lab.values.blocks import BLOCK_BYTES
-from mpreg_lab.values.class_rules import adapter
-from mpreg_lab.values.copying import are_constant
+from mpreg_lab.values.copies.class_rules import adapter
+from mpreg_lab.values.copies.copying import are_constant
+from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.items import Item, ToCopy
-from mpreg_lab.values.sizes import estimated_bytes
 
 _MOST_ITEMS = 8192
 _REWRITES_MISSING = pd.__version__.startswith("2.")

@@ -1,4 +1,4 @@
-"""Runs in a store. `saving` writes them while they are in progress, and `loading` makes them runs again.
+"""Runs in a store. `saving` writes them while they are in progress, and `calls.loading` makes them runs again.
 
 This module has the objects that stand in their pickles. Its name, and theirs, are part of the format.
 """
@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, NoReturn
 
 from msgspec.structs import replace
 
-from mpreg_lab.client.loop.items import Items
+from mpreg_lab.client.runs.items import Items
 from mpreg_lab.errors import MpregError, StoreError
 from mpreg_lab.values.blocks import Block, BlockKind, Blocks
 from mpreg_lab.values.payload import Payload

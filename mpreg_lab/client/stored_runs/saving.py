@@ -12,11 +12,11 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
-from mpreg_lab.client.loop.items import Items
-from mpreg_lab.client.loop.map_run import MapRun
-from mpreg_lab.client.rows import RowRun
-from mpreg_lab.client.run import Run, origins_of
-from mpreg_lab.client.saved_run import SavedRun
+from mpreg_lab.client.runs.items import Items
+from mpreg_lab.client.runs.map_run import MapRun
+from mpreg_lab.client.runs.rows import RowRun
+from mpreg_lab.client.runs.run import Run, origins_of
+from mpreg_lab.client.runs.saved_run import SavedRun
 from mpreg_lab.client.session import connection_lost
 from mpreg_lab.errors import MpregError, StoreError, UnserialisableResultError
 from mpreg_lab.protocol.cache_entries import result_of
@@ -36,16 +36,16 @@ from mpreg_lab.store import (
 from mpreg_lab.store.range_results import ELSEWHERE, RESULTS, pack_results
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.blocks import Block, BlockKind
-from mpreg_lab.values.copying import Memo, copied, copied_arguments
-from mpreg_lab.values.handles import may_name_files, packing_for
-from mpreg_lab.values.hashing import new_hash
+from mpreg_lab.values.comparing.hashing import new_hash
+from mpreg_lab.values.copies.copying import Memo, copied, copied_arguments
+from mpreg_lab.values.copies.handles import may_name_files, packing_for
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload, Separate, is_plain
-from mpreg_lab.view.style import counted
-from mpreg_lab.workflow.attributes import attribute_of
+from mpreg_lab.view.formats.style import counted
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.model import Ref, Step, Workflow, references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, map_steps
 from mpreg_lab.workflow.record import Failure, RunRecord, StepTable
+from mpreg_lab.workflow.steps.attributes import attribute_of
 
 from . import SavedArgument, SavedItems, _unavailable
 

@@ -24,11 +24,11 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.cluster.launcher import Location
-from mpreg_lab.engine import pools
-from mpreg_lab.engine.process_settings import Follower
+from mpreg_lab.engine.calling.usage import measure_process
 from mpreg_lab.engine.program import program
+from mpreg_lab.engine.settings import pools
+from mpreg_lab.engine.settings.process_settings import Follower
 from mpreg_lab.engine.tracking import refuse_relative_paths
-from mpreg_lab.engine.usage import measure_process
 from mpreg_lab.errors import ClusterError, MpregError
 from mpreg_lab.node.execution import journal
 from mpreg_lab.node.execution.module_copies import modules
@@ -36,9 +36,9 @@ from mpreg_lab.node.execution.process_state import ProcessState
 from mpreg_lab.system import children
 from mpreg_lab.system.environment import key_of
 from mpreg_lab.system.machine import return_freed_memory, tune_memory_for_steps
-from mpreg_lab.values.libraries import own_modules
-from mpreg_lab.values.main_module import stand_in_for_main
-from mpreg_lab.values.module_state import Place
+from mpreg_lab.values.inspection.libraries import own_modules
+from mpreg_lab.values.packing.main_module import stand_in_for_main
+from mpreg_lab.values.packing.module_state import Place
 
 from . import in_worker
 from .agent.pipe import STARTED, Pipe

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Any
 
-from mpreg_lab.values.hashing import digest_of
+from mpreg_lab.values.comparing.hashing import digest_of
 
 _MOST_NAMES = 1000
 ANYWHERE = 'If the steps use no relative paths, let them begin in that of the worker: DaskCluster(directory="worker")'

@@ -22,21 +22,21 @@ from typing import Any, NamedTuple
 import cloudpickle
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.seeds import warn_of_dask_worker
+from mpreg_lab.engine.settings.seeds import warn_of_dask_worker
 from mpreg_lab.engine.tracking import runs_elsewhere
 from mpreg_lab.node.execution.caller import INTERNAL
 from mpreg_lab.step_context import call_as_step, current_step
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.bytecode import mentions
-from mpreg_lab.values.code_pickling import module_as_code, reduce_code
-from mpreg_lab.values.hashing import digest_of
-from mpreg_lab.values.libraries import is_importable, is_of_library, module_of, own_modules
-from mpreg_lab.values.parts import Parts
+from mpreg_lab.values.comparing.hashing import digest_of
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.copies.step_warnings import warn_of_step
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import is_importable, is_of_library, module_of, own_modules
+from mpreg_lab.values.packing.code_pickling import module_as_code, reduce_code
 from mpreg_lab.values.payload import add_note
-from mpreg_lab.values.step_warnings import warn_of_step
 from mpreg_lab.values.unpickling import load_with
-from mpreg_lab.workflow.notices import NoticeKind
 from mpreg_lab.workflow.plan import SENT_FUNCTION
+from mpreg_lab.workflow.steps.notices import NoticeKind
 
 PREFIX = "in the worker: "
 """Precedes the name of such a function in a call."""

@@ -29,11 +29,11 @@ from mpreg_lab.system.children import describe_end
 from mpreg_lab.transport.base import Connection as NodeConnection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import POOL, ClusterId, FunctionName, NodeName, StepName
-from mpreg_lab.values.bytecode import mentions
-from mpreg_lab.values.fingerprint import only_references
-from mpreg_lab.values.libraries import is_library, is_of_library, module_of, unimportable, would_be_library
-from mpreg_lab.values.parts import Parts, variables_of
-from mpreg_lab.workflow.wrappers import contents_of
+from mpreg_lab.values.comparing.fingerprint import only_references
+from mpreg_lab.values.comparing.parts import Parts, variables_of
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import is_library, is_of_library, module_of, unimportable, would_be_library
+from mpreg_lab.workflow.steps.wrappers import contents_of
 
 from .connection import Connection, host, is_in_process
 from .directories import REMEDY

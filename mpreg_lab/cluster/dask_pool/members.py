@@ -19,8 +19,8 @@ from mpreg_lab.node.functions import BUILTINS, describe, function_name
 from mpreg_lab.node.gauge import Gauge
 from mpreg_lab.protocol.messages import FunctionInfo, Member, Register
 from mpreg_lab.types import FunctionName
-from mpreg_lab.values.libraries import version_of
-from mpreg_lab.values.module_state import Place
+from mpreg_lab.values.inspection.libraries import version_of
+from mpreg_lab.values.packing.module_state import Place
 from mpreg_lab.values.payload import Payload
 
 from .connection import Connection

@@ -55,13 +55,13 @@ from mpreg_lab.protocol.messages import (
     RemoteResult,
 )
 from mpreg_lab.types import POOL, FunctionName, NodeName, RunId, StepName
-from mpreg_lab.values.libraries import unimportable
+from mpreg_lab.values.inspection.libraries import unimportable
 from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.values.shared_memory import SHARED_BYTES
 from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import SENT_FUNCTION
-from mpreg_lab.workflow.scheduler import lost_in_progress
+from mpreg_lab.workflow.scheduling.scheduler import lost_in_progress
 
 from .connection import Connection, internals
 from .in_worker import PREFIX

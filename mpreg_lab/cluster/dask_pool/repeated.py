@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from mpreg_lab.node.execution.caller import INLINE_BYTES
 from mpreg_lab.protocol.messages import Call
-from mpreg_lab.values.hashing import digest_of
+from mpreg_lab.values.comparing.hashing import digest_of
 from mpreg_lab.values.payload import CannotTravelError
 
 from .agent.pipe import Stored

@@ -10,9 +10,9 @@ from mpreg_lab.errors import RoutingError
 from mpreg_lab.node.router import Router
 from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.types import POOL, FunctionName, NodeName, Resource
-from mpreg_lab.workflow.batch_sizes import can_be_batched
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import DEFINE
+from mpreg_lab.workflow.scheduling.batch_sizes import can_be_batched
 
 _AHEAD, _AHEAD_PER_SLOT, _AHEAD_PER_S = 32, 4, 100
 """How many steps of one kind Dask has at most: in any case, for each slot, and for each second that the last one took.

@@ -21,8 +21,8 @@ from typing import Any, cast
 import msgspec
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.memory import Memory
-from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.errors import MpregError
 from mpreg_lab.loop_thread import LoopThread, node_loops
 from mpreg_lab.node.background import Background
@@ -49,7 +49,7 @@ from mpreg_lab.protocol.messages import (
     Outcome,
 )
 from mpreg_lab.types import NodeName, RunId, StepName
-from mpreg_lab.values.libraries import version_of
+from mpreg_lab.values.inspection.libraries import version_of
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref, follow
 

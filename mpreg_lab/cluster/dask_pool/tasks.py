@@ -11,7 +11,7 @@ from typing import Any
 from mpreg_lab.node.execution.calls import Report
 from mpreg_lab.protocol.messages import Call, Chain, Outcome
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.libraries import unimportable
+from mpreg_lab.values.inspection.libraries import unimportable
 from mpreg_lab.values.payload import Payload
 
 from .members import WorkerHandle

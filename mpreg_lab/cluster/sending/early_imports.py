@@ -14,8 +14,8 @@ from typing import Any
 from mpreg_lab.cluster.launcher import Handle, Launcher
 from mpreg_lab.errors import MpregError
 from mpreg_lab.node.execution.loading import Imports
-from mpreg_lab.values.fingerprint import only_references
-from mpreg_lab.values.parts import Parts
+from mpreg_lab.values.comparing.fingerprint import only_references
+from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Step
 

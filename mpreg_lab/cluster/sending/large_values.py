@@ -22,17 +22,17 @@ from mpreg_lab.engine.lent_values import KEPT_S, lend, parts_of_values, reduced,
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import Function
 from mpreg_lab.values import shared_memory
-from mpreg_lab.values.copying import SubmittedMemo
-from mpreg_lab.values.fingerprint import LARGE, Fingerprint, ReadOnce, modifiable_in
-from mpreg_lab.values.libraries import module_of, unimportable
-from mpreg_lab.values.moved_values import MovedValue, NoRoomError
-from mpreg_lab.values.parts import Part, Parts, State, named_in
+from mpreg_lab.values.comparing.fingerprint import LARGE, Fingerprint, ReadOnce, modifiable_in
+from mpreg_lab.values.comparing.parts import Part, Parts, State, named_in
+from mpreg_lab.values.comparing.snapshots import Snapshots
+from mpreg_lab.values.copies.copying import SubmittedMemo
+from mpreg_lab.values.inspection.libraries import module_of, unimportable
+from mpreg_lab.values.inspection.texts import texts_in
+from mpreg_lab.values.packing.moved_values import MovedValue, NoRoomError
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
-from mpreg_lab.values.snapshots import Snapshots
 from mpreg_lab.values.stand_in import StandIn
-from mpreg_lab.values.texts import texts_in
-from mpreg_lab.workflow.attributes import attribute_of, signature_of
-from mpreg_lab.workflow.wrappers import name_of, wrapper
+from mpreg_lab.workflow.steps.attributes import attribute_of, signature_of
+from mpreg_lab.workflow.steps.wrappers import name_of, wrapper
 
 from .variables import with_current_variables
 

@@ -12,12 +12,12 @@ from typing import Any, NamedTuple
 from mpreg_lab.deprecation import warn_caller
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.system.environment import key_of, variables
-from mpreg_lab.values.bytecode import mentions
-from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint
-from mpreg_lab.values.libraries import is_of_library
-from mpreg_lab.values.parts import Parts
-from mpreg_lab.values.variables import record
-from mpreg_lab.workflow.wrappers import user_function
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS, Fingerprint
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.comparing.variables import record
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import is_of_library
+from mpreg_lab.workflow.steps.wrappers import user_function
 
 
 class _Submitted(NamedTuple):

@@ -8,7 +8,7 @@ from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
-from mpreg_lab.values.libraries import own_modules
+from mpreg_lab.values.inspection.libraries import own_modules
 
 _FILES_S = 0.1
 """How often the files of modules are checked. That takes longer than a short call."""

@@ -9,7 +9,7 @@ from contextlib import suppress
 from weakref import WeakValueDictionary
 
 from mpreg_lab.values import shared_memory
-from mpreg_lab.values.moved_values import MovedValue, NoRoomError
+from mpreg_lab.values.packing.moved_values import MovedValue, NoRoomError
 from mpreg_lab.values.shared_memory import SHARED_BYTES
 from mpreg_lab.values.unpickling import Packed
 

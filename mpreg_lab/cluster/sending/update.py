@@ -10,10 +10,10 @@ from mpreg_lab.cluster.launcher import Handle
 from mpreg_lab.deprecation import user_line
 from mpreg_lab.errors import ClusterError
 from mpreg_lab.node.execution.module_copies import Assignment
-from mpreg_lab.values.code_pickling import always_as_code
-from mpreg_lab.values.fingerprint import modifiable_in
-from mpreg_lab.values.libraries import is_always_code, is_library
-from mpreg_lab.values.module_state import Content, Place, content_at, pack_variables
+from mpreg_lab.values.comparing.fingerprint import modifiable_in
+from mpreg_lab.values.inspection.libraries import is_always_code, is_library
+from mpreg_lab.values.packing.code_pickling import always_as_code
+from mpreg_lab.values.packing.module_state import Content, Place, content_at, pack_variables
 from mpreg_lab.values.payload import CannotTravelError, Payload, Separate
 
 from .shared_buffers import with_shared_buffers

@@ -12,13 +12,13 @@ from types import CellType, FunctionType, MemberDescriptorType
 from typing import Any
 
 from mpreg_lab.deprecation import user_line
-from mpreg_lab.values import copying
-from mpreg_lab.values.bytecode import mentions
-from mpreg_lab.values.differences import OWN_GENERATOR
-from mpreg_lab.values.fingerprint import only_references
-from mpreg_lab.values.libraries import is_always_code, is_library
-from mpreg_lab.values.parts import Parts, global_names, parts_of
-from mpreg_lab.values.reducers import is_generator_class, library_generators
+from mpreg_lab.values.comparing.fingerprint import only_references
+from mpreg_lab.values.comparing.parts import Parts, global_names, parts_of
+from mpreg_lab.values.copies import copying
+from mpreg_lab.values.copies.differences import OWN_GENERATOR
+from mpreg_lab.values.copies.reducers import is_generator_class, library_generators
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import is_always_code, is_library
 
 FUNCTIONS = (FunctionType, functools._lru_cache_wrapper)
 _OF_METHODS = (staticmethod, classmethod, property, functools.cached_property, MemberDescriptorType)

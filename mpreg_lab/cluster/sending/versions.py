@@ -15,9 +15,9 @@ from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.sync import Client
 from mpreg_lab.node.functions import Function
 from mpreg_lab.types import FunctionName
-from mpreg_lab.values.fingerprint import Fingerprint, ReadOnce
-from mpreg_lab.values.parts import Parts, State, parts_of, variables_of
-from mpreg_lab.values.snapshots import Snapshots
+from mpreg_lab.values.comparing.fingerprint import Fingerprint, ReadOnce
+from mpreg_lab.values.comparing.parts import Parts, State, parts_of, variables_of
+from mpreg_lab.values.comparing.snapshots import Snapshots
 
 from .variables import FUNCTIONS, namesake, place_of
 

@@ -14,7 +14,7 @@ from mpreg_lab import runtime
 from mpreg_lab.protocol.file_states import Stamp
 from mpreg_lab.system import files
 from mpreg_lab.system.permissions import make_folder
-from mpreg_lab.values.hashing import digest_of, new_hash
+from mpreg_lab.values.comparing.hashing import digest_of, new_hash
 
 BY_STAMP = "stamp "
 """Starts the value of a file that is compared by its stamp alone."""

@@ -15,9 +15,9 @@ from typing import Any
 
 from mpreg_lab.patches import Define, Patch
 from mpreg_lab.system.paths import SEPARATORS, has_separator
-from mpreg_lab.values.libraries import imported, module_of
-from mpreg_lab.values.parts import Parts
-from mpreg_lab.values.texts import texts_in
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.inspection.libraries import imported, module_of
+from mpreg_lab.values.inspection.texts import texts_in
 
 from .hooks import Handler, Origin, path_of, report
 from .ledger import Ledger

@@ -21,8 +21,8 @@ from mpreg_lab import runtime
 from mpreg_lab.patches import Define, Patch
 from mpreg_lab.protocol.file_states import Aspect
 from mpreg_lab.system import after_fork, paths
-from mpreg_lab.values.bytecode import mentions
-from mpreg_lab.values.libraries import is_library
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import is_library
 
 from .ledger import NETWORK, SUBPROCESS, Ledger
 

@@ -13,8 +13,8 @@ from pathlib import PurePath
 from types import FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 
-from mpreg_lab.values.class_rules import adapter
-from mpreg_lab.values.libraries import is_library, is_of_library, module_of
+from mpreg_lab.values.copies.class_rules import adapter
+from mpreg_lab.values.inspection.libraries import is_library, is_of_library, module_of
 
 from .duckdb import literals_in
 from .states import status_of

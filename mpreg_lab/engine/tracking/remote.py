@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import quote, unquote, urlsplit
 
 from mpreg_lab import runtime
-from mpreg_lab.values.hashing import digest_of, new_hash
+from mpreg_lab.values.comparing.hashing import digest_of, new_hash
 
 FAILED = "failed "
 """The start of a state that could not be read. It equals no other state."""

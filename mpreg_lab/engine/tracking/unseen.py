@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable
 
-from mpreg_lab.values.library_names import Use
-from mpreg_lab.values.parts import Parts
+from mpreg_lab.values.comparing.library_names import Use
+from mpreg_lab.values.comparing.parts import Parts
 
 from .ledger import NETWORK
 

@@ -14,10 +14,10 @@ from weakref import WeakKeyDictionary
 from mpreg_lab.patches import Patches
 from mpreg_lab.protocol.file_states import Observed
 from mpreg_lab.system.paths import NATIVE_TESTS
-from mpreg_lab.values.bytecode import mentions
-from mpreg_lab.values.libraries import is_library
-from mpreg_lab.values.library_names import library_names
-from mpreg_lab.values.parts import Parts
+from mpreg_lab.values.comparing.library_names import library_names
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import is_library
 
 from . import duckdb, hooks, native
 from .ledger import Inputs, Ledger

@@ -32,7 +32,7 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName
-from mpreg_lab.values.moved_values import use_existing_files
+from mpreg_lab.values.packing.moved_values import use_existing_files
 from mpreg_lab.values.payload import Packed, Payload
 
 from .step_history import StepHistory, drawn_here

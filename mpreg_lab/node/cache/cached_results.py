@@ -12,11 +12,11 @@ from contextvars import ContextVar
 from typing import Any
 
 from mpreg_lab.protocol.cache_entries import NUMBERED
-from mpreg_lab.values.code_pickling import code_pickler
-from mpreg_lab.values.fingerprint import LARGE, from_trailer, trailer_of
-from mpreg_lab.values.handles import packing_for
+from mpreg_lab.values.comparing.fingerprint import LARGE, from_trailer, trailer_of
+from mpreg_lab.values.copies.handles import packing_for
+from mpreg_lab.values.packing.code_pickling import code_pickler
+from mpreg_lab.values.packing.pickling import pack_by_value
 from mpreg_lab.values.payload import Packed, Payload
-from mpreg_lab.values.pickling import pack_by_value
 
 _references: ContextVar[Sequence[Any]] = ContextVar("mpreg_references")
 

@@ -1,7 +1,7 @@
 """The keys under which results are cached. Calls have the same key if all parts of them are equal.
 
 A function may change a variable itself, such as a counter. That is observed, not read from its code: see
-`values/variables.py`.
+`values/comparing/variables.py`.
 """
 
 from __future__ import annotations
@@ -17,23 +17,23 @@ from types import FunctionType, MappingProxyType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.assignments import assignments
 from mpreg_lab.engine.program import program
-from mpreg_lab.engine.seeds import seed_of
+from mpreg_lab.engine.settings.assignments import assignments
+from mpreg_lab.engine.settings.seeds import seed_of
 from mpreg_lab.engine.tracking import Inputs
 from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
 from mpreg_lab.protocol.messages import Caching, Call
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values import arriving_classes
-from mpreg_lab.values.fingerprint import Fingerprint, ReadOnce, combined, fingerprint
-from mpreg_lab.values.indirect_parts import add_indirect, names_in_arguments
-from mpreg_lab.values.libraries import version_of
-from mpreg_lab.values.parts import CODE, DEFAULTS, NAMES, Part, Parts
+from mpreg_lab.values.comparing.fingerprint import Fingerprint, ReadOnce, combined, fingerprint
+from mpreg_lab.values.comparing.indirect_parts import add_indirect, names_in_arguments
+from mpreg_lab.values.comparing.parts import CODE, DEFAULTS, NAMES, Part, Parts
+from mpreg_lab.values.comparing.variables import Variable
+from mpreg_lab.values.inspection.libraries import version_of
+from mpreg_lab.values.packing import arriving_classes
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.values.variables import Variable
 from mpreg_lab.workflow.model import Ref, follow, substitute
 from mpreg_lab.workflow.plan import SENT_FUNCTION
-from mpreg_lab.workflow.text import whole
+from mpreg_lab.workflow.steps.text import whole
 
 from .key_parts import key_argument, key_parts, name_of, parameter_names
 from .unchanged_parts import UnchangedParts

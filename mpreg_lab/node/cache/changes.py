@@ -16,7 +16,7 @@ import msgspec
 from mpreg_lab.protocol.lookups import KeyArgument, KeyPart, Lookup
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cache_notes import Reason, ReasonKind
-from mpreg_lab.workflow.names import line_of
+from mpreg_lab.workflow.steps.names import line_of
 
 NEW = Reason(ReasonKind.NEW, "new")
 _MOST_NAMED_INPUTS = 3

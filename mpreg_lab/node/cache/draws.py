@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping
 
-from mpreg_lab.values.fingerprint import combined
+from mpreg_lab.values.comparing.fingerprint import combined
 
 Numbers = Mapping[str, int]
 """The draws of equal calls by their positions, such as "[3]"."""

@@ -13,12 +13,12 @@ from typing import Any
 
 from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
 from mpreg_lab.types import StepName
-from mpreg_lab.values.parts import CODE, DEFAULTS, Part
+from mpreg_lab.values.comparing.parts import CODE, DEFAULTS, Part
 from mpreg_lab.workflow.cache_notes import ReasonKind
 from mpreg_lab.workflow.cache_options import Pending
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import is_expression
-from mpreg_lab.workflow.text import whole
+from mpreg_lab.workflow.steps.text import whole
 
 _MOST_SOURCE_CHARACTERS = 100_000
 """The functions of one call. Changes of further ones are shown without their lines."""

@@ -15,12 +15,12 @@ from mpreg_lab import runtime
 from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import CallFailed, CallReturned, Claim, Claimed, ClaimedMany, ClaimMany
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.fingerprint import combined
+from mpreg_lab.values.comparing.fingerprint import combined
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.model import Step
-from mpreg_lab.workflow.names import line_of
 from mpreg_lab.workflow.record import RunRecord, StepStatus
-from mpreg_lab.workflow.rows import Rows
+from mpreg_lab.workflow.scheduling.rows import Rows
+from mpreg_lab.workflow.steps.names import line_of
 
 from .changes import NEW, Line, reasons_for
 from .draws import Draws, Numbers, fan_out_of

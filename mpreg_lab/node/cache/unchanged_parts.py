@@ -7,9 +7,9 @@ from collections.abc import Callable
 from types import CellType, CodeType, FunctionType, GetSetDescriptorType, MemberDescriptorType, ModuleType
 from typing import Any
 
-from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint
-from mpreg_lab.values.indirect_parts import inspects_process
-from mpreg_lab.values.parts import CODE, Part, Parts
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS, Fingerprint
+from mpreg_lab.values.comparing.indirect_parts import inspects_process
+from mpreg_lab.values.comparing.parts import CODE, Part, Parts
 
 _COUNT_BY_IDENTITY = CONSTANTS | {
     *(FunctionType, ModuleType, CodeType, MemberDescriptorType, GetSetDescriptorType, re.Pattern),

@@ -44,8 +44,8 @@ from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse
 from mpreg_lab.workflow.ranges import RangeValues, overlap
 from mpreg_lab.workflow.record import FaultNote, RunRecord, StepStatus, StepTable
-from mpreg_lab.workflow.retries import LONGEST_DELAY_S, notice_of_delay
-from mpreg_lab.workflow.scheduler import (
+from mpreg_lab.workflow.scheduling.retries import LONGEST_DELAY_S, notice_of_delay
+from mpreg_lab.workflow.scheduling.scheduler import (
     Abort,
     Added,
     Began,
@@ -64,7 +64,7 @@ from mpreg_lab.workflow.scheduler import (
     failure_of,
     retry_advice,
 )
-from mpreg_lab.workflow.throttles import RunPermits, Throttles
+from mpreg_lab.workflow.scheduling.throttles import RunPermits, Throttles
 
 from .appends import AppendQueue
 from .run_batches import most_in_batch

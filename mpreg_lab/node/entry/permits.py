@@ -11,10 +11,10 @@ from mpreg_lab.node.background import Background
 from mpreg_lab.node.execution.executor import runs_in_this_process
 from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.types import NodeName, RunId
-from mpreg_lab.workflow.throttles import Permit, Throttle, Throttles
+from mpreg_lab.workflow.scheduling.throttles import Permit, Throttle, Throttles
 
 if TYPE_CHECKING:
-    from mpreg_lab.workflow.ready import Demand
+    from mpreg_lab.workflow.scheduling.ready import Demand
 
     from .entry_run import EntryRun
 

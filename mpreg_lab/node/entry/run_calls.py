@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from mpreg_lab.engine.caller_context import settings_of
+from mpreg_lab.engine.settings.caller_context import settings_of
 from mpreg_lab.node.cache.step_history import ALWAYS_RUNS, RunNotes, StepHistory
 from mpreg_lab.node.execution.caller import INLINE_BYTES
 from mpreg_lab.node.execution.calls import NOT_SENT
@@ -41,11 +41,11 @@ from mpreg_lab.values.blocks import block_of
 from mpreg_lab.values.items import Item
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.columns import LazyColumn, are_all, compact, fill, read
-from mpreg_lab.workflow.fallbacks import Shortened, ShortenedLists, fallbacks_for
 from mpreg_lab.workflow.model import Step, references
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.ranges import ranges_of
-from mpreg_lab.workflow.scheduler import (
+from mpreg_lab.workflow.scheduling.fallbacks import Shortened, ShortenedLists, fallbacks_for
+from mpreg_lab.workflow.scheduling.scheduler import (
     Abort,
     Began,
     Event,

@@ -16,8 +16,8 @@ from mpreg_lab.protocol.messages import Calls, Chain, RemoteResult, SharedArgume
 from mpreg_lab.types import NodeName, RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier
-from mpreg_lab.workflow.results import NodeOrders, discarded_result
-from mpreg_lab.workflow.scheduler import RunScheduler
+from mpreg_lab.workflow.scheduling.results import NodeOrders, discarded_result
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 
 from .sender import Sender
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from functools import partial
 
-from mpreg_lab.engine.caller_context import settings_of
+from mpreg_lab.engine.settings.caller_context import settings_of
 from mpreg_lab.errors import MpregError
 from mpreg_lab.node.background import Background
 from mpreg_lab.node.router import Router
@@ -25,7 +25,7 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.transport.single_call import Answer, SingleCall
 from mpreg_lab.types import NodeName, RunId
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.workflow.scheduler import lost_in_progress, never_reached
+from mpreg_lab.workflow.scheduling.scheduler import lost_in_progress, never_reached
 
 from .sender import Sender
 

@@ -18,20 +18,27 @@ from typing import Any, overload
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.caller_context import context_of, contexts_by_key
-from mpreg_lab.engine.generators import seeding_of
-from mpreg_lab.engine.interrupt import interruptible_on
-from mpreg_lab.engine.invoke import end_child
-from mpreg_lab.engine.per_node_values import holding
-from mpreg_lab.engine.shared_connections import use_connections
+from mpreg_lab.engine.calling.generators import seeding_of
+from mpreg_lab.engine.calling.interrupt import interruptible_on
+from mpreg_lab.engine.calling.invoke import end_child
+from mpreg_lab.engine.calling.shared_connections import use_connections
+from mpreg_lab.engine.set_ups.per_node_values import holding
+from mpreg_lab.engine.settings.caller_context import context_of, contexts_by_key
 from mpreg_lab.errors import MpregError
 from mpreg_lab.node.functions import Function
 from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, CallFailed, CallReturned, Chain, spans_of
 from mpreg_lab.step_context import set_step
 from mpreg_lab.system import after_fork
 from mpreg_lab.values.blocks import BlockKind, Blocks
-from mpreg_lab.values.copying import Memo, are_immutable, copied, copied_arguments, copied_result, is_handle_class
-from mpreg_lab.values.differences import check_arguments, received
+from mpreg_lab.values.copies.copying import (
+    Memo,
+    are_immutable,
+    copied,
+    copied_arguments,
+    copied_result,
+    is_handle_class,
+)
+from mpreg_lab.values.copies.differences import check_arguments, received
 from mpreg_lab.values.items import Brief, Item, ToCopy, arguments_in, as_payload, brief_of, may_have_objects
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref

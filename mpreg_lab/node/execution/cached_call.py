@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.invoke import Arguments
+from mpreg_lab.engine.calling.invoke import Arguments
 from mpreg_lab.engine.tracking import FileWatch, file_changes
 from mpreg_lab.errors import MpregError, NotCachedError
 from mpreg_lab.node.cache.cache import Cache
@@ -26,13 +26,13 @@ from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
 from mpreg_lab.step_context import release_slot
 from mpreg_lab.types import RunId
-from mpreg_lab.values.lazy_attributes import keeping_lazy_attributes, were_left_out
-from mpreg_lab.values.libraries import version_of
+from mpreg_lab.values.inspection.lazy_attributes import keeping_lazy_attributes, were_left_out
+from mpreg_lab.values.inspection.libraries import version_of
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
-from mpreg_lab.workflow.names import line_of
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
-from mpreg_lab.workflow.text import whole
+from mpreg_lab.workflow.steps.names import line_of
+from mpreg_lab.workflow.steps.text import whole
 
 from .jobs import Job
 

@@ -14,11 +14,19 @@ from typing import Any
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.caller_context import context_of
-from mpreg_lab.engine.invoke import Arguments, Observe, end_child, invoke, invoke_async, is_of_function, reportable
+from mpreg_lab.engine.calling.invoke import (
+    Arguments,
+    Observe,
+    end_child,
+    invoke,
+    invoke_async,
+    is_of_function,
+    reportable,
+)
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture_with
-from mpreg_lab.engine.seeds import seed_of
+from mpreg_lab.engine.settings.caller_context import context_of
+from mpreg_lab.engine.settings.seeds import seed_of
 from mpreg_lab.engine.tracking import RelativePathRefused
 from mpreg_lab.errors import (
     ClusterError,
@@ -37,15 +45,15 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.step_context import enter_step
 from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.values.copies.sizes import SCALARS
 from mpreg_lab.values.payload import CannotTravelError, Handed, Payload, check_serialisable
-from mpreg_lab.values.sizes import SCALARS
 from mpreg_lab.workflow.chunks import WithCaught
-from mpreg_lab.workflow.fallbacks import aligns, check_lengths, kinds_outside_function, with_fallbacks
-from mpreg_lab.workflow.notices import Notice, NoticeKind
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.record import MEASURED_S, Usage
-from mpreg_lab.workflow.retries import asked_delay_s, kinds_of
-from mpreg_lab.workflow.text import whole
+from mpreg_lab.workflow.scheduling.fallbacks import aligns, check_lengths, kinds_outside_function, with_fallbacks
+from mpreg_lab.workflow.scheduling.retries import asked_delay_s, kinds_of
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
+from mpreg_lab.workflow.steps.text import whole
 
 from .cached_call import CachedCall
 from .changed_variables import ChangedVariables

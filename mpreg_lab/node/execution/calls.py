@@ -43,7 +43,7 @@ from mpreg_lab.system.machine import return_freed_memory
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName, RunId, StepName
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.workflow.fallbacks import kinds_outside_function
+from mpreg_lab.workflow.scheduling.fallbacks import kinds_outside_function
 
 from . import executor
 from .batches import calls_of, is_valid, unbatched

@@ -11,14 +11,14 @@ from typing import Any
 
 from mpreg_lab.step_context import current_step
 from mpreg_lab.types import RunId
-from mpreg_lab.values.class_rules import rules_of
-from mpreg_lab.values.fingerprint import CONSTANTS, Fingerprint, ReadOnce, fingerprint, only_references
-from mpreg_lab.values.libraries import is_library
-from mpreg_lab.values.parts import DEFAULTS, Part, Parts
-from mpreg_lab.values.step_warnings import warn_of_step
-from mpreg_lab.values.variables import record
-from mpreg_lab.workflow.notices import NoticeKind
-from mpreg_lab.workflow.wrappers import layers_of, user_function
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS, Fingerprint, ReadOnce, fingerprint, only_references
+from mpreg_lab.values.comparing.parts import DEFAULTS, Part, Parts
+from mpreg_lab.values.comparing.variables import record
+from mpreg_lab.values.copies.class_rules import rules_of
+from mpreg_lab.values.copies.step_warnings import warn_of_step
+from mpreg_lab.values.inspection.libraries import is_library
+from mpreg_lab.workflow.steps.notices import NoticeKind
+from mpreg_lab.workflow.steps.wrappers import layers_of, user_function
 
 from .copied_generators import watch_draws
 

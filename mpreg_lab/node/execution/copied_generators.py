@@ -17,9 +17,10 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.step_context import current_step
 from mpreg_lab.types import RunId
-from mpreg_lab.values import reducers
-from mpreg_lab.values.bytecode import mentions
-from mpreg_lab.values.differences import (
+from mpreg_lab.values.comparing.fingerprint import Fingerprint, with_generators
+from mpreg_lab.values.comparing.parts import Part, Parts
+from mpreg_lab.values.copies import reducers
+from mpreg_lab.values.copies.differences import (
     generator_state,
     generators_in_arguments,
     has_warned_of_draws,
@@ -27,10 +28,9 @@ from mpreg_lab.values.differences import (
     warn_of_draws,
     warn_of_repeats,
 )
-from mpreg_lab.values.fingerprint import Fingerprint, with_generators
-from mpreg_lab.values.libraries import module_of
-from mpreg_lab.values.parts import Part, Parts
-from mpreg_lab.workflow.wrappers import layers_of
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import module_of
+from mpreg_lab.workflow.steps.wrappers import layers_of
 
 from .seeded_imports import seeded_by_imports
 

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from functools import partial
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.calling.usage import Meter
+from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.output import Printed
-from mpreg_lab.engine.usage import Meter
-from mpreg_lab.engine.workers import WorkerThreads
 from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.step_context import leave_step, lend_while_waiting
 from mpreg_lab.types import FunctionName

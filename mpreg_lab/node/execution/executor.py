@@ -17,11 +17,11 @@ from weakref import WeakSet
 from msgspec.structs import force_setattr, replace
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.interrupt import interrupt
+from mpreg_lab.engine.calling.interrupt import interrupt
+from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture, install, uninstall
-from mpreg_lab.engine.per_node_values import PerNodeValues, end_step, holding, set_ups_of
-from mpreg_lab.engine.workers import WorkerThreads
+from mpreg_lab.engine.set_ups.per_node_values import PerNodeValues, end_step, holding, set_ups_of
 from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.functions import Function
 from mpreg_lab.node.router import ONE_AHEAD_S

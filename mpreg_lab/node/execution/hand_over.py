@@ -13,13 +13,13 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.protocol.messages import Call
-from mpreg_lab.values.blame import CannotTravelError, is_table
-from mpreg_lab.values.copying import StepMemo, copied, owns_parts
-from mpreg_lab.values.differences import warn_of_uncopied
+from mpreg_lab.values.comparing.tables import is_container_of_library
+from mpreg_lab.values.copies.copying import StepMemo, copied, owns_parts
+from mpreg_lab.values.copies.differences import warn_of_uncopied
+from mpreg_lab.values.copies.sizes import estimated_bytes
+from mpreg_lab.values.packing.blame import CannotTravelError, is_table
+from mpreg_lab.values.packing.pickling import snapshot
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.values.pickling import snapshot
-from mpreg_lab.values.sizes import estimated_bytes
-from mpreg_lab.values.tables import is_container_of_library
 from mpreg_lab.workflow.chunks import WithCaught
 
 from .jobs import Job

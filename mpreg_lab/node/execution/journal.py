@@ -26,7 +26,7 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import CallFailed, CallReturned, CallsDone, Outcome
 from mpreg_lab.types import RunId
-from mpreg_lab.values.hashing import digest_of
+from mpreg_lab.values.comparing.hashing import digest_of
 from mpreg_lab.values.items import Brief, payload_of
 
 _MARKER_BYTES = 8

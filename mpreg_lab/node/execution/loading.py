@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.usage import has_own_process
+from mpreg_lab.engine.calling.usage import has_own_process
 from mpreg_lab.errors import (
     FunctionError,
     MpregError,

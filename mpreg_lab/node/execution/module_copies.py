@@ -1,4 +1,4 @@
-"""Keeps the user's modules in a node process equal to those of the notebook. See `values/module_state.py`."""
+"""Keeps the user's modules in a node process equal to those of the notebook. See `values/packing/module_state.py`."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.unfinished_imports import needs_withheld
+from mpreg_lab.engine.settings.unfinished_imports import needs_withheld
 from mpreg_lab.errors import ClusterError
-from mpreg_lab.values.bytecode import mentions
-from mpreg_lab.values.code_pickling import always_as_code, received_caches
-from mpreg_lab.values.fingerprint import LARGE, fingerprint, is_plain, only_references
-from mpreg_lab.values.indirect_parts import reads_environment
-from mpreg_lab.values.libraries import own_modules
-from mpreg_lab.values.main_module import is_stand_in, stand_in_for
-from mpreg_lab.values.module_state import Place, content_at, places_in
-from mpreg_lab.values.parts import CODE, NAMES, parts_of
+from mpreg_lab.values.comparing.fingerprint import LARGE, fingerprint, is_plain, only_references
+from mpreg_lab.values.comparing.indirect_parts import reads_environment
+from mpreg_lab.values.comparing.parts import CODE, NAMES, parts_of
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import own_modules
+from mpreg_lab.values.packing.code_pickling import always_as_code, received_caches
+from mpreg_lab.values.packing.main_module import is_stand_in, stand_in_for
+from mpreg_lab.values.packing.module_state import Place, content_at, places_in
 from mpreg_lab.values.stand_in import as_buffers
 from mpreg_lab.values.unpickling import Packed, loads
 

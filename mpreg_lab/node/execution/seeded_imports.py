@@ -14,10 +14,10 @@ from types import ModuleType
 from typing import Any
 
 from mpreg_lab.parsing import parse_module
-from mpreg_lab.values.libraries import is_own_module
-from mpreg_lab.values.library_names import library_names
-from mpreg_lab.values.parts import Parts
-from mpreg_lab.values.reducers import library_generators
+from mpreg_lab.values.comparing.library_names import library_names
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.copies.reducers import library_generators
+from mpreg_lab.values.inspection.libraries import is_own_module
 
 _NOT_DRAWS = ("getstate", "get_state", "bit_generator")
 

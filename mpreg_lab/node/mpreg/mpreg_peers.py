@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.workers import WorkerThreads
+from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.errors import (
     ClusterError,
     ConnectError,
@@ -67,8 +67,8 @@ from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Step, Workflow
-from mpreg_lab.workflow.names import known_name
-from mpreg_lab.workflow.scheduler import retry_advice
+from mpreg_lab.workflow.scheduling.scheduler import retry_advice
+from mpreg_lab.workflow.steps.names import known_name
 
 from .mpreg_servers import LONGEST_PAUSE_S, MOST, PAUSE_S, TRIES, MpregServer, MpregServers, unique
 

@@ -11,7 +11,7 @@ import traitlets
 
 from mpreg_lab.view.cluster import NODE_PALETTE, ActionProgress, ActionRequest, cluster_load, cluster_scene
 from mpreg_lab.view.cluster_status import ClusterStatus
-from mpreg_lab.view.style import view_css
+from mpreg_lab.view.formats.style import view_css
 
 from . import View, script, source
 

@@ -2,7 +2,7 @@
 // Creates elements from plain values. Text from users becomes textContent, never markup.
 
 const SVG = "http://www.w3.org/2000/svg";
-// A name in a reason. Other backticks are text of the user, as in the name of a file. Also in view/html.py.
+// A name in a reason. Other backticks are text of the user, as in the name of a file. Also in view/reports/html.py.
 const NAME = /(?<=^|[;:] |argument )`([^`]+)`(?= changed| was | is | cannot )/m;
 
 /**

@@ -1,5 +1,5 @@
 // @ts-check
-// One line with the progress of a wait. Python computes its texts (see view/progress.py), and adds the full view below.
+// One line with the progress of a wait. Python computes its texts (see view/summaries/progress.py), and adds the full view below.
 
 import { createButton, element, setText, statusMark } from "./dom.js";
 import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";

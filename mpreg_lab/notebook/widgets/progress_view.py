@@ -7,8 +7,8 @@ from typing import Any
 
 import traitlets
 
-from mpreg_lab.view.legend import LOOKS
-from mpreg_lab.view.style import view_css
+from mpreg_lab.view.drawing.legend import LOOKS
+from mpreg_lab.view.formats.style import view_css
 from mpreg_lab.workflow.record import RunStatus, StepStatus
 
 from . import View, script, source

@@ -1,6 +1,6 @@
 // @ts-check
 // The live view of a run: a header, tabs, and a panel for the opened step. Python computes what is shown (`scene`, see
-// view/graph.py, `state` and `detail`, see view/state.py), and this draws it. What the user does is sent to Python in
+// view/drawing/graph.py, `state` and `detail`, see view/reports/state.py), and this draws it. What the user does is sent to Python in
 // custom messages.
 
 import { LatencyTab, percent, TimelineTab } from "./chart_tabs.js";

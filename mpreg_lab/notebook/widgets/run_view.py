@@ -14,17 +14,17 @@ import msgspec
 import traitlets
 
 from mpreg_lab.types import StepName
-from mpreg_lab.view import state as summary
-from mpreg_lab.view.graph import LIVE_STATES, Drawing, is_too_wide, page_scene, picture
-from mpreg_lab.view.legend import LOOKS
-from mpreg_lab.view.state import Estimate, Wanted
-from mpreg_lab.view.step_states import StepChanges
-from mpreg_lab.view.style import counted, line, view_css
-from mpreg_lab.view.tracebacks import trace_parts
-from mpreg_lab.view.values import encodable
+from mpreg_lab.view.drawing.graph import LIVE_STATES, Drawing, is_too_wide, page_scene, picture
+from mpreg_lab.view.drawing.legend import LOOKS
+from mpreg_lab.view.formats.style import counted, line, view_css
+from mpreg_lab.view.formats.tracebacks import trace_parts
+from mpreg_lab.view.formats.values import encodable
+from mpreg_lab.view.reports import state as summary
+from mpreg_lab.view.reports.state import Estimate, Wanted
+from mpreg_lab.view.summaries.step_states import StepChanges
 from mpreg_lab.workflow.model import Group, Workflow
 from mpreg_lab.workflow.record import RunRecord, RunStatus
-from mpreg_lab.workflow.text import has_surrogates, plain
+from mpreg_lab.workflow.steps.text import has_surrogates, plain
 
 from . import View, script, source
 

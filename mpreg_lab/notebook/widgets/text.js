@@ -4,7 +4,7 @@
 /** @import { FailureDetail, Preview, StepStatus } from "./run_messages.d.ts" */
 
 /**
- * Three digits and a unit, such as `12.4 ms`: the same text as `duration` in mpreg_lab/view/style.py.
+ * Three digits and a unit, such as `12.4 ms`: the same text as `duration` in mpreg_lab/view/formats/style.py.
  *
  * @param {number} seconds
  * @returns {string}

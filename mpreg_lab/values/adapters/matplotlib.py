@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from mpreg_lab.values.class_rules import Rules
+from mpreg_lab.values.copies.class_rules import Rules
 
 
 def rules_for(kind: type) -> Rules | None:

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary, getweakrefcount
 
-from mpreg_lab.values.class_rules import Rules, package_of
-from mpreg_lab.values.copying import (
+from mpreg_lab.values.copies.class_rules import Rules, package_of
+from mpreg_lab.values.copies.copying import (
     ONE_PLACE,
     Memo,
     SubmittedMemo,
@@ -24,10 +24,10 @@ from mpreg_lab.values.copying import (
     copy_object,
     share,
 )
-from mpreg_lab.values.handles import is_mapped, is_packed_for_later, owner_of, reduce_resource
-from mpreg_lab.values.libraries import changed_options
+from mpreg_lab.values.copies.handles import is_mapped, is_packed_for_later, owner_of, reduce_resource
+from mpreg_lab.values.copies.reducers import PICKLING, attributes_of, overrides, set_attributes
+from mpreg_lab.values.inspection.libraries import changed_options
 from mpreg_lab.values.mappings import place_of, writable
-from mpreg_lab.values.reducers import PICKLING, attributes_of, overrides, set_attributes
 from mpreg_lab.values.shared_memory import SHARED_BYTES, written
 
 _SAMPLE = 16

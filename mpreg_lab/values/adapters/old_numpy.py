@@ -9,7 +9,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
-from mpreg_lab.values.libraries import changed_options
+from mpreg_lab.values.inspection.libraries import changed_options
 
 _ERRORS = {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"}
 _PRINTING = {

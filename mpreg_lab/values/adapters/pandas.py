@@ -10,9 +10,9 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from types import MappingProxyType
 from typing import Any
 
-from mpreg_lab.values.class_rules import Rules, package_of
-from mpreg_lab.values.copying import Memo, are_constant, copy_item, copy_object, share
-from mpreg_lab.values.libraries import changed_options
+from mpreg_lab.values.copies.class_rules import Rules, package_of
+from mpreg_lab.values.copies.copying import Memo, are_constant, copy_item, copy_object, share
+from mpreg_lab.values.inspection.libraries import changed_options
 
 _SMALL_BYTES = 1 << 16
 _BYTES_PER_USER = 1 << 12

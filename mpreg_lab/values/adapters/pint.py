@@ -11,8 +11,8 @@ import sys
 from typing import Any
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
-from mpreg_lab.values.class_rules import Rules
-from mpreg_lab.values.libraries import own_variable
+from mpreg_lab.values.copies.class_rules import Rules
+from mpreg_lab.values.inspection.libraries import own_variable
 
 _Name = tuple[bytes, tuple[str, str] | None]
 """A token for a registry, and the module and the name of a variable that has it."""

@@ -10,14 +10,14 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from mpreg_lab.values.class_rules import Rules, package_of
-from mpreg_lab.values.copying import (
+from mpreg_lab.values.comparing.hashing import digest_of
+from mpreg_lab.values.copies.class_rules import Rules, package_of
+from mpreg_lab.values.copies.copying import (
     Memo,
     StepMemo,
     SubmittedMemo,
     copy_object,
 )
-from mpreg_lab.values.hashing import digest_of
 
 _LARGE = 1 << 18
 _submitted: WeakValueDictionary[object, Any] = WeakValueDictionary()

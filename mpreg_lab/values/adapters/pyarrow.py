@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from mpreg_lab.values.class_rules import Rules, package_of
-from mpreg_lab.values.copying import (
+from mpreg_lab.values.copies.class_rules import Rules, package_of
+from mpreg_lab.values.copies.copying import (
     share,
 )
 

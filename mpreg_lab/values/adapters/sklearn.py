@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from mpreg_lab.values.libraries import imported
+from mpreg_lab.values.inspection.libraries import imported
 
 
 def settings() -> dict[str, Any]:

@@ -7,12 +7,12 @@ from collections.abc import Callable, Mapping
 from functools import cache, partial
 from typing import Any, NamedTuple
 
-from mpreg_lab.values.class_rules import Rules
-from mpreg_lab.values.copying import Memo, copy_item, copy_object, share
-from mpreg_lab.values.libraries import imported
-from mpreg_lab.values.reducers import CopyWarning
-from mpreg_lab.values.step_warnings import warn_of_step
-from mpreg_lab.workflow.notices import NoticeKind
+from mpreg_lab.values.copies.class_rules import Rules
+from mpreg_lab.values.copies.copying import Memo, copy_item, copy_object, share
+from mpreg_lab.values.copies.reducers import CopyWarning
+from mpreg_lab.values.copies.step_warnings import warn_of_step
+from mpreg_lab.values.inspection.libraries import imported
+from mpreg_lab.workflow.steps.notices import NoticeKind
 
 
 def rules_for(kind: type) -> Rules | None:

@@ -8,8 +8,8 @@ import pytest
 from tqdm import tqdm
 
 from mpreg_lab import LocalCluster, Step, Workflow, WorkflowError
-from mpreg_lab.values.differences import CopyWarning
-from mpreg_lab.workflow import limits
+from mpreg_lab.values.copies.differences import CopyWarning
+from mpreg_lab.workflow.steps import limits
 
 
 @pytest.fixture(scope="module")

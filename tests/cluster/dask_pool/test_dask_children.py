@@ -32,7 +32,7 @@ from mpreg_lab import DaskCluster, Step, Workflow, current_step, per_node
 from mpreg_lab.cluster.dask_pool import launcher
 from mpreg_lab.cluster.dask_pool.pool import DaskPool
 from mpreg_lab.errors import NodeLostError, RoutingError
-from mpreg_lab.view.reasons import untracked_line
+from mpreg_lab.view.summaries.reasons import untracked_line
 from mpreg_lab.workflow.notation import parse_workflow
 from tests.cluster.ledger import PATIENCE_S, Ledger, until
 

@@ -12,7 +12,7 @@ import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.cluster.sending import module_files, shared_state
-from mpreg_lab.values import fingerprint
+from mpreg_lab.values.comparing import fingerprint
 
 _numbers = itertools.count()
 

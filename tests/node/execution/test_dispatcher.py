@@ -12,7 +12,7 @@ from itertools import islice
 import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
-from mpreg_lab.engine.workers import WorkerThreads
+from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.errors import RunCancelledError
 from mpreg_lab.node.execution.dispatcher import Dispatcher
 from mpreg_lab.node.state_lock import StateLock

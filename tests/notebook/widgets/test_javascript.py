@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from mpreg_lab.notebook.widgets import script
-from mpreg_lab.view.style import duration
+from mpreg_lab.view.formats.style import duration
 
 NODE = Path(sys.executable).with_name("node")
 

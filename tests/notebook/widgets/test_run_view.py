@@ -17,8 +17,8 @@ from mpreg_lab.notebook.widgets import run_view, script
 from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.parsing import parse_module
 from mpreg_lab.types import StepName
-from mpreg_lab.view.step_states import step_columns
-from mpreg_lab.view.values import rendered
+from mpreg_lab.view.formats.values import rendered
+from mpreg_lab.view.summaries.step_states import step_columns
 from mpreg_lab.workflow.events import record_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import validate

@@ -1,0 +1,25 @@
+"""Tells the user, once, why a run was not faster."""
+
+from __future__ import annotations
+
+import sys
+
+from mpreg_lab import terminal
+from mpreg_lab.step_context import is_in_step
+from mpreg_lab.system.machine import usable_processors
+from mpreg_lab.view.summaries.slowness import SHORTEST_S, why_not_faster
+from mpreg_lab.workflow.record import RunRecord
+
+from .progress import is_wanted
+
+_said: set[tuple[str, str]] = set()
+
+
+def advise(record: RunRecord, packed_s: float = 0.0) -> None:
+    """Write the cause to standard error, unless it was given for the same function before."""
+    if record.now_s + packed_s < SHORTEST_S or is_in_step() or not is_wanted():
+        return
+    found = why_not_faster(record, usable_processors(), packed_s)
+    if found is not None and (found.kind, found.function) not in _said:
+        _said.add((found.kind, found.function))
+        terminal.say(found.text, sys.stderr)

@@ -1,0 +1,205 @@
+"""The run of a workflow with fan-outs over results. Their steps are added when their number is known."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from concurrent.futures import Future
+from functools import partial
+
+from msgspec.structs import replace
+
+from mpreg_lab import runtime
+from mpreg_lab.client.runs.run import Run
+from mpreg_lab.engine.settings.caller_context import CallerContext
+from mpreg_lab.errors import RunCancelledError
+from mpreg_lab.types import StepName
+from mpreg_lab.workflow.growth import NO_ITEMS, Growth, Items
+from mpreg_lab.workflow.model import FanOut, GrowingWorkflow, Ref, Step, Workflow, with_references
+from mpreg_lab.workflow.parameters import described_items
+from mpreg_lab.workflow.plan import validate, with_earlier_results, with_latest_functions
+from mpreg_lab.workflow.record import RunStatus
+
+from .futures import CallFuture
+from .open_run import OpenRun
+from .submitter import Submitter
+
+Earlier = Mapping[StepName, tuple[Run, StepName]]
+"""Steps whose results are reused: the earlier run, and the name of the step there."""
+
+
+class GrowingRun(OpenRun):
+    """A run that adds the steps of a fan-out over a result as soon as this result is available.
+
+    A thread of the client does this, because an entry node does not unpickle the arguments of other programs.
+
+    Args:
+        client: The client that runs the steps.
+        workflow: The workflow.
+        timeout: Seconds after which the run is cancelled. None: no limit.
+        earlier: Steps whose results are reused, if the workflow runs again. None: it is a new run.
+        context: The settings for the steps. None: those of the current thread.
+        fresh: See `Plan.fresh`.
+
+    Raises:
+        MpregError: If the first steps cannot start.
+    """
+
+    def __init__(
+        self,
+        client: Submitter,
+        workflow: GrowingWorkflow,
+        timeout: float | None,
+        earlier: Earlier | None = None,
+        context: CallerContext | None = None,
+        fresh: tuple[StepName, ...] = (),
+    ) -> None:
+        super().__init__(client, workflow.name, timeout=timeout)
+        self._context = context or CallerContext()
+        self._whole, inputs = with_earlier_results(workflow)
+        self.template = self._whole
+        self.inputs = {here: (run.id, there) for here, (run, there) in inputs.items()}
+        self._earlier = {**inputs, **(earlier or {})}
+        self._uncached = frozenset(fresh)
+        self._growth = Growth(self._whole)
+        self._lengths: dict[StepName, CallFuture] = {}
+        """The calls that describe lists. The lists themselves are not sent to this process."""
+        self._changes = runtime.Event()
+        self.at_end(self._changes.set)
+        try:
+            self._add_known_steps()
+            if earlier is not None:
+                self._submitter.call(self._submitter.aio.check_accepted(self), "rerun()")
+            if self._refusals and earlier is not None:
+                raise next(iter(self._refusals.values()))
+            self.queue.flush()
+        except BaseException:
+            self.cancel()
+            self.close()
+            raise
+        runtime.Thread(target=self._grow, name="mpreg-growth", daemon=True).start()
+
+    def cancel(self) -> None:
+        """Cancel all steps that have not ended, and start no others."""
+        with self.queue.lock:
+            self.queue.cancelled = self.queue.cancelled or not self.done
+            self.close()
+        super().cancel()
+
+    @property
+    def _returned(self) -> tuple[StepName, ...]:
+        record = self.record
+        known = {*record.table.names, *(group.name for group in record.groups)}
+        return tuple([name for name in self._growth.returns if name in known])
+
+    def _names_here(self) -> Iterable[str]:
+        return filter(self._are_here, self._returned)
+
+    def _rerun(self, keep: tuple[StepName, ...], from_step: str | None, timeout: float | None) -> Future[Run]:
+        earlier = {step: (self, step) for step in keep}
+        timeout = self.timeout if timeout is None else timeout
+        return start_growing(
+            self._submitter, with_latest_functions(self._whole), timeout, earlier, self._fresh(from_step)
+        )
+
+    def _refuse(self, key: int, error: Exception) -> None:
+        super()._refuse(key, error)
+        self.cancel()
+
+    def _grow(self) -> None:
+        try:
+            while self._growth.left and self._record.can_grow:
+                self._changes.wait()
+                self._changes.clear()
+                if self._record.can_grow:
+                    self._add_known_steps()
+                    self.queue.flush()
+        except Exception as error:  # noqa: BLE001  # `wait` raises it
+            if not self.queue.cancelled and self._record.status is RunStatus.RUNNING:
+                self._refuse(len(self._record.table), error)
+        finally:
+            for length in self._lengths.values():
+                length.cancel()
+            self._lengths.clear()
+            self._earlier.clear()  # Otherwise, each run would keep all runs before it.
+            self.close()
+
+    def _add_known_steps(self) -> None:
+        """Add all steps whose inputs are in the run, until only fan-outs of unknown length remain."""
+        while True:
+            self._growth.expand(self._describe)
+            steps = self._growth.take()
+            if steps:
+                self._add(steps)
+            # Some steps of a fan-out can be added later than others, and an empty one has no steps.
+            known, added = {group.name for group in self._record.groups}, set(self._record.table.names)
+            self.queue.add_groups([g for g in self._growth.groups if g.name not in known and added.issuperset(g.steps)])
+            if not steps:
+                break
+        if self._whole.keep == "returned":
+            kept = {*self._growth.needed, *self._growth.returned(self.queue.steps), *self.queue.not_kept}
+            self.queue.keep_no_results([key for key, step in enumerate(self.queue.steps) if step.name not in kept])
+
+    def _add(self, steps: list[Step]) -> None:
+        here = {step.name for step in steps}
+
+        def resolve(ref: Ref) -> Ref:
+            return ref if ref.step in here else replace(ref, run=self)
+
+        resolved = map(partial(with_references, resolve=resolve, plain={}), steps)
+        plan = validate(Workflow(resolved, self._growth.returned(steps)))
+        earlier = {name: self._earlier.pop(name) for name in here & self._earlier.keys()}
+        fresh = tuple([step.name for step in steps if step.cache and step.name in self._uncached])
+        plan = replace(plan, earlier={**plan.earlier, **earlier}, fresh=fresh)
+        # A list must have a value, so that its length is known. Other reused results are computed if a step needs them.
+        lists = [plan.keys[name] for name in here & self._growth.lists]
+        self._submitter.add_plan(self, plan, self._context, "run()", needed=lists, keeps_names=True)
+
+    def _describe(self, fan_out: FanOut) -> Items | None:
+        """Return the length and the parameters of a list, or None if they are not known yet."""
+        key = self.queue.keys.get(fan_out.items, -1)
+        if key < 0:
+            return None
+        if not self.queue.has_ended(key):
+            changes = self._changes  # The listener must not refer to `self`, as results would stay until a collection.
+            self.queue.listen(key, lambda _: changes.set())
+            return None
+        if not self._record.table.status[key].succeeded:
+            return NO_ITEMS
+        if (length := self._lengths.get(fan_out.items)) is None:
+            arguments = Ref(fan_out.items, run=self), fan_out.variables
+            length = self._lengths[fan_out.items] = self._submitter.submit_call(described_items, arguments, {})
+            length.on_end(self._changes.set)
+        if not length.done():
+            return None
+        if length.cancelled():
+            raise RunCancelledError("the run was cancelled", run=self)
+        found: Items = length.result()
+        return found
+
+
+def start_growing(
+    client: Submitter,
+    workflow: GrowingWorkflow,
+    timeout: float | None,
+    earlier: Earlier | None = None,
+    fresh: tuple[StepName, ...] = (),
+) -> Future[Run]:
+    """Start a workflow in a thread, because this waits for the cluster. The caller can be on any event loop.
+
+    Args:
+        earlier, fresh: See GrowingRun.
+    """
+    started: Future[Run] = Future()
+    context = CallerContext()
+
+    def start() -> None:
+        try:
+            run = GrowingRun(client, workflow, timeout, earlier, context, fresh)
+            client.aio.runs.add(run)
+            started.set_result(run)
+        except Exception as error:  # noqa: BLE001  # raised where the result is requested
+            started.set_exception(error)
+
+    started.set_running_or_notify_cancel()
+    runtime.Thread(target=start, name="mpreg-rerun", daemon=True).start()
+    return started

@@ -1,0 +1,155 @@
+"""Reads the arguments of `map` from its iterables."""
+
+from __future__ import annotations
+
+import itertools
+from collections import OrderedDict, deque
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from mpreg_lab.client.calls.futures import CallFuture, futures_in
+from mpreg_lab.values.blocks import LARGEST_BYTES
+from mpreg_lab.values.comparing.fingerprint import fingerprint
+from mpreg_lab.values.copies.copying import IMMUTABLE, SubmittedMemo, copied
+from mpreg_lab.values.copies.sizes import estimated_bytes
+from mpreg_lab.values.inspection.libraries import is_library, module_of
+from mpreg_lab.values.items import FlatArguments
+from mpreg_lab.values.packing.blame import is_table
+from mpreg_lab.values.packing.pickling import pack_value
+from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.workflow.model import Ref
+from mpreg_lab.workflow.steps.containers import find
+from mpreg_lab.workflow.steps.limits import most_mapped, too_many_calls
+
+_REPEATED = 16
+"""How many of the last objects are recognised if an iterator yields them again."""
+_FEW_ITEMS = 50
+_VIEWS: tuple[type, ...] = type({}.keys()), type({}.values()), type({}.items())
+_CONTAINERS = frozenset((list, tuple, range, str, bytes, set, frozenset, dict, deque, itertools.repeat, *_VIEWS))
+
+
+def steady(iterables: Sequence[Iterable[Any]], *, is_pickled: bool) -> list[Iterable[Any]]:
+    """Return iterables whose items do not change when later ones are read.
+
+    A generator can yield one list again and again, and change it in between. So can a loader with a length, and tqdm
+    around either. Items are therefore copied, unless they come straight from a container that holds all of them.
+
+    Args:
+        is_pickled: Whether the nodes are in other processes.
+    """
+    return [items if _holds_its_items(items) else _Copies(is_pickled).of(iter(items)) for items in iterables]
+
+
+def read_arguments(
+    iterables: Sequence[Iterable[Any]], *, is_pickled: bool, keeps_first: bool
+) -> tuple[FlatArguments, Exception | None]:
+    """Return the arguments of all calls. Raises WorkflowError if the iterables may be endless.
+
+    Args:
+        keeps_first: Whether the exception of an iterable is returned with the items before it, if there are any.
+    """
+    width = len(iterables)
+    most = most_mapped(iterables)
+    if width == 1 and type(whole := iterables[0]) is range:
+        return FlatArguments(whole, 1), None  # A list would have an object for each number.
+    steady_iterables = steady(iterables, is_pickled=is_pickled)
+    if width == 1:
+        found: Iterable[Any] = steady_iterables[0]
+    else:
+        found = itertools.chain.from_iterable(zip(*steady_iterables, strict=False))
+    values: list[Any] = []
+    try:
+        values += itertools.islice(found, most * width + 1)
+    except Exception as error:
+        if not keeps_first or not values or isinstance(error, MemoryError):
+            raise
+        return FlatArguments(values, width), error
+    if len(values) > most * width:
+        values.clear()  # The traceback keeps this frame.
+        raise too_many_calls(most)
+    return FlatArguments(values, width), None
+
+
+def unpacked(items: Sequence[Any], first: int) -> list[FlatArguments]:
+    """Return the arguments of calls with `star=True`. Consecutive items of the same length stay together.
+
+    Args:
+        first: The position of the first item.
+    """
+    calls = []
+    for position, item in enumerate(items, first):
+        try:
+            values = iter(item)
+        except TypeError:
+            message = f"with star=True, each item must be a tuple of arguments, but item {position} is {item!r:.40}"
+            raise TypeError(message) from None
+        calls.append(tuple(values))
+        if not calls[-1]:
+            raise ValueError(f"with star=True, each item needs at least one argument, but item {position} is empty")
+    groups = itertools.groupby(calls, len)
+    return [FlatArguments(list(itertools.chain.from_iterable(group)), width) for width, group in groups]
+
+
+def snapshot_of(items: list[tuple[Any, ...]], *, is_pickled: bool) -> Payload | None:
+    """Return the arguments of calls in a form that later changes do not reach.
+
+    Args:
+        is_pickled: Whether the nodes are in other processes.
+
+    Returns:
+        None if the calls need rows of their own: they are large, or depend on other steps. Also if they cannot be
+        sent, because adding a row names the argument.
+    """
+    if futures_in(items) or find(items, Ref):
+        return None
+    try:
+        if is_pickled:
+            head, buffers = pack_value(items, inline_bytes=LARGEST_BYTES)
+            return None if buffers or len(head) > LARGEST_BYTES else Payload.packed(head)
+        if estimated_bytes(items) > LARGEST_BYTES:
+            return None
+        for arguments in items:
+            check_serialisable(arguments)
+    except CannotTravelError:
+        return None
+    return Payload(copied(items, SubmittedMemo()))
+
+
+def _holds_its_items(items: Iterable[Any]) -> bool:
+    # The class that defines the iteration decides, because a subclass of list can yield anything.
+    owner = next((kind for kind in type(items).__mro__ if "__iter__" in vars(kind)), None)
+    if owner is None:
+        return False
+    return owner in _CONTAINERS or (is_table(items) and is_library(module_of(owner)))
+
+
+class _Copies:
+    """Copies items. An object that occurs again and has not changed gets the same copy, so that it is sent once."""
+
+    def __init__(self, is_pickled: bool) -> None:
+        self._is_pickled = is_pickled
+        self._last: OrderedDict[int, tuple[Any, Any]] = OrderedDict()
+
+    def of(self, items: Iterator[Any]) -> Iterator[Any]:
+        for item in items:
+            yield item if type(item) in IMMUTABLE else self._copy(item)
+
+    def _copy(self, value: Any) -> Any:
+        if type(value) in IMMUTABLE or type(value) is CallFuture:
+            return value
+        if type(value) is tuple and len(value) <= _FEW_ITEMS:  # Such as `(table, i)`.
+            return tuple(map(self._copy, value))
+        if futures_in((value,)):
+            return value.copy() if type(value) in (list, dict, set) else value
+        if (known := self._last.get(id(value))) is not None:
+            now = fingerprint(value)
+            if not now.unknown and now.digest == fingerprint(known[1]).digest:
+                self._last.move_to_end(id(value))
+                return known[1]
+        memo = SubmittedMemo()
+        memo.is_pickled = self._is_pickled
+        copy = copied(value, memo)
+        self._last[id(value)] = value, copy  # The original, so that no other object gets its id.
+        if len(self._last) > _REPEATED:
+            self._last.popitem(last=False)
+        return copy

@@ -1,0 +1,157 @@
+"""What the exception of a loop offers: the item that has failed, a debugger for it, and the results so far.
+
+Notes carry these. Attributes would be pickled with the exception, and could clash with those of the user's class.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+from contextvars import copy_context
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Self, TypeVar
+
+from mpreg_lab.client.blocking import NoteOfStep, hide_internal_frames
+from mpreg_lab.errors import DebugError
+from mpreg_lab.values.packing.error_pickling import notes_of
+from mpreg_lab.view.formats.values import item_text
+from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.plan import SENT_FUNCTION
+from mpreg_lab.workflow.steps.wrappers import contents_of
+
+if TYPE_CHECKING:
+    from mpreg_lab.client.debug import StepCall
+
+_FEW = 8
+
+
+class _Note(str):
+    """A note with a function that provides what it offers. Copies and pickles are plain text."""
+
+    __slots__ = ("get",)
+    get: Callable[[], Any]
+
+    def __new__(cls, text: str, get: Callable[[], Any]) -> Self:
+        note = super().__new__(cls, text)
+        note.get = get
+        return note
+
+    def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
+        return str, (str(self),)
+
+
+class ItemNote(_Note):
+    """Shows the arguments of a call. `get` returns the first one in short."""
+
+    __slots__ = ()
+
+
+class DebugNote(_Note, NoteOfStep):
+    """`get` returns the call that has failed."""
+
+    __slots__ = ()
+
+
+class ResultsNote(_Note):
+    """`get` returns the results that the loop has finished."""
+
+    __slots__ = ()
+
+
+N = TypeVar("N", bound=_Note)
+
+
+def item_note(step: Step) -> ItemNote | None:
+    """Return the note that shows the arguments of a step. None: it has none."""
+    args: Sequence[Any] = step.args
+    if step.function == SENT_FUNCTION:
+        function, *args = args
+        if not args and not isinstance(function, partial) and hasattr(type(function), "wrapped"):
+            args = contents_of(function)[1:]
+    texts = [item_text(value) for value in args[:_FEW]]
+    texts += [f"{name}={item_text(value)}" for name, value in islice(step.kwargs.items(), _FEW)]
+    if not texts:
+        return None
+    if len(args) > _FEW or len(step.kwargs) > _FEW:
+        texts.append("...")
+    title = "the item" if len(texts) == 1 else "the arguments"
+    return ItemNote(f"{title}: {', '.join(texts)}", partial(str, texts[0]))
+
+
+def debug_note(call: Callable[[], StepCall]) -> DebugNote:
+    """Return the note that says how to debug a call."""
+    return DebugNote("to debug it with its variables: import mpreg_lab; mpreg_lab.debug()", call)
+
+
+def results_note(results: Callable[[], Any]) -> ResultsNote:
+    """Return the note that says how to get the results of a loop that has ended early."""
+    return ResultsNote("to get the results that are finished: mpreg_lab.results_so_far()", results)
+
+
+def set_note(error: BaseException, note: _Note) -> None:
+    """Add a note, in place of those with its text. An inner loop may have left one, of which only the text arrives."""
+    others = [other for other in notes_of(error) if other != note]
+    BaseException.__setattr__(error, "__notes__", [*others, note])
+
+
+def note_of(error: BaseException | None, kind: type[N]) -> N | None:
+    """Return the last note of a kind, of an exception or else of its group or its causes."""
+    todo = [error]
+    seen = set()
+    for each in todo:
+        if each is None or id(each) in seen:
+            continue
+        seen.add(id(each))
+        for note in reversed(notes_of(each)):
+            if isinstance(note, kind):
+                return note
+        if isinstance(each, BaseExceptionGroup):
+            todo += each.exceptions
+        todo += (each.__cause__, each.__context__)
+    return None
+
+
+@hide_internal_frames
+def debug(error: BaseException | None = None, *, from_start: bool = False) -> None:
+    """Call the function of a failed item again, in this process, and start the debugger where it raises.
+
+    Args:
+        error: The exception of the item. None: the one that is being handled, or else the last one that was shown.
+        from_start: Whether to stop at the first line of the function instead.
+
+    Raises:
+        DebugError: If the exception is not that of an item.
+    """
+    call = _offered(error, DebugNote, "debug", "an item of a loop").get()
+    copy_context().run(call.debug, from_start=from_start)  # The wrappers of functions set variables for their step.
+
+
+@hide_internal_frames
+def results_so_far(error: BaseException | None = None) -> Any:
+    """Return the results that `parallel_map`, `map` or `apply` had when an exception or an interrupt ended it.
+
+    Args:
+        error: That exception. None: the one that is being handled, or else the last one that was shown.
+
+    Returns:
+        A dict of results by the positions of their items. For `apply`, a Series with the labels of the items.
+
+    Raises:
+        DebugError: If the exception has not ended such a loop.
+    """
+    return _offered(error, ResultsNote, "results_so_far", "an item of parallel_map, map or apply").get()
+
+
+def _offered(error: BaseException | None, kind: type[N], function: str, source: str) -> N:
+    was_given = error is not None
+    if error is None:
+        error = sys.exception() or getattr(sys, "last_value", None)
+    elif not isinstance(error, BaseException):
+        raise DebugError(f"{function}() needs an exception or no argument, not {type(error).__name__}")
+    note = note_of(error, kind)
+    if note is None:
+        found = "there is none" if error is None else f"this {type(error).__name__} is another one"
+        advice = "" if was_given else f". Pass it: {function}(error)"
+        raise DebugError(f"{function}() needs the exception of {source}, but {found}{advice}")
+    return note

@@ -1,0 +1,1142 @@
+"""Run: one execution of a workflow, during the run and afterwards. Can be used from any thread."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import weakref
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from copy import deepcopy
+from functools import partial
+from os import PathLike
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+
+from msgspec.structs import replace
+
+from mpreg_lab import files, runtime, terminal
+from mpreg_lab.client.blocking import hide_internal_frames, in_a_thread, wait, wait_async
+from mpreg_lab.client.frontend import frontend
+from mpreg_lab.deprecation import user_line, warn_caller, warn_deprecated
+from mpreg_lab.engine.driver import LIVE_S
+from mpreg_lab.engine.memory import SMALL_BYTES
+from mpreg_lab.engine.program import program
+from mpreg_lab.errors import (
+    DebugError,
+    MpregError,
+    NodeLostError,
+    RemoteError,
+    RunCancelledError,
+    RunFailedError,
+    RunNotFinishedError,
+    RunTimeoutError,
+    StepNotFinishedError,
+    StepSkippedError,
+    StepTimeoutError,
+    UnknownFunctionError,
+    UnserialisableRunError,
+    WorkflowError,
+    WrongThreadError,
+)
+from mpreg_lab.protocol.messages import RemoteResult, RunDone, StepError
+from mpreg_lab.protocol.mpreg import raised
+from mpreg_lab.step_context import CurrentStep, cancel_with_step
+from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
+from mpreg_lab.values.comparing.fingerprint import fingerprint
+from mpreg_lab.values.copies.copying import IMMUTABLE
+from mpreg_lab.values.copies.differences import warn_again
+from mpreg_lab.values.payload import Payload, add_note, loaded_error, message_of
+from mpreg_lab.view.formats.style import listed
+from mpreg_lab.view.summaries.row_texts import alignment_warnings
+from mpreg_lab.workflow.cells.export import python_script
+from mpreg_lab.workflow.model import Group, GrowingWorkflow, Ref, Step, Workflow
+from mpreg_lab.workflow.plan import (
+    DEFINE,
+    EARLIER_RESULT,
+    REGISTER,
+    SENT_FUNCTION,
+    Plan,
+    did_you_mean,
+    kept_steps,
+    named_groups,
+    unknown_function,
+    with_latest_functions,
+)
+from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepStatus
+from mpreg_lab.workflow.scheduling.fallbacks import LeftOutError, fallbacks_for, with_fallbacks
+from mpreg_lab.workflow.steps.names import by_name
+from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, figure_mark
+
+from .code_versions import note_unmodified, note_versions
+from .failed_items import debug_note, set_note
+from .reuse import Origins, Reuse
+from .saved_run import SavedRun, Unavailable
+
+if TYPE_CHECKING:
+    from mpreg_lab.client.debug import StepCall
+    from mpreg_lab.workflow.events import Event
+
+
+_WHY = "mpreg_why_no_arguments"
+
+
+class Owner(Protocol):
+    """The client that started a run, as the run uses it. All methods can be called from any thread."""
+
+    def cancel(self, run: RunId) -> None:
+        """Request the cancellation of a run."""
+
+    def fetch(self, run: RunId, step: StepName) -> Future[Payload]:
+        """Fetch the result of a step from its node."""
+
+    def function(self, name: FunctionName) -> Callable[..., Any] | None:
+        """Return the latest version of a function. None if it was not registered by this process."""
+
+    def rerun(self, plan: Plan, timeout: float | None) -> Future[Run]:
+        """Run a workflow again, with the results in `plan.earlier`."""
+
+    def look_up(self, plan: Plan, timeout: float | None) -> Future[Run]:
+        """Same as `rerun`, but outside of the history."""
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Call a function on the event loop of the client."""
+
+    def has_run(self, run: Run) -> bool:
+        """Whether the client has started this run."""
+
+    @property
+    def here(self) -> bool:
+        """Whether the caller is on the event loop of the client, where waiting for it would deadlock."""
+
+
+class Run(SavedRun):
+    """One execution of a workflow.
+
+    Attributes:
+        record: The status, times and output of all steps so far. See RunRecord.
+        timeout: Seconds after which the run is cancelled. None: no limit.
+        plain: Whether a notebook displays the run as plain text.
+    """
+
+    def __init__(
+        self,
+        run_id: RunId,
+        plan: Plan,
+        owner: Owner,
+        *,
+        timeout: float | None = None,
+        record: RunRecord | None = None,
+        source: Run | None = None,
+    ) -> None:
+        if source is not None:
+            warn_deprecated("Run(source=...)", instead="source.rerun()")
+            self._source = source  # The nodes keep the results of a run only while it is referenced.
+        self.id = run_id
+        self.timeout = timeout
+        super().__init__(plan.record() if record is None else record)
+        if record is None:
+            self.record.groups = named_groups(plan.workflow, owner.function)
+            self.record.began_at = runtime.time()
+        self._plan = plan
+        self._owner = owner
+        self._user_line = user_line()
+        self.inputs: dict[StepName, tuple[RunId, StepName]] = {}
+        """For each step that represents a result of an earlier run: that run, and the step there."""
+        self._done = runtime.Event()
+        self._lock = runtime.Lock()
+        self._on_change: list[Callable[[Run], object]] = []
+        self._has_told_end = False
+        self._on_end: list[Callable[[], object]] = []
+        self._waiters: list[Callable[[], object]] = []
+        """Called as soon as the run has ended, on any thread."""
+        self.after_wait: Callable[[Run, float | None], object] | None = None
+        """Completes the record when the program has waited for the end. It can block, up to the given timeout."""
+        self.lazy = False
+        """Whether large results stay on their nodes until they are requested."""
+        self.cell: tuple[str, Mapping[StepName, int]] = "", {}
+        """The text of the workflow cell in a notebook, and the line of each step in it."""
+        self.raised = False
+        """Whether a method has raised an exception of this run."""
+        self.can_define = False
+        """Whether steps can call functions of this program that are not registered."""
+        self.copies_results = True
+        """Whether results are copied for the caller, because other steps may use the same object."""
+        self.template: GrowingWorkflow | None = None
+        """The workflow, if it has fan-outs over results. `workflow` then contains the expanded steps."""
+        self.saved: Callable[[Iterable[StepName]], Mapping[StepName, Payload]] | None = None
+        """Returns results from the store that the run was loaded from. None: the nodes of the cluster have them."""
+        self.flush: Callable[[float], object] | None = None
+        """Waits until the run is in the store, at most for so many seconds. None: it is not saved."""
+        self.produced: Mapping[int, Payload | RemoteResult] = {}
+        """The results by the key of the step, as far as they are in this process and a store needs them."""
+        self._origins = Origins()
+        self._payloads: dict[StepName, Payload] = {}
+        self._values: dict[StepName, Any] = {}
+        self.taken: dict[str | tuple[Any, ...], bytes] = {}
+        """The results that the caller has received and may modify, by name, with their digests at that moment."""
+        self._discarded: set[StepName] = set()
+        self._loaded_errors: dict[StepName, Exception] = {}
+        self._unloaded_errors: tuple[StepError, ...] = ()
+        self._loading = runtime.RLock()
+        self._frames: dict[int, TracebackType | None] = {}
+        """The original tracebacks by the ids of the exceptions. Raising an exception here adds frames to it."""
+        self._refused: Exception | None = None
+        cancel_with_step(self)
+
+    @property
+    def plan(self) -> Plan:
+        """The validated workflow."""
+        return self._plan
+
+    @property
+    def workflow(self) -> Workflow:
+        """The workflow."""
+        return self._plan.workflow
+
+    # --- results and exceptions ---
+
+    @property
+    def results(self) -> dict[str, Any]:
+        """The requested results by the name of the step or fan-out. By default, those of all steps without dependents.
+
+        While the run is in progress, or if it failed, the results of the steps that have succeeded.
+        """
+        return by_name({name: self._noted(name, self._item(name)) for name in self._returned if self._is_there(name)})
+
+    def _is_there(self, name: StepName) -> bool:
+        """Whether a step has a result, or all steps of a fan-out have."""
+        return name in self._payloads or all(map(self._has_result, self._steps_of(name)))
+
+    def _steps_of(self, name: StepName) -> Sequence[StepName]:
+        """Return the steps of a fan-out that were not left out, or else the step itself."""
+        record = self.record
+        return (name,) if (group := record.group(name)) is None else record.present(group).steps
+
+    def _names_here(self) -> Iterable[str]:
+        return filter(self._is_there, self._returned)
+
+    def _shown(self, name: str) -> Any:
+        step = StepName(name)
+        if step in self._values:
+            return self._values[step]
+        if step not in self._payloads and self.record.group(step) is not None:
+            return list(map(self._shown, self._steps_of(step)))
+        try:
+            payload = self._payloads.get(step)
+            # The run would keep the caller's copy in memory, while the payload can move to disk.
+            return payload.copy() if payload is not None and self._is_large(payload) else self._result(step)
+        except Exception as error:  # noqa: BLE001  # a view must appear, also if the step has failed when it ran again
+            return Unavailable(error)
+
+    def _is_large(self, payload: Payload) -> bool:
+        size_bytes = payload.memory_bytes if payload.is_loaded else payload.size_bytes
+        return self.copies_results and size_bytes >= SMALL_BYTES
+
+    @property
+    def _returned(self) -> tuple[StepName, ...]:
+        """The steps and fan-outs in `results`."""
+        return self.plan.returns
+
+    def _has_result(self, step: StepName) -> bool:
+        if step in self._payloads:
+            return True
+        if self._replacement(self._plan.keys[step]) is not None:
+            return True
+        # After the end, all requested results have arrived, unless the run is lazy. Others are fetched.
+        can_fetch = (self.lazy or not self.done) and not self._owner.here
+        return can_fetch and self.record.table.status[self._plan.keys[step]].succeeded
+
+    def _replacement(self, key: int) -> Payload | None:
+        """Return the value that `on_error` puts in place of the result of a failed step. None: there is none."""
+        fallback = self.record.table.fallback.get(key)
+        return None if fallback is None or fallback.is_left_out else Payload(deepcopy(fallback.value))
+
+    def as_completed(self) -> Iterator[tuple[str, Any]]:
+        """Yield the name and the result of each requested step as soon as it has succeeded.
+
+        A fan-out is yielded step by step: `scores[2]`, `scores[0]`, and so on. An interrupt cancels the run.
+
+        Raises:
+            Exception: If the run failed, after all results. See `exception`.
+        """
+        yielded: set[StepName] = set()
+        change = _NextChange(self)
+        while True:
+            done = self.join(0)
+            returned = self._returned  # More steps may follow if the run grows.
+            members = self.record.members
+            left = [step for name in returned for step in members(name) if step not in yielded]
+            for step in filter(self._has_result, left):
+                yielded.add(step)
+                yield str(step), self[step]
+            if done:
+                break
+            change.wait()
+        self.wait()
+
+    @hide_internal_frames
+    def __getitem__(self, name: str | tuple[Any, ...]) -> Any:
+        """Return the result of any step, or the list of results of a fan-out. Fetches it from its node if necessary.
+
+        Args:
+            name: The name of a step or fan-out. For a step of a fan-out, also the name of the fan-out and the values of
+                its parameters: `run["scores", "svc", 10]`.
+
+        Raises:
+            UnknownStepError: If the run has no such step or fan-out.
+            StepNotFinishedError: If the step has not ended, or it has failed and the run has not ended.
+            StepSkippedError: If the step was skipped.
+            Exception: The exception of the step, if it failed.
+        """
+        if not isinstance(name, tuple):
+            name = self.record.known(name)
+        return self._noted(name, self._item(name))
+
+    def _noted(self, name: str | tuple[Any, ...], found: Any) -> Any:
+        """Note that the caller receives a result."""
+        if type(found) not in IMMUTABLE and name not in self.taken:
+            self.taken[name] = fingerprint(found).digest
+        return found
+
+    def _item(self, name: str | tuple[Any, ...]) -> Any:
+        if isinstance(name, tuple):
+            name = self._step_with(name)
+        if (group := self.record.group(name)) is not None:
+            return self._items(group)
+        return self._result(StepName(name))
+
+    def _result(self, name: StepName) -> Any:
+        if name in self._payloads:
+            return self._own(name)
+        self._check_result(name)
+        self._payloads[name] = self._replacement(self._plan.keys[name]) or self._fetch(name)
+        return self._own(name)
+
+    def _check_result(self, name: StepName) -> None:
+        """Raise the exception that says why a step has no result, unless it has one."""
+        key = self._plan.keys.get(name)
+        if key is None:
+            raise self._unknown(name)
+        if not self.record.table.status[key].succeeded and self._replacement(key) is None:
+            raise self._as_it_came(self._why_no_result(name))
+
+    def _items(self, group: Group) -> list[Any]:
+        """Return the results of a fan-out. After the end, it is the same list each time: callers may modify it."""
+        if group.name not in self._values:
+            items = [self._item(member) for member in self.record.present(group).steps]
+            if not self.done:  # More steps may follow.
+                return items
+            self._values.setdefault(group.name, items)
+        found: list[Any] = self._values[group.name]
+        return found
+
+    @property
+    def errors(self) -> dict[str, Exception]:
+        """The exceptions of all failed steps, by the name of the step."""
+        return by_name({str(step): error for step, error in self._errors.items()})
+
+    @property
+    def exception(self) -> Exception | None:
+        """The exception that `wait` raises. None if the run is in progress or succeeded.
+
+        If several steps failed, it is a RunFailedError, which is an ExceptionGroup of their exceptions.
+        """
+        if isinstance(self._refused, RunCancelledError):
+            return self._refused
+        errors = self._untolerated()
+        # If the entry node was lost, all steps that were in progress have the same exception.
+        failed = list({id(error): error for error in (*errors.values(), self._refused) if error is not None}.values())
+        if len(failed) <= 1:
+            return failed[0] if failed else None
+        group = RunFailedError(f"{len(failed)} steps failed: {listed(errors, 8)}", failed, run=self)
+        if advice := self.advice:
+            group.add_note(advice)
+        return group
+
+    def _untolerated(self) -> dict[StepName, Exception]:
+        """Return the exceptions of the failed steps that have no fallback."""
+        errors, table = self._errors, self.record.table
+        tolerated = {table.names[key] for key in tuple(table.fallback)}
+        return {step: error for step, error in errors.items() if step not in tolerated} if tolerated else errors
+
+    @property
+    def advice(self) -> str:
+        """How to get the results of a fan-out of which only some steps have failed. Empty: there is no such fan-out."""
+        return ". ".join(self._advice_for("run"))
+
+    def _advice_for(self, variable: str) -> list[str]:
+        """Return the sentences of `advice`, for a user who has the run in this variable."""
+        record = self.record
+        failed = {step.name: step._key for step in record.failed if step.fallback is None}
+        for group in record.groups if failed else ():
+            first = next((failed[step] for step in group.steps if step in failed), None)
+            if first is not None and (stopped := self._stopped_batch(first, self.workflow.steps[first])):
+                return [stopped]
+            if first is not None and (good := sum(record.steps[step].status.succeeded for step in group.steps)):
+                name = repr(group.name)
+                return [
+                    f"{good:,} of {len(group.steps):,} steps of {name} have results: {variable}.frame({name})",
+                    'To go on without the others, add | on_error("skip") or | on_error(None) (in a Step: on_error=)',
+                ]
+        return []
+
+    def _stopped_batch(self, key: int, step: Step) -> str:
+        """Return a note if a step has failed although it has `on_error`, because too many others have."""
+        if step.max_failures is None or key in self.record.table.fallback:
+            return ""
+        return f"more steps have failed than max_failures={step.max_failures} allows, so the rest was not started"
+
+    @property
+    def done(self) -> bool:
+        """Whether the run has ended, successfully or not."""
+        return self._done.is_set()
+
+    # --- waiting ---
+
+    @hide_internal_frames
+    def wait(self, timeout: float | None = None) -> Run:
+        """Wait until the run has ended. An interrupt (Ctrl-C, the Stop button) cancels it.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. The run continues afterwards.
+
+        Returns:
+            The run itself.
+
+        Raises:
+            TimeoutError: If the run has not ended within the timeout.
+            Exception: If the run failed. See `exception`.
+        """
+        self.join(timeout)
+        if not self.done:
+            raise _goes_on(timeout)
+        if (exception := self.exception) is not None:
+            raise self._as_it_came(exception)
+        if self.record.table.fallback:
+            for text in alignment_warnings(self.record.table)[:1]:
+                warn_caller(text, repeats=False)
+        return self
+
+    def join(self, timeout: float | None = None) -> bool:
+        """Same as `wait`, but raise no exception of the run. Return whether the run has ended."""
+        if not self.done:
+            if self._owner.here:
+                raise WrongThreadError(
+                    "waiting for a run on the event loop of the cluster would deadlock. Use `await run`"
+                )
+            try:
+                with program:
+                    if not wait(self, self._done, timeout):
+                        return False
+            except KeyboardInterrupt:
+                self.cancel()
+                raise
+        if self.after_wait is not None and not self._owner.here:
+            self._complete(timeout)
+        return True
+
+    def _complete(self, timeout: float | None) -> None:
+        if (after_wait := self.after_wait) is not None and (timeout is None or timeout > 0):
+            self.after_wait = None
+            after_wait(self, timeout)
+
+    def __await__(self) -> Generator[Any, None, Run]:
+        """Same as `wait`, on any event loop. Cancelling the awaiting task cancels the run."""
+        return self._wait_async().__await__()
+
+    async def wait_async(self, timeout: float | None = None) -> Run:
+        """Async variant of `wait`. Works on any event loop. Without a timeout, it is the same as `await run`.
+
+        Cancelling the awaiting task cancels the run.
+        """
+        if not await self.join_async(timeout):
+            raise _goes_on(timeout)
+        return await self
+
+    async def join_async(self, timeout: float | None = None) -> bool:
+        """Async variant of `join`. Works on any event loop."""
+        if not self.done:
+            try:
+                await wait_async(self, self.at_end, timeout)
+            except TimeoutError:
+                return self.done
+        if self.after_wait is not None:
+            await in_a_thread(lambda: self._complete(timeout))
+        return True
+
+    async def ended(self) -> Run:
+        """Wait until the run has ended, without raising its exception."""
+        await self.join_async()
+        return self
+
+    async def result_async(self, name: str) -> Any:
+        """Async variant of `run[name]`. Works on any event loop, and does not block it while a result is fetched."""
+        return await in_a_thread(lambda: self[name])
+
+    def single_result(self) -> Any:
+        """Return the result of a run that only its caller uses, and that has one step. The result is not copied."""
+        (payload,) = self._payloads.values()
+        return payload.value()
+
+    def _discard(self, step: StepName) -> None:
+        self._discarded.add(step)
+        self._payloads.pop(step, None)
+        self._values.pop(step, None)
+
+    def arrived_results(self) -> dict[StepName, Any]:
+        """Return the results that are in this process."""
+        return {step: self._own(step) for step in tuple(self._payloads)}
+
+    def print_output(self) -> None:
+        """Print the output of all steps."""
+        notes: set[str] = set()
+        for _, printed in sorted(self.record.table.printed.items()):
+            terminal.write(terminal.without_repeats(warn_again(printed, notes), notes))
+
+    def show_figures(self) -> None:
+        """Show the figures that steps have drawn with pyplot, in the order of the steps, except returned ones."""
+        table = self.record.table
+        notes: set[str] = set()
+        for key in sorted(key for key, printed in table.printed.copy().items() if FIGURE_MARK in printed):
+            if not self._returns_picture(table.names[key]):
+                figures = "".join(map(figure_mark, FIGURE.findall(table.printed[key])))
+                terminal.write(terminal.without_repeats(figures, notes))
+
+    def _returns_picture(self, step: StepName) -> bool:
+        from mpreg_lab.view.formats.values import is_picture
+
+        try:
+            return step in self._payloads and is_picture(self._result(step))
+        except MpregError:  # It cannot be loaded here.
+            return False
+
+    def ref(self, name: str) -> Any:
+        """Return a reference to a result, for use as an argument in other workflows on the same cluster.
+
+        The result is only sent to nodes that need it, and not to this process. For a fan-out, return a list.
+
+        Raises:
+            UnknownStepError: If the run has no step or fan-out of this name.
+            StepNotFinishedError: If the step has not ended.
+            Exception: The exception of the step, if it failed.
+        """
+        name = self.record.known(name)
+        if (group := self.record.group(name)) is not None:
+            return [self.ref(member) for member in self.record.present(group).steps]
+        self._check_result(StepName(name))
+        if (replacement := self._replacement(self._plan.keys[StepName(name)])) is not None:
+            return replacement.value()
+        return Ref(name, run=self)
+
+    def cancel(self) -> None:
+        """Cancel the run. Results of steps that have ended are kept. Has no effect if the run has ended."""
+        if not self.done:
+            self._owner.cancel(self.id)
+
+    # --- running again ---
+
+    @hide_internal_frames
+    def rerun(
+        self,
+        *,
+        from_failed: bool = False,
+        from_step: str | None = None,
+        timeout: float | None = None,
+        check: bool = True,
+        wait: bool = True,
+        from_outdated: bool = False,
+    ) -> Run:
+        """Run the same workflow again, on the same cluster.
+
+        Results that are reused stay on the nodes that hold them. If a result is no longer available, because its node
+        was lost or the result was discarded, its step runs again if another step or the caller needs the result. The
+        record marks such steps: see `StepRecord.gone`.
+
+        An outdated result of a step with `cache` is not reused. For other steps, a warning names the reused results
+        whose function has changed.
+
+        Args:
+            from_failed: Whether to reuse the results of all steps that succeeded, and run only the others.
+            from_step: The name of a step or fan-out that runs again, even with `cache`, together with all steps that
+                depend on it. Results of other steps are reused. Without `from_step` and `from_failed`, all steps run
+                that are not cached.
+            timeout: Seconds after which the new run is cancelled. None: the timeout of this run.
+            check: Whether to raise an exception if the new run fails. Otherwise, see its `exception`.
+            wait: Whether to wait until the new run has ended. An interrupt then cancels it.
+            from_outdated: Whether steps whose function has changed run again too, with all steps that depend on them.
+                Without `from_step`, it implies `from_failed`.
+
+        Returns:
+            The new run.
+
+        Raises:
+            RunNotFinishedError: If this run is in progress.
+            UnknownStepError: If the workflow has no step or fan-out named `from_step`.
+            WorkflowError: If both `from_failed` and `from_step` are given.
+            ConnectionLostError: If the cluster was stopped.
+            RoutingError: If no node can run one of the steps. This run then remains the last one in `cluster.runs`.
+            Exception: With `check`, the exception of a failed step.
+        """
+        with program:
+            run, reuse = start_rerun(self, from_failed, from_step, from_outdated, timeout)
+            _warn_if_outdated(reuse, run)
+            if wait:
+                run.join()
+        return run.wait() if wait and check else run
+
+    async def rerun_async(
+        self,
+        *,
+        from_failed: bool = False,
+        from_step: str | None = None,
+        timeout: float | None = None,
+        check: bool = True,
+        wait: bool = True,
+        from_outdated: bool = False,
+    ) -> Run:
+        """Async variant of `rerun`. Works on any event loop."""
+        reuse = self._reuse(from_failed, from_step, from_outdated)
+        with program:
+            found = None
+            with suppress(MpregError):  # The rerun reports it.
+                if (started := self._look_up(reuse, timeout)) is not None:
+                    found = (await (await started_run(started)).ended()).record
+            reuse.decide(found, runs_outdated=from_outdated)
+            run = await started_run(self._rerun(reuse.keep, from_step, timeout))
+            self._hand_over(run, reuse, reuses=from_failed or from_outdated or from_step is not None)
+            _warn_if_outdated(reuse, run)
+            if not wait:
+                return run
+            return await (run if check else run.ended())
+
+    def _reuse(self, from_failed: bool, from_step: str | None, from_outdated: bool) -> Reuse:
+        keep = self._kept(from_failed or (from_outdated and from_step is None), from_step)
+        return Reuse(self.plan, self.record, self._origins, keep, self._owner.function)
+
+    def _look_up(self, reuse: Reuse, timeout: float | None) -> Future[Run] | None:
+        """Ask the cache about the results that a rerun would reuse. None: they do not use it."""
+        if (lookups := reuse.lookups()) is None:
+            return None
+        plan = replace(lookups[0], earlier={step: (self, step) for step in lookups[1]})
+        return self._owner.look_up(plan, self.timeout if timeout is None else timeout)
+
+    def _rerun(self, keep: tuple[StepName, ...], from_step: str | None, timeout: float | None) -> Future[Run]:
+        workflow = with_latest_functions(self.template or self.workflow)
+        earlier = {step: (self, step) for step in keep}
+        plan = replace(self.plan, workflow=workflow, earlier=earlier, fresh=self._fresh(from_step))
+        return self._owner.rerun(plan, self.timeout if timeout is None else timeout)
+
+    def _hand_over(self, rerun: Run, reuse: Reuse, *, reuses: bool) -> None:
+        """Give a rerun the text of the workflow and, if it reuses results, their origins and the time spent on them."""
+        rerun.cell, record = self.cell, self.record
+        note_functions(rerun, rerun.workflow.steps)
+        rerun._origins.reused, rerun._origins.outdated = reuse.reused, reuse.outdated
+        rerun._origins.mark(rerun.record)
+        if reuses:
+            rerun.record.earlier_s = record.earlier_s + (record.duration_s or record.now_s)
+
+    def _fresh(self, from_step: str | None) -> tuple[StepName, ...]:
+        """Return the steps of a rerun that do not use the cache."""
+        return () if from_step is None else tuple(self.record.members(StepName(from_step)))
+
+    def _kept(self, from_failed: bool, from_step: str | None) -> tuple[StepName, ...]:
+        """Return the steps whose results are reused."""
+        if not self.done:
+            raise RunNotFinishedError(
+                "the run is still in progress. Wait for it with run.wait() or cancel it with run.cancel() first",
+                run=self,
+            )
+        if from_failed and from_step is not None:
+            raise WorkflowError("give from_failed=True or from_step=..., not both")
+        if from_step is None:
+            if from_failed:
+                return kept_steps(self.plan, self.record.steps, ())
+            return tuple([step.name for step in self.workflow.steps if step.function == EARLIER_RESULT])
+        again = self.record.members(self.record.known(from_step))
+        if not self.record.steps.keys() >= set(again):
+            raise self._unknown(from_step)
+        return kept_steps(self.plan, self.record.steps, again)
+
+    def on_change(self, callback: Callable[[Run], object]) -> None:
+        """Call `callback(run)` on the event loop of the client after each change, and once when the run has ended."""
+        with self._lock:
+            if self._has_told_end:
+                return
+            self._on_change.append(callback)
+            is_first = len(self._on_change) == 1
+        if is_first:
+            self._owner.call_soon(self._report_changes)
+
+    def on_end(self, callback: Callable[[], object]) -> None:
+        """Call `callback()` on the event loop of the client when the run has ended.
+
+        If the run has already ended, call it immediately, on the current thread.
+        """
+        with self._lock:
+            # While earlier callbacks have not been called yet, this one follows them.
+            if self._on_end or not self._done.is_set():
+                self._on_end.append(callback)
+                return
+        callback()
+
+    def at_end(self, callback: Callable[[], object]) -> None:
+        """Call `callback()` immediately when the run has ended, on any thread. It must not block."""
+        with self._lock:
+            if not self._done.is_set():
+                self._waiters.append(callback)
+                return
+        callback()
+
+    # --- export and display ---
+
+    @property
+    def _source_text(self) -> str:
+        return self.cell[0]
+
+    def to_python(self, path: str | PathLike[str] | None = None) -> str:
+        """Return a Python script that runs the same workflow on any cluster with the same functions.
+
+        Args:
+            path: A file to which the script is also written.
+
+        Raises:
+            WorkflowError: If an argument cannot be written as a Python literal, such as a DataFrame. Names the step and
+                the argument.
+        """
+        for step in self.workflow.steps:
+            if why := _why_no_arguments(step):
+                raise WorkflowError(f"step {step.name!r} cannot be exported: {why}", step=step.name)
+        text = python_script(self.template or self.workflow)
+        if path is not None:
+            files.write_text(path, text)
+        return text
+
+    def __reduce_ex__(self, protocol: object) -> NoReturn:
+        raise UnserialisableRunError(
+            "a run holds a connection to its cluster, so it cannot be pickled or copied. Save run.to_json(), which "
+            "Run.from_json() loads, or run.record, or run.results"
+        )
+
+    def __repr__(self) -> str:
+        return self._text(type(self).__name__)
+
+    def _ipython_display_(self) -> None:
+        if self.done or not frontend().show_run(self):
+            # IPython then uses _repr_mimebundle_.
+            raise NotImplementedError
+
+    def _display_(self) -> object:
+        return frontend().run_view(self)  # for marimo
+
+    # --- called by the client ---
+
+    def finish(self, done: RunDone) -> None:
+        """End the run with the results and exceptions that the entry node has sent."""
+        self._payloads.update(done.results)
+        for step in tuple(self._discarded):  # The node may have sent the results before it knew this.
+            self._payloads.pop(step, None)
+        self._unloaded_errors = done.errors
+        if done.refused is not None:
+            self._refused = loaded_error(done.refused)
+            if isinstance(self._refused, MpregError) and hasattr(self._refused, "run"):
+                self._refused.run = self
+            self._suggest_function(self._refused)
+        self._end()
+
+    def lose(self, error: MpregError, now_s: float) -> None:
+        """End the run with an error, because the client will not receive the outcome or no longer waits for it.
+
+        Args:
+            error: The exception of the run, and of all steps that were in progress.
+            now_s: Seconds since the run began.
+        """
+        if self.done:
+            return
+        self._refused = error
+        # If the record is shared, the entry node may continue to modify it.
+        self.record = self.record.copy()
+        skipped = self._skipped_by_cause()
+        for step in self.record.failed:
+            if step.failure is not None and step.name not in self._errors:
+                # Only the text of this exception is known: the original would have arrived at the end of the run.
+                self._errors[step.name] = self._with_notes(step.name, _from_text(step.failure, step.name), skipped)
+        failure = (
+            None
+            if isinstance(error, RunCancelledError | RunTimeoutError)
+            else Failure(type(error).__name__, str(error))
+        )
+        for name in self.record.give_up(failure, now_s):
+            self._errors[name] = error
+        self._end()
+
+    # --- helpers ---
+
+    def _suggest_function(self, error: Exception) -> None:
+        """Name the function of the notebook that the user meant. The nodes only know those that they have received."""
+        if not isinstance(error, UnknownFunctionError):
+            return
+        key = self._plan.keys.get(StepName(error.step or ""), -1)
+        wanted = "" if key < 0 else self.record.table.functions[key]
+        program = [name for name, value in vars(sys.modules["__main__"]).copy().items() if callable(value)]
+        hint = did_you_mean(wanted, [name for name in program if self._owner.function(FunctionName(name))], "")
+        if hint.endswith("?"):
+            error.args = (unknown_function(error.step or "", wanted, hint),)
+        elif self.can_define and self._owner.function(FunctionName(wanted)) is None:
+            error.args = (str(error).replace(REGISTER, DEFINE),)
+
+    @property
+    def _errors(self) -> dict[StepName, Exception]:
+        """The exceptions of failed steps.
+
+        They are unpickled on first use, on the thread of the caller: 25,000 of them take seconds, during which the
+        event loop of the client could not send heartbeats.
+        """
+        if self._unloaded_errors:
+            with self._loading:
+                skipped = self._skipped_by_cause() if self._unloaded_errors else {}
+                for failed in self._unloaded_errors:
+                    error = loaded_error(failed.error)
+                    self._frames[id(error)] = error.__traceback__
+                    self._loaded_errors[failed.step] = self._with_notes(failed.step, error, skipped)
+                self._unloaded_errors = ()
+        return self._loaded_errors
+
+    def _end(self) -> None:
+        if self.record.status is RunStatus.RUNNING:  # It was refused, so no step has started.
+            if isinstance(self._refused, RunCancelledError):
+                self.record.give_up(None, self.record.now_s)
+            else:
+                self.record.end(RunStatus.FAILED, self.record.now_s)
+        self._origins.mark(self.record)  # Changes from another process have replaced the marks.
+        if self.record.status is not RunStatus.DONE:
+            note_unmodified(self._origins.versions, self._owner.function)
+        with self._lock:
+            self._done.set()
+            waiters, self._waiters = self._waiters, []
+        for waiter in waiters:
+            waiter()
+        if self._on_end or self._on_change:
+            if self._owner.here:
+                self._notify_end()
+            else:
+                self._owner.call_soon(self._notify_end)
+        else:
+            self._has_told_end = True
+
+    def _notify_end(self) -> None:
+        with self._lock:
+            callbacks, self._on_end = self._on_end, []
+        for callback in callbacks:
+            callback()
+        self._changed()
+        with self._lock:
+            # Callbacks that refer to the run would keep its values until the next garbage collection.
+            self._has_told_end, self._on_change = True, []
+
+    def _as_it_came(self, error: Exception) -> Exception:
+        """Return the exception with its original traceback."""
+        self.raised = True
+        return error.with_traceback(self._frames.get(id(error)))
+
+    def _report_changes(self, seen: int = -1) -> None:
+        """Call the listeners if the record has changed, now and repeatedly until the run ends."""
+        version = self.record.version
+        if not self.done:
+            asyncio.get_running_loop().call_later(LIVE_S, self._report_changes, version)
+            if version != seen:
+                self._changed()
+
+    def apply(self, events: Iterable[Event]) -> None:
+        """Deprecated: use `mpreg_lab.workflow.events.happen` with `run.record`."""
+        from mpreg_lab.workflow.events import happen
+
+        warn_deprecated("Run.apply", instead="mpreg_lab.workflow.events.happen(run.record, event)")
+        for event in events:
+            happen(self.record, event)
+        self._changed()
+
+    def _changed(self) -> None:
+        for callback in tuple(self._on_change):
+            callback(self)
+
+    async def _wait_async(self) -> Run:
+        await self.ended()
+        if isinstance(stop := self.exception, StopIteration):
+            raise in_coroutine(stop)  # `run.exception` returns the original.
+        return self.wait()
+
+    @property
+    def _on_nodes(self) -> Run:
+        """The run that the nodes know. This one may only show some of its rows."""
+        return self
+
+    def _uses(self, function: FunctionName) -> bool:
+        """Whether a step that may still run calls this function."""
+        return any(step.function == function for step in self.workflow.steps)
+
+    def _name_on_nodes(self, step: StepName) -> StepName:
+        return step
+
+    def _call_of(self, name: str | None, function: Callable[..., Any] | None) -> StepCall:
+        name = self._step_to_debug(name)
+        return self._call_with(name, self.workflow.step(name), function)
+
+    def _call_with(self, name: StepName, step: Step, function: Callable[..., Any] | None = None) -> StepCall:
+        """Return the call of the step of this name, given with its arguments."""
+        from mpreg_lab.client.debug import call_of  # It imports pdb.
+
+        if self._owner.here:
+            raise WrongThreadError("debugging on the event loop of the cluster would block it. Use another thread")
+        record = self.record.steps[name]
+        if step.function == EARLIER_RESULT:
+            raise DebugError(f"{name!r} is a result of an earlier run. Debug the step of that run", step=name, run=self)
+        if why := _why_no_arguments(step):
+            raise DebugError(f"the call of step {name!r} is not available: {why}", step=name, run=self)
+        function = function or (step.args[0] if step.function == SENT_FUNCTION else self._owner.function(step.function))
+        if function is None:
+            raise DebugError(
+                f"step {name!r}: the function {step.function!r} was not registered by this program. Import it, and "
+                f"use run.debug({name!r}, function={step.function})",
+                step=name,
+                run=self,
+            )
+        context = CurrentStep(self.id, name, max(1, record.attempts), record.node or NodeName("notebook"))
+        if fallbacks := fallbacks_for(self.record.table, self.record.table.needs[record._key]):
+            try:
+                function, args, kwargs = with_fallbacks(function, step.args, step.kwargs, fallbacks)
+                step = replace(step, args=args, kwargs=kwargs)
+            except LeftOutError:
+                pass  # `_used_result` says which step to debug instead.
+        return call_of(context, step, function, partial(self._used_result, user=name), self._errors.get(name))
+
+    def _used_result(self, name: StepName, user: StepName) -> Any:
+        """Return a result that a step has used, without changes that the notebook has made to it since."""
+        status = self.record.steps[name].status
+        if not status.succeeded:
+            hint = f"Debug {name!r} instead" if self.done else "Wait for it: run.wait()"
+            raise DebugError(
+                f"step {user!r} has no arguments: it needs the result of {name!r}, whose status is {status}. {hint}",
+                step=user,
+                run=self,
+            )
+        if name in self._payloads and name not in self._values:
+            return self._payloads[name].value()
+        try:
+            return self._owner.fetch(self.id, name).result().value()
+        except MpregError as exc:
+            raise DebugError(
+                f"an argument of step {user!r} is gone, the result of {name!r}: {exc}. Compute it again: "
+                f"run.rerun(from_step={name!r})",
+                step=user,
+                run=self,
+            ) from exc
+
+    def _fetch(self, step: StepName) -> Payload:
+        if self._owner.here:
+            raise WrongThreadError(
+                "fetching a result on the event loop of the cluster would deadlock. "
+                f"Request it in advance: Workflow(..., returns=[{step!r}])"
+            )
+        return self._owner.fetch(self.id, step).result()
+
+    def _own(self, step: StepName) -> Any:
+        """Return a result that the caller may modify. It is the same object on each call, and not used by any step."""
+        if step not in self._values:
+            payload = self._payloads[step]
+            self._values.setdefault(step, payload.copy() if self.copies_results else payload.value())
+            # Release the pickled form, which may be large.
+            self._payloads[step] = Payload(self._values[step])
+        return self._values[step]
+
+    def _why_no_result(self, name: StepName) -> Exception:
+        step = self.record.steps[name]
+        if name in self._errors:
+            return self._errors[name]
+        if step.status is StepStatus.SKIPPED:
+            return StepSkippedError(f"step {name!r} was skipped, because {step.because!r} failed", step=name, run=self)
+        if step.status is StepStatus.CANCELLED and self.status is RunStatus.CANCELLED:
+            return RunCancelledError(f"step {name!r} has no result: the run was cancelled", step=name, run=self)
+        if self.done and self._refused is not None:
+            return self._refused
+        state = "is waiting for other steps" if step.status is StepStatus.WAITING else f"is {step.status}"
+        if step.status is StepStatus.FAILED:
+            state = "has failed. Its exception is available when the run has ended"
+        return StepNotFinishedError(f"step {name!r} {state}. Wait for it: run.wait()", step=name, run=self)
+
+    def _skipped_by_cause(self) -> dict[StepName, list[StepName]]:
+        """Return the names of skipped steps, by the failed step that caused it."""
+        skipped: dict[StepName, list[StepName]] = {}
+        for step in self.record.skipped:
+            if step.because is not None:
+                skipped.setdefault(step.because, []).append(step.name)
+        return skipped
+
+    def _place_of(self, key: int, name: StepName) -> str:
+        """Return the note that says where a step has failed."""
+        table = self.record.table
+        where = f" on node {table.node[key]!r}" if table.node[key] is not None else ""
+        label = f", {text}" if (text := self.record.label(table.names[key])) else ""
+        return f"in step {name!r} ({table.functions[key]}{label}){where}, attempt {max(1, table.attempts[key])}"
+
+    def _with_notes(self, name: StepName, error: Exception, skipped: Mapping[StepName, list[StepName]]) -> Exception:
+        notes = [self._place_of(self._plan.keys[name], name)]
+        if name in skipped:
+            notes.append(f"skipped because of it: {listed(skipped[name], 8)}")
+        if (
+            len(self._unloaded_errors) == len(self.record.table.fallback) + 1
+            and self.record.steps[name].fallback is None
+        ):
+            notes += filter(None, [self.advice])  # If there are several, their group has it.
+        for note in notes:
+            add_note(error, note)
+        if name.endswith("]"):  # The step of an item.
+            self._offer_debugger(error, name)
+        return error
+
+    def _offer_debugger(self, error: Exception, name: StepName) -> None:
+        """Let `mpreg_lab.debug` find the call of a step. The exception does not keep the run alive."""
+        set_note(error, debug_note(partial(_call_in, weakref.ref(self), name)))
+
+
+def _call_in(reference: Callable[[], Run | None], name: StepName) -> StepCall:
+    run = reference()
+    if run is None:
+        raise DebugError(f"the run of step {name!r} is gone, with its arguments. Run it again", step=name)
+    return run._call_of(name, None)
+
+
+class _NextChange:
+    """Waits for the next change of a run. Implements Waitable."""
+
+    def __init__(self, run: Run) -> None:
+        self._run = run
+        self._changed = runtime.Event()
+        self._callbacks: list[Callable[[], object]] = []
+        run.on_change(self._note)
+
+    def _note(self, _: Run) -> None:
+        self._changed.set()
+        callbacks, self._callbacks = self._callbacks, []
+        for callback in callbacks:
+            callback()
+
+    @hide_internal_frames
+    def wait(self) -> None:
+        """Wait until the run has changed since the last call. An interrupt cancels it."""
+        try:
+            wait(self, self._changed, None)
+        except KeyboardInterrupt:
+            self.cancel()
+            raise
+        self._changed.clear()
+
+    def on_end(self, callback: Callable[[], object]) -> None:
+        self._callbacks.append(callback)
+        if self._changed.is_set():
+            callback()
+
+    def cancel(self) -> None:
+        self._run.cancel()
+
+
+def note_functions(run: Run, steps: Iterable[Step]) -> None:
+    """Note the versions of the functions of steps that were submitted to a run, for its reruns."""
+    note_versions(run._origins.versions, steps, run._owner.function)
+
+
+def origins_of(run: Run) -> Origins:
+    """Return how the results of a run were computed."""
+    return run._origins
+
+
+def start_rerun(
+    old: Run, from_failed: bool, from_step: str | None, from_outdated: bool, timeout: float | None
+) -> tuple[Run, Reuse]:
+    """Same as `old.rerun(wait=False)`, but leave the message about outdated results to the caller."""
+    reuse = old._reuse(from_failed, from_step, from_outdated)
+    if old._owner.here:
+        raise WrongThreadError("rerun() on the event loop of the cluster would deadlock. Use `await run.rerun_async()`")
+    with program:
+        found = None
+        with suppress(MpregError):  # The rerun reports it.
+            if (started := old._look_up(reuse, timeout)) is not None:
+                lookups = _started(started)
+                lookups.join()
+                found = lookups.record
+        reuse.decide(found, runs_outdated=from_outdated)
+        run = _started(old._rerun(reuse.keep, from_step, timeout))
+        old._hand_over(run, reuse, reuses=from_failed or from_outdated or from_step is not None)
+    return run, reuse
+
+
+def _started(started: Future[Run]) -> Run:
+    try:
+        return started.result()
+    except KeyboardInterrupt:
+        started.add_done_callback(_cancel)
+        raise
+
+
+def _warn_if_outdated(reuse: Reuse, rerun: Run) -> None:
+    if text := reuse.message("rerun(from_outdated=True)"):
+        try:
+            warn_caller(text)
+        except Warning:  # The caller does not receive the run.
+            rerun.cancel()
+            raise
+
+
+def refusal(raises: Callable[..., object], *args: object, why: str) -> partial[object]:
+    """Return the function of a step whose arguments are not available. Such a step cannot be debugged or exported."""
+    function = partial(raises, *args)
+    vars(function)[_WHY] = why
+    return function
+
+
+def _why_no_arguments(step: Step) -> str:
+    function = step.args[0] if step.function == SENT_FUNCTION and step.args else None
+    return vars(function).get(_WHY, "") if type(function) is partial else ""
+
+
+def place_on_nodes(run: Run, step: StepName) -> tuple[Run, StepName, int]:
+    """Return the run in which the nodes know a step, and its name and key there."""
+    whole, name = run._on_nodes, run._name_on_nodes(step)
+    return whole, name, whole._plan.keys[name]
+
+
+def in_coroutine(stop: StopIteration) -> RemoteError:
+    """Return the exception to raise instead of a StopIteration, which a coroutine cannot raise."""
+    error = RemoteError(message_of(stop), type_name=type(stop).__name__)
+    error.__cause__ = stop
+    return error
+
+
+def _from_text(failure: Failure, step: StepName) -> Exception:
+    """Return an exception for a failure that is known only as text: one of Python or this package, or a RemoteError."""
+    for ours in (NodeLostError, StepTimeoutError):
+        if failure.type_name == ours.__name__:
+            return ours(failure.message, step=step)
+    error = raised(failure.type_name, failure.message)
+    if isinstance(error, RemoteError):
+        error.step = step
+    return error
+
+
+async def started_run(started: Future[Run]) -> Run:
+    """Wait until a run has started. Cancelling the awaiting task cancels the run."""
+    try:
+        return await asyncio.wrap_future(started)
+    except asyncio.CancelledError:
+        started.add_done_callback(_cancel)
+        raise
+
+
+def _cancel(started: Future[Run]) -> None:
+    if not started.cancelled() and started.exception() is None:
+        started.result().cancel()
+
+
+def _goes_on(timeout: float | None) -> TimeoutError:
+    return TimeoutError(f"the run has not ended after {timeout:g} s and continues. Use run.cancel() to stop it")

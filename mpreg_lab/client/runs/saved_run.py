@@ -1,0 +1,434 @@
+"""Runs without their client: those that were saved to files, and those of other programs."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from os import PathLike
+from typing import TYPE_CHECKING, Any
+
+from mpreg_lab import files, runtime
+from mpreg_lab.client.blocking import hide_internal_frames
+from mpreg_lab.client.frontend import frontend
+from mpreg_lab.errors import DebugError, MpregError, SavedRunError, UnknownStepError, require
+from mpreg_lab.protocol.messages import Message, RunDone, RunUpdate
+from mpreg_lab.public import public_dir
+from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.view.drawing.graph import page_scene, svg
+from mpreg_lab.view.formats.style import line
+from mpreg_lab.view.reports.compare import Comparison
+from mpreg_lab.view.reports.files import dot, from_json, mermaid, to_json, trace
+from mpreg_lab.view.reports.html import run_html, run_page
+from mpreg_lab.view.reports.state import time_left
+from mpreg_lab.view.reports.text import run_text
+from mpreg_lab.view.summaries.tables import events_frame, fan_out_frame, faults_frame, results_of_steps, sweep_frame
+from mpreg_lab.workflow.model import Group
+from mpreg_lab.workflow.parameters import step_with
+from mpreg_lab.workflow.plan import did_you_mean
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
+from mpreg_lab.workflow.steps.names import by_name
+
+if TYPE_CHECKING:
+    from pandas import DataFrame
+
+    from mpreg_lab.client.debug import StepCall
+
+AnyPath = str | PathLike[str] | None
+
+DRAWING = runtime.RLock()
+"""Held while results are rendered, because matplotlib cannot draw a figure on two threads at once."""
+
+_logger = logging.getLogger("mpreg_lab.client")
+
+
+class Unavailable:
+    """Stands in views for a result that cannot be loaded."""
+
+    def __init__(self, error: Exception) -> None:
+        self._cause = str(error)
+
+    def __repr__(self) -> str:
+        return self._cause
+
+
+class SavedRun:
+    """A run that was loaded from a file, or an earlier run of which only the record was kept.
+
+    Attributes:
+        record: The status, times and output of all steps. See RunRecord.
+        plain: Whether a notebook displays the run as plain text.
+    """
+
+    __dir__ = public_dir
+
+    def __init__(self, record: RunRecord, results: Mapping[str, Any] | None = None) -> None:
+        self.record = record
+        self.plain = False
+        self._results = dict(results or {})
+
+    @classmethod
+    def from_json(cls, text: str | bytes) -> SavedRun:
+        """Load a run that `to_json` has saved. All views are available, but the run cannot be repeated.
+
+        This is safe for files from unknown sources, as nothing is unpickled.
+
+        Raises:
+            SavedRunError: If the text is not a saved run.
+        """
+        try:
+            return SavedRun(*from_json(files.decode(text)))
+        except files.NotTextError as exc:
+            raise SavedRunError(f"this text is not a run that run.to_json() has written: {exc}") from exc
+        except ValueError as exc:
+            raise SavedRunError(str(exc)) from exc
+
+    @property
+    def results(self) -> dict[str, Any]:
+        """The saved results, by the name of the step or fan-out."""
+        return by_name(dict(self._results))
+
+    def __getitem__(self, name: str | tuple[Any, ...]) -> Any:
+        """Return a saved result.
+
+        Args:
+            name: The name of a step or fan-out. For a step of a fan-out, also the name of the fan-out and the values of
+                its parameters: `run["scores", "svc", 10]`.
+
+        Raises:
+            UnknownStepError: If the run has no such step or fan-out.
+            SavedRunError: If the result was not saved.
+        """
+        name = self._step_with(name) if isinstance(name, tuple) else self.record.known(name)
+        if name in self._results:
+            return self._results[name]
+        results = self.results
+        if name in results:
+            return results[name]
+        for group in map(self.record.present, self.record.groups):
+            if group.name in results and name in group.steps:
+                return results[group.name][group.steps.index(StepName(name))]
+        if name not in {*self.record.steps, *(group.name for group in self.record.groups)}:
+            raise self._unknown(name)
+        kept = ", ".join(map(repr, results)) or "none"
+        raise SavedRunError(f"the result of {name!r} was not kept. Kept: {kept}", step=name, run=self)
+
+    @property
+    def _still(self) -> RunRecord:
+        """The record for views, which must not change while they read it."""
+        return self.record.copy() if self.record.status is RunStatus.RUNNING else self.record
+
+    @property
+    def status(self) -> RunStatus:
+        """The status of the run, now or when it was saved."""
+        return self.record.status
+
+    @property
+    def time_left(self) -> float | None:
+        """The estimated seconds from the last change of the run to its end.
+
+        None until a function of the remaining steps has ended once. 0 after the end.
+        """
+        return time_left(self._still)
+
+    @property
+    def _source_text(self) -> str:
+        """The text of the workflow. Empty if it is unknown."""
+        return ""
+
+    @property
+    def partial(self) -> bool:
+        """Whether steps have failed with `on_error`, so that results lack items or contain replacements."""
+        return self.record.partial
+
+    # --- views ---
+
+    def frame(self, fan_out: str | None = None) -> DataFrame:
+        """Return a table of the steps: function, node, resources, status, attempts, times in seconds, and error.
+
+        The parameters of fan-outs, such as `model` and `C`, are the first columns. They are followed by `result`, with
+        the returned results that are numbers, strings or booleans.
+
+        Args:
+            fan_out: The name of a fan-out. The table then has only its steps, and all their results, which are fetched
+                from their nodes if necessary. If the results are dicts with the same keys, each key is a column.
+
+        Raises:
+            UnknownStepError: If the run has no fan-out of this name.
+        """
+        if fan_out is None:
+            return sweep_frame(self.record, results_of_steps(self.record, self.shown_results()))
+        group = self._fan_out(fan_out)
+        known = results_of_steps(self.record, self.loadable_results())
+        found: dict[StepName, Any] = {}
+        for step in group.steps:
+            if self.record.steps[step].status.succeeded:
+                with suppress(SavedRunError):
+                    found[step] = known[step] if step in known else self[step]
+        return fan_out_frame(self.record, group, found)
+
+    @property
+    def faults(self) -> DataFrame:
+        """Faults of the cluster during the run, injected or not, as a table: at_s (seconds), kind, nodes, text."""
+        return faults_frame(self._still)
+
+    def events(self) -> DataFrame:
+        """Return a table of all events: at_s (seconds since the run began), step, what, node, text."""
+        return events_frame(self._still)
+
+    def graph(self) -> Any:
+        """Return the dependency graph with the status of the steps, as a matplotlib Figure."""
+        return _figures().graph(self._still)
+
+    def timeline(self) -> Any:
+        """Return a timeline with one lane per node, as a matplotlib Figure. It shows when steps waited and ran."""
+        return _figures().timeline(self._still)
+
+    def latency(self) -> Any:
+        """Return a breakdown of the time of each step, and percentiles by function, as a matplotlib Figure."""
+        return _figures().latency(self._still)
+
+    def compare(self, other: SavedRun) -> Comparison:
+        """Compare this run with another one: steps that are slower or faster, added or removed, or have another status.
+
+        Raises:
+            TypeError: If `other` is not a run.
+        """
+        if not isinstance(other, SavedRun):
+            raise TypeError(f"expected a run to compare with, not {type(other).__name__}")
+        return Comparison(self.record, other.record)
+
+    # --- debugging ---
+
+    @hide_internal_frames
+    def debug(
+        self, step: str | None = None, *, function: Callable[..., Any] | None = None, from_start: bool = False
+    ) -> None:
+        """Call the function of a step here, with the arguments that it had, and start the debugger.
+
+        If the step failed, the debugger stops at the line that raises the exception, otherwise at the first line of the
+        function. The function gets copies of the arguments, and its latest version is used.
+
+        Args:
+            step: The name of the step. For a fan-out, the first of its steps that failed is used. None: the first step
+                of the run that failed.
+            function: The function. None: the one that was registered in this program.
+            from_start: Whether to stop at the first line of the function in any case.
+
+        Raises:
+            UnknownStepError: If the run has no step or fan-out of this name.
+            DebugError: If the function or an argument is not available, or no step has failed.
+        """
+        self._call_of(step, function).debug(from_start=from_start)
+
+    @hide_internal_frames
+    def save_failure(
+        self, step: str | None, path: str | PathLike[str], *, function: Callable[..., Any] | None = None
+    ) -> None:
+        """Write a file with the function, arguments and exception of a step, to debug it elsewhere.
+
+        The file also contains the source code of the function, and the versions of all imported packages.
+
+        Args:
+            step, function: See `debug`.
+
+        Raises:
+            DebugError: If the function or an argument is not available, or cannot be pickled.
+        """
+        self._call_of(step, function).save(path)
+
+    @staticmethod
+    def load_failure(path: str | PathLike[str]) -> StepCall:
+        """Load a file that `save_failure` has written, to debug the step here.
+
+        Loading a file executes code in it. Only load files from people whom you trust.
+
+        Returns:
+            An object with `debug()`, `function`, `arguments`, `exception` and `versions`.
+
+        Raises:
+            DebugError: If the file has another format, or needs another version of Python or a missing module.
+        """
+        from mpreg_lab.client.debug import load_failure
+
+        return load_failure(path)
+
+    # --- files ---
+
+    def to_svg(self, path: AnyPath = None) -> str:
+        """Return the dependency graph with the status of the steps, as an SVG document.
+
+        Args:
+            path: A file to which the text is also written. The other formats have the same parameter.
+        """
+        record = self._still
+        return _written(svg(page_scene(record), record, title=line(record.name) or "Workflow"), path)
+
+    def to_html(self, path: AnyPath = None) -> str:
+        """Return a report with the date, source, results, tables and figures, as one HTML document for any browser."""
+        with DRAWING:
+            return _written(run_page(self._still, self.shown_results(), self._source_text), path)
+
+    def to_mermaid(self, path: AnyPath = None) -> str:
+        """Return the dependency graph with the status of the steps, as a Mermaid flowchart for Markdown pages."""
+        return _written(mermaid(self._still), path)
+
+    def to_dot(self, path: AnyPath = None) -> str:
+        """Return the dependency graph with the status of the steps, in the DOT language of Graphviz."""
+        return _written(dot(self._still), path)
+
+    def to_trace(self, path: AnyPath = None) -> str:
+        """Return a trace as JSON for ui.perfetto.dev, which shows nodes as processes and slots as threads."""
+        return _written(trace(self._still), path)
+
+    def to_json(self, path: AnyPath = None) -> str:
+        """Return the run as JSON, which `Run.from_json` loads.
+
+        Results that JSON supports are saved completely. Others, such as DataFrames, are saved as previews.
+        """
+        return _written(to_json(self._still, self.shown_results()), path)
+
+    def __repr__(self) -> str:
+        return self._text("SavedRun")
+
+    def _text(self, kind: str) -> str:
+        return f"{kind}({self.record.summary})"
+
+    def _repr_mimebundle_(self, **_: Any) -> dict[str, str]:
+        if self.plain:
+            return {"text/plain": run_text(self._still, self.shown_results())}
+        with DRAWING:
+            return {"text/plain": repr(self), "text/html": run_html(self._still, self.shown_results())}
+
+    def _call_of(self, name: str | None, function: Callable[..., Any] | None) -> StepCall:
+        """Return the call of a step. See `debug`."""
+        step = self._step_to_debug(name)
+        raise DebugError(
+            f"the arguments of step {step!r} are gone: only the record of this run is left. Run the workflow again, "
+            "and keep the run in a variable",
+            step=step,
+            run=self,
+        )
+
+    def _step_to_debug(self, name: str | None) -> StepName:
+        steps = tuple(self.record.steps) if name is None else self.record.members(self.record.known(name))
+        if not self.record.steps.keys() >= set(steps):
+            raise self._unknown(name)
+        failed = [step for step in steps if self.record.steps[step].status is StepStatus.FAILED]
+        if not failed and (name is None or not steps):
+            which, example = "the run" if name is None else repr(name), next(iter(self.record.steps))
+            raise DebugError(f"no step of {which} has failed. Name the step to debug: run.debug({example!r})", run=self)
+        return (failed or steps)[0]
+
+    def loadable_results(self) -> dict[str, Any]:
+        """Return the results, except those that cannot be loaded here. A warning names each of these."""
+        found = {}
+        for name in self._names_here():
+            try:
+                found[str(name)] = self[name]
+            except MpregError as error:
+                _logger.warning("the result of %r is left out: %s", str(name), error)
+        return by_name(found)
+
+    def shown_results(self) -> dict[str, Any]:
+        """Return the results for a view, which must not modify them. The run keeps no large ones because of this.
+
+        A result that cannot be loaded here is replaced by an object that shows the cause.
+        """
+        return {str(name): self._shown(name) for name in self._names_here()}
+
+    def _names_here(self) -> Iterable[str]:
+        """Return the steps and fan-outs whose results views show."""
+        return tuple(self._results)
+
+    def _shown(self, name: str) -> Any:
+        return self._results[name]
+
+    def _fan_out(self, name: str) -> Group:
+        name = self.record.known(name)
+        for group in self.record.groups:
+            if group.name == name:
+                return group
+        if name in self.record.steps:
+            raise UnknownStepError(f"{name!r} is a single step, not a fan-out. Its result is run[{name!r}]")
+        raise self._unknown(name)
+
+    def _step_with(self, key: tuple[Any, ...]) -> StepName:
+        """Return the step for a key that consists of the name of a fan-out and the values of its parameters."""
+        name, *values = key or ("",)
+        return step_with(self._fan_out(name), values)
+
+    def _unknown(self, name: object) -> UnknownStepError:
+        known = [*self.record.steps, *(group.name for group in self.record.groups)]
+        return UnknownStepError(
+            f"the run has no step {name!r}. " + did_you_mean(str(name), known, "Its steps: "), step=str(name)
+        )
+
+
+def _figures() -> Any:
+    """Import the module that draws with matplotlib."""
+    require("notebook", "matplotlib", what="a figure")
+    from mpreg_lab.view.reports import figures
+
+    return figures
+
+
+def _written(text: str, path: AnyPath) -> str:
+    if path is not None:
+        files.write_text(path, text)
+    return text
+
+
+class OtherRun(SavedRun):
+    """A run of another program on a cluster of this process. A notebook shows it live, without actions.
+
+    Args:
+        record: The record that the entry node writes.
+
+    Attributes:
+        done: Whether the run has ended.
+    """
+
+    def __init__(self, run_id: RunId, record: RunRecord) -> None:
+        super().__init__(record)
+        self.id = run_id
+        self.done = False
+        self._payloads: dict[StepName, Payload] = {}
+        self._on_change: list[Callable[[OtherRun], object]] = []
+
+    @property
+    def results(self) -> dict[str, Any]:
+        return by_name({str(name): payload.value() for name, payload in self._payloads.items()})
+
+    def __getitem__(self, name: str | tuple[Any, ...]) -> Any:
+        payload = self._payloads.get(StepName(name)) if isinstance(name, str) else None
+        return super().__getitem__(name) if payload is None else payload.value()
+
+    def _names_here(self) -> Iterable[str]:
+        return tuple(self._payloads)
+
+    def _shown(self, name: str) -> Any:
+        try:
+            return self[name]
+        except MpregError as error:
+            return Unavailable(error)
+
+    def on_change(self, callback: Callable[[OtherRun], object]) -> None:
+        """Call `callback(run)` on the event loop of the cluster after each change, and once when the run has ended."""
+        self._on_change.append(callback)
+
+    def take(self, message: Message) -> None:
+        """Handle a message for the other program. Must be called on the event loop of the cluster."""
+        if isinstance(message, RunDone):
+            self._payloads, self.done = {**self._payloads, **message.results}, True
+        elif isinstance(message, RunUpdate):
+            table = self.record.table
+            ended = [(key, value) for key, value in message.ended.items() if table.status[key].succeeded]
+            self._payloads = self._payloads | {table.names[key]: value for key, value in ended if value is not None}
+        for callback in tuple(self._on_change):
+            callback(self)
+
+    def _ipython_display_(self) -> None:
+        if self.done or not frontend().follow(self):
+            raise NotImplementedError  # IPython then shows the run as it is now.

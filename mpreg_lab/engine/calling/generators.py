@@ -1,0 +1,121 @@
+"""Warns if steps that run at the same time in one process seed a global random generator.
+
+The process has one such generator, so each step draws some of the numbers of the other one. The code of the function
+shows that it seeds one; no library is patched for this.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+from types import FunctionType, MethodType, ModuleType
+from typing import Any, NamedTuple
+
+from mpreg_lab import runtime
+from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
+from mpreg_lab.values.comparing.library_names import library_names
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.copies.step_warnings import warn_of_step
+from mpreg_lab.values.inspection.libraries import is_library, module_of
+from mpreg_lab.workflow.steps.notices import NoticeKind
+from mpreg_lab.workflow.steps.wrappers import name_of, user_function
+
+_GENERATORS = {
+    r"random\.seed": ("random", "random.Random(seed)"),
+    r"numpy\.random\.(mtrand\.)?seed": ("numpy.random", "np.random.default_rng(seed)"),
+    r"torch\.(cuda\.)?(random\.)?manual_seed(_all)?": ("torch", "torch.Generator().manual_seed(seed)"),
+}
+_SEEDS_ALL = re.compile(r".*\.(set_seed|set_random_seed|seed_everything)")
+"""The functions of transformers, Keras, Lightning and others that seed all global generators."""
+_MOST_FUNCTIONS = 10_000
+_CURRENT_S = 1.0
+"""How long an answer for a function is used for other runs. The functions that it calls can be redefined."""
+
+
+class Seeding(NamedTuple):
+    """A step and the generators that it seeds, as keys of _GENERATORS."""
+
+    run: RunId
+    step: StepName
+    function: Any
+    generators: frozenset[str]
+
+
+_known: dict[object, tuple[frozenset[str], RunId, float]] = {}
+_running: dict[int, Seeding] = {}
+_warned: set[tuple[str, str]] = set()
+"""Runs, each with a generator."""
+
+
+def seeding_of(function: Any, run: RunId, step: StepName) -> Seeding | None:
+    """Return what to pass to `begin_seeding` and `end_seeding` around a call. None: it seeds no generator."""
+    function = user_function(function)
+    key: object
+    if type(function) is FunctionType:
+        code = function.__code__  # Calls bring copies of it, and its own hash is slow.
+        key = code.co_filename, code.co_firstlineno, code.co_code, code.co_names
+        if function.__defaults__:
+            key = key, *[each for each in function.__defaults__ if type(each) is ModuleType]
+    else:
+        function = function if isinstance(function, type) else type(function)
+        key = id(function)
+    found = _known.get(key)
+    if found is None or found[1] != run:
+        now_s = runtime.monotonic()
+        if len(_known) > _MOST_FUNCTIONS:
+            _known.clear()
+        is_current = found is not None and abs(now_s - found[2]) < _CURRENT_S
+        found = _known[key] = (found[0], run, found[2]) if found and is_current else (_seeded_by(function), run, now_s)
+    return Seeding(run, step, function, found[0]) if found[0] else None
+
+
+def begin_seeding(seeding: Seeding) -> None:
+    """Note that a step runs, and warn once in a run for each generator that another running step seeds too."""
+    _running[id(seeding)] = seeding
+    # Each `call` is a run, and a thousand of them should not have a thousand notices.
+    run = "" if seeding.step == name_of(seeding.function) else seeding.run
+    if len(_warned) > _MOST_FUNCTIONS:
+        _warned.clear()
+    for other in _running.copy().values():
+        if other is seeding:
+            continue
+        for generator in sorted(seeding.generators & other.generators):
+            if (run, generator) in _warned:
+                continue
+            _warned.add((run, generator))
+            module, remedy = _GENERATORS[generator]
+            warn_of_step(
+                NoticeKind.SHARED_GENERATORS,
+                (module,),
+                f"steps {other.step!r} and {seeding.step!r} seed the global generator of {module} and run at the same "
+                "time in one process. They share it, so their results depend on timing. Create a generator in each "
+                f"step: {remedy}. Or use LocalCluster(..., processes=True, slots=1). Or remove the seeding, and give "
+                "the loop a seed=",
+                RuntimeWarning,
+                seeding.function,
+            )
+
+
+def end_seeding(seeding: Seeding) -> None:
+    """Note that a step has ended."""
+    _running.pop(id(seeding), None)
+
+
+def _seeded_by(function: Any) -> frozenset[str]:
+    if isinstance(function, type) and is_library(module_of(function)):
+        return frozenset()
+    names = [use.name for use in library_names(Parts(_only_code).follow(function)) if not use.is_bare]
+    names = [name for name in names if "seed" in name]
+    if any(_SEEDS_ALL.fullmatch(name) and not name.startswith("torch.") for name in names):
+        return frozenset([*_GENERATORS][:2])
+    return frozenset(pattern for pattern in _GENERATORS if any(re.fullmatch(pattern, name) for name in names))
+
+
+def _only_code(value: Any) -> Fingerprint:
+    """Lead to functions and classes. Data is not read."""
+    while type(value) in (partial, MethodType, staticmethod, classmethod):
+        value = value.func if type(value) is partial else value.__func__
+    if type(value) is FunctionType or isinstance(value, type):
+        return fingerprint(value)
+    return Fingerprint(b"") if is_library(module_of(type(value))) else fingerprint(type(value))

@@ -1,0 +1,226 @@
+"""Calls the function of a step: its arguments, the call, the copy of its result, and its failure.
+
+All engines use these functions, so that a step behaves the same everywhere.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+import reprlib
+import sys
+import traceback
+from collections.abc import Awaitable, Callable, Collection
+from contextvars import Context, ContextVar
+from functools import partial
+from typing import Any, NoReturn
+
+from mpreg_lab.engine.output import failure
+from mpreg_lab.engine.settings.caller_context import awaited_in
+from mpreg_lab.engine.settings.seeds import Seed, call_seeded, enter_async
+from mpreg_lab.errors import RemoteError
+from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.copies.copying import IMMUTABLE, Memo, copied, copied_arguments, copied_result, has_other_holders
+from mpreg_lab.values.copies.differences import check_arguments, received
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.chunks import CHUNK, Caught, await_each_call, for_each_call
+from mpreg_lab.workflow.model import follow, substitute
+from mpreg_lab.workflow.record import Failure
+from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, user_function
+
+from .generators import begin_seeding, end_seeding, seeding_of
+from .interrupt import interruptible
+from .shared_connections import use_connections
+
+Arguments = tuple[Any, dict[str, Any]]
+"""The positional and keyword arguments, from `arguments_of` or `Payload.arguments`."""
+Observe = Callable[[Any], Callable[[], object] | None]
+"""Receives the function just before its call. May return a function that is called when it has returned."""
+Capture = Callable[[Any, bool], object]
+"""Receives a mutable result, and whether something else refers to it. What it returns takes the place of the result,
+which is copied only if that is None."""
+_raised_by_function: ContextVar[int | None] = ContextVar("mpreg_raised_by_function", default=None)
+"""The address of the exception. The object itself would keep the variables of its frames alive."""
+
+
+def arguments_of(args: tuple[Any, ...], kwargs: Any, result_of: Callable[[StepName], Any] | None) -> Arguments:
+    """Return copies of the arguments of a step, with copies of results in place of references.
+
+    Args:
+        result_of: Returns the result of a step. None: there are no references.
+    """
+    return received(_copies, args, kwargs, result_of)
+
+
+def _copies(memo: Memo, args: tuple[Any, ...], kwargs: Any, result_of: Callable[[StepName], Any] | None) -> Any:
+    arguments = copied_arguments(args, kwargs, memo)
+    if result_of is None:
+        return arguments
+    return substitute(arguments, lambda ref: copied(follow(result_of(ref.step), ref), memo))
+
+
+def invoke(  # each step pays for keywords
+    function: Callable[..., Any],
+    arguments: Arguments,
+    run: RunId,
+    step: StepName,
+    variables: Context,
+    is_sent: bool = False,
+    share: bool = False,
+    observe: Observe | None = None,
+    interrupt_key: object = None,
+    capture: Capture | None = None,
+    seed: Seed | None = None,
+) -> Any:
+    """Call a function on this thread. Return its result in a form that the function can no longer modify.
+
+    Args:
+        arguments: Do not keep them in a variable. Otherwise, a result that is an argument is copied once more.
+        variables: The context variables of the function.
+        is_sent: Whether the function only calls its first argument, which is the function of the user.
+        share: Whether the result is returned without a copy.
+        interrupt_key: The key with which `interrupt` ends the call. None: it cannot be interrupted.
+    """
+    args, kwargs = arguments
+    observed = None if observe is None else observe(args[0] if is_sent else function)
+    # Steps with a seed take turns, so they can also seed a generator themselves.
+    seeding = seeding_of(args[0] if is_sent else function, run, step) if seed is None else None
+    release = use_connections(args[0] if is_sent else function)
+    if kwargs and CHUNK in kwargs:
+        function = for_each_call(function, _caught, is_sent)
+    if seed is not None:
+        function = partial(call_seeded, function, seed, True)
+    try:
+        if seeding is not None:
+            variables.run(begin_seeding, seeding)
+        if interrupt_key is None:
+            value = variables.run(function, *args, **kwargs)
+        else:
+            value = interruptible(interrupt_key, variables.run, function, *args, **kwargs)
+    except BaseException as error:
+        _raised_by_function.set(id(error))
+        raise
+    finally:
+        if seeding is not None:
+            end_seeding(seeding)
+        if release is not None:
+            release()
+        check_arguments(args[0] if is_sent else function, run, step)
+    del arguments, args, kwargs  # Otherwise, `copied_result` would copy a result that is an argument.
+    if observed is not None:
+        variables.run(observed)
+    if share or type(value) in IMMUTABLE:
+        return value
+    is_held = has_other_holders(value)
+    return (capture and capture(value, is_held)) or copied_result(value)
+
+
+async def invoke_async(
+    function: Callable[..., Any],
+    arguments: Arguments,
+    run: RunId,
+    step: StepName,
+    *,
+    variables: Context | None = None,
+    share: bool = False,
+    observe: Observe | None = None,
+    wait: Callable[[Awaitable[Any]], Awaitable[Any]] | None = None,
+    capture: Capture | None = None,
+    seed: Seed | None = None,
+) -> Any:
+    """Like `invoke`, but await the result of the function if it is awaitable.
+
+    Args:
+        variables: The context variables while the result is awaited. None: those of the current task.
+        wait: Wraps the awaitable, for example to cancel it.
+    """
+    args, kwargs = arguments
+    observed = None if observe is None else observe(function)
+    seeding = seeding_of(function, run, step)
+    if seed is not None:
+        if variables is not None:
+            variables.run(enter_async, seed)
+        elif inspect.iscoroutinefunction(user_function(function)):
+            enter_async(seed)
+        else:
+            function = partial(call_seeded, function, seed, False)
+    try:
+        if seeding is not None:
+            begin_seeding(seeding)
+        value = await_each_call(function, _caught, *args, **kwargs) if CHUNK in kwargs else function(*args, **kwargs)
+        if inspect.isawaitable(value):
+            if variables is not None:
+                value = awaited_in(variables, value)
+            value = await (value if wait is None else wait(value))
+    except BaseException as error:
+        _raised_by_function.set(id(error))
+        raise
+    finally:
+        if seeding is not None:
+            end_seeding(seeding)
+        check_arguments(function, run, step)
+    del arguments, args, kwargs  # as in `invoke`
+    if observed is not None:
+        observed() if variables is None else variables.run(observed)
+    if share or type(value) in IMMUTABLE:
+        return value
+    is_held = has_other_holders(value)
+    return (capture and capture(value, is_held)) or copied_result(value)
+
+
+def is_of_function(error: BaseException) -> bool:
+    """Return whether the function of the latest call has raised an exception. Ask once, in the same thread or task."""
+    address = _raised_by_function.get()
+    _raised_by_function.set(None)
+    return address == id(error)
+
+
+_INTERNAL_FILES = (
+    __file__,
+    interruptible.__code__.co_filename,
+    awaited_in.__code__.co_filename,
+    for_each_call.__code__.co_filename,
+)
+
+
+def reportable(error: BaseException, files: Collection[str]) -> tuple[Exception, Failure]:
+    """Return the exception that the caller of a failed step receives, and its description.
+
+    Args:
+        files: The files of the engine. The traceback begins after their frames and those of this module.
+    """
+    frames = error.__traceback__
+    while frames is not None:
+        code = frames.tb_frame.f_code
+        if code.co_filename not in files and code.co_filename not in _INTERNAL_FILES and code not in WRAPPER_CODE:
+            break
+        frames = frames.tb_next
+    # `error.__setattr__` would fail for a frozen dataclass.
+    BaseException.__setattr__(error, "__traceback__", frames)
+    description = failure(error)
+    return error if isinstance(error, Exception) else _replacement(error), description
+
+
+def _caught(error: Exception) -> Caught:
+    head, buffers = Payload(reportable(error, ())[0]).pack()
+    return Caught(bytes(head), tuple(map(bytes, buffers)))
+
+
+def _replacement(error: BaseException) -> RemoteError:
+    """Return the replacement for a SystemExit or KeyboardInterrupt, which must not end the process of the caller."""
+    name = type(error).__name__
+    arguments = ", ".join(map(reprlib.repr, error.args))
+    stand_in = RemoteError(f"the function raised {name}({arguments})", type_name=name)
+    return stand_in.with_traceback(error.__traceback__)
+
+
+def end_child(error: BaseException | None) -> NoReturn:
+    """End a process that the function has forked, as Python ends a program. Only its parent reports the outcome."""
+    code = 0 if error is None else 1
+    if isinstance(error, SystemExit) and (error.code is None or isinstance(error.code, int)):
+        code = error.code or 0
+    elif error is not None:
+        traceback.print_exception(error)
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(code)

@@ -1,0 +1,109 @@
+"""Warns if steps on several threads use one connection or open file at the same time, which can mix up their data."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable, Iterator
+from functools import partial
+from types import FunctionType, MethodType, ModuleType
+from typing import Any
+
+from mpreg_lab import runtime
+from mpreg_lab.values.comparing.parts import variables_of
+from mpreg_lab.values.copies.differences import warn_once
+from mpreg_lab.values.inspection.libraries import is_library, is_own_module, module_of
+from mpreg_lab.workflow.steps.attributes import attribute_of
+from mpreg_lab.workflow.steps.wrappers import layers_of, user_function
+
+_MOST_FUNCTIONS = 10_000
+_MOST_HELPERS = 50
+_LOCKS = ("lock", "RLock", "Semaphore", "BoundedSemaphore", "Condition")
+
+_calls: dict[int, int] = {}
+"""The numbers of calls, by the address of code without connections. Its 2nd, 4th, 8th... call is searched again."""
+_users: dict[int, list[object]] = {}
+"""The calls that are running, by the address of a connection that they can reach."""
+_lock = runtime.Lock()
+
+
+def use_connections(function: Any) -> Callable[[], None] | None:
+    """Note that a call begins. Return a function to call when it has ended. None: it reaches no connection."""
+    given = function
+    function = user_function(given)
+    if type(function) is not FunctionType:
+        return None
+    key = id(function.__code__)
+    calls = _calls[key] = _calls.get(key, 0) + 1
+    if calls & (calls - 1):
+        return None
+    if len(_calls) > _MOST_FUNCTIONS:
+        _calls.clear()
+    owner = next((each.__self__ for each in layers_of(given) if type(each) is MethodType), None)
+    if not (found := _connections(function, owner)):
+        return None
+    _calls.pop(key, None)
+    call = object()
+    with _lock:
+        shared = [found[address] for address in found if address in _users]
+        for address in found:
+            _users.setdefault(address, []).append(call)
+    try:
+        for name, connection, noun in shared:
+            warn_once(
+                connection,
+                f"several steps use the {noun} {name!r} at the same time, so they can mix up each other's data. Open "
+                "one in each step, guard it with a threading.Lock, or run the steps with limit(1)",
+            )
+    except BaseException:  # The warning is an error.
+        _release(call, found)
+        raise
+    return partial(_release, call, found)
+
+
+def _release(call: object, found: dict[int, Any]) -> None:
+    with _lock:
+        for address in found:
+            _users[address].remove(call)
+            if not _users[address]:
+                del _users[address]
+
+
+def _connections(function: FunctionType, owner: object) -> dict[int, tuple[str, object, str]]:
+    """Return the connections of a function and its helpers by address, with name and noun. None if it has a lock."""
+    found: dict[int, tuple[str, object, str]] = {}
+    functions = [function]
+    for each in functions:
+        for name, value in _variables(each, owner if each is function else None):
+            kind = type(value)
+            if kind is FunctionType:
+                if value not in functions and len(functions) < _MOST_HELPERS and not is_library(module_of(value)):
+                    functions.append(value)
+            elif kind.__name__ in _LOCKS:
+                return {}
+            elif noun := _noun(value, each.__code__.co_names):
+                found[id(value)] = name, value, noun
+    return found
+
+
+def _variables(function: FunctionType, owner: object) -> Iterator[tuple[str, Any]]:
+    """Yield the variables of a function, and the attributes that it names of the user's modules and objects."""
+    if is_library(module_of(function)):
+        return
+    for name, value in (("self", owner), *variables_of(function)):
+        yield name, value
+        kind = type(value)
+        is_own_object = kind.__dictoffset__ and not is_library(module_of(kind))
+        if is_own_object or (type(value) is ModuleType and is_own_module(value)):
+            attributes = vars(value)
+            yield from [(f"{name}.{key}", attributes[key]) for key in function.__code__.co_names if key in attributes]
+
+
+def _noun(value: object, used: tuple[str, ...]) -> str:
+    """Return what a value is, if only one thread at a time can use it. `used`: the attributes that the code names."""
+    kind = type(value)
+    has = partial(attribute_of, kind)
+    if issubclass(kind, io.IOBase):
+        return "" if getattr(value, "name", None) in ("<stdout>", "<stderr>", "stdout", "stderr") else "open file"
+    if has("execute") and (has("fetchall") or has("rollback")):
+        return "" if "cursor" in used and has("cursor") else "connection"  # Each cursor has its own rows.
+    return "connection" if has("recv") and has("fileno") else ""

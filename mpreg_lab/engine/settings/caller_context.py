@@ -1,0 +1,216 @@
+"""The settings that a step takes from its caller: context variables, and the options of some libraries.
+
+A client captures them when it submits work. Nodes in the same process find them by the id of the run. Nodes in other
+processes receive `CallerContext.settings`, the part that can be written as JSON. Each step gets a copy.
+"""
+
+from __future__ import annotations
+
+import decimal
+import importlib
+import json
+import sys
+import types
+from collections.abc import Awaitable, Callable, Generator, Mapping
+from contextvars import Context, copy_context
+from functools import lru_cache
+from typing import Any
+
+from mpreg_lab.engine.program import program
+from mpreg_lab.types import RunId
+from mpreg_lab.values.copies.class_rules import adapter
+from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, changed_options, imported
+
+Options = Mapping[str, Any]
+
+contexts: dict[RunId, CallerContext | dict[int, CallerContext]] = {}
+"""The contexts of the runs and calls that clients in this process have submitted, until they end. An open run has one
+for each step, by its key."""
+
+_OWN_VARIABLES = "mpreg_"
+"""The prefix of the context variables of this package. They describe the caller, such as its step or its open run."""
+_PER_THREAD = ("torch", "sklearn")
+"""The libraries that keep settings for each thread. Their order is part of cache keys."""
+_DECIMAL_FIELDS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp")
+_NONE: Options = types.MappingProxyType({})
+
+
+class CallerContext:
+    """The settings of the current thread or task, as they are now.
+
+    Attributes:
+        pandas: The options of pandas that differ from their defaults. They apply to a whole process.
+    """
+
+    __slots__ = ("_has_decimal", "_old_numpy", "_per_thread", "_settings", "_variables", "pandas")
+
+    def __init__(self) -> None:
+        self._variables = Context()
+        self._has_decimal = False
+        for variable, value in copy_context().items():
+            if type(value) is decimal.Context:  # It is modified in place.
+                self._has_decimal = True
+                self._variables.run(variable.set, value.copy())
+            elif not variable.name.startswith(_OWN_VARIABLES):
+                self._variables.run(variable.set, value)
+        self._per_thread: dict[str, Options] = {}
+        for name in _PER_THREAD:
+            if name in sys.modules:
+                self._per_thread[name] = adapter(name).settings()
+        self._old_numpy: Mapping[str, Options] = adapter("old_numpy").settings() if _has_old_numpy() else _NONE
+        self.pandas: Options = adapter("pandas").options() if "pandas" in sys.modules else _NONE
+        self._settings: str | None = None
+
+    def enter_thread(self) -> None:
+        """Give the current thread the settings that libraries keep for each thread."""
+        for name in _PER_THREAD:
+            if name in sys.modules:
+                adapter(name).use_settings(self._per_thread.get(name, _NONE), owns_process=not program.is_here)
+        if _has_old_numpy():
+            adapter("old_numpy").use_settings(self._old_numpy, owns_process=not program.is_here)
+
+    def enter(self, entered: Context | None = None) -> Context:
+        """Prepare the current thread for a step. Return context variables that only this step has.
+
+        Args:
+            entered: Unused variables from an earlier call, with what the node has added to them.
+        """
+        self.enter_thread()
+        variables = (self._variables if entered is None else entered).copy()
+        if self._has_decimal:
+            variables.run(_copy_decimal_context)
+        return variables
+
+    @property
+    def settings(self) -> str:
+        """The settings of libraries that differ from their defaults, as JSON. Empty: there are none."""
+        if self._settings is None:
+            found: dict[str, Options] = self._variables.copy().run(_read_variables) if self._variables else {}
+            found |= self._old_numpy
+            found["pandas"] = self.pandas
+            found |= {name: _plain(options) for name, options in self._per_thread.items()}
+            changed = {name: options for name, options in found.items() if options}
+            self._settings = json.dumps(changed) if changed else ""
+        return self._settings
+
+
+def context_of(run: RunId, settings: str, key: int = 0) -> CallerContext:
+    """Return the context for a step of a run.
+
+    Args:
+        settings: See `CallerContext.settings`. They are used if the run was submitted in another process.
+    """
+    found = contexts.get(run)
+    return (found.get(key) if isinstance(found, dict) else found) or _received(settings)
+
+
+def contexts_by_key(run: RunId) -> Mapping[int, CallerContext] | None:
+    """Return the contexts of the steps of a run. None: they have the same one."""
+    return found if isinstance(found := contexts.get(run), dict) else None
+
+
+def settings_of(run: RunId, key: int = 0) -> str:
+    """Return the settings of a step for other processes. Empty if the run was not submitted in this process."""
+    found = contexts.get(run)
+    context = found.get(key) if isinstance(found, dict) else found
+    return "" if context is None else context.settings
+
+
+@types.coroutine
+def awaited_in(variables: Context, awaitable: Awaitable[Any]) -> Generator[Any, Any, Any]:
+    """Await something with other context variables than those of the current task."""
+    steps = awaitable.__await__()
+    resume: Callable[[Any], Any] = steps.send
+    value: Any = None
+    while True:
+        try:
+            waits_for = variables.run(resume, value)
+        except StopIteration as end:
+            return end.value
+        finally:
+            value = None  # An exception would refer to itself through this frame.
+        try:
+            resume, value = steps.send, (yield waits_for)
+        except GeneratorExit:
+            variables.run(steps.close)
+            raise
+        except BaseException as error:  # noqa: BLE001  # passed on, as `await` does
+            resume, value = steps.throw, error
+
+
+def _has_old_numpy() -> bool:
+    """Whether NumPy is imported, in a version whose settings are not all in context variables."""
+    return "numpy" in sys.modules and getattr(imported("numpy"), "__version__", "").startswith(("1.", "2.0."))
+
+
+def _copy_decimal_context() -> None:
+    decimal.setcontext(decimal.getcontext().copy())
+
+
+# --- for other processes ------------------------------------------------------------------------------------------
+
+
+def _decimal_options(context: decimal.Context) -> dict[str, Any]:
+    traps = " ".join(sorted(signal.__name__ for signal, is_on in context.traps.items() if is_on))
+    return {name: getattr(context, name) for name in _DECIMAL_FIELDS} | {"traps": traps}
+
+
+_DECIMAL_DEFAULTS = _decimal_options(
+    decimal.Context(
+        28,
+        decimal.ROUND_HALF_EVEN,
+        -999_999,
+        999_999,
+        1,
+        0,
+        traps=[decimal.DivisionByZero, decimal.InvalidOperation, decimal.Overflow],
+    )
+)
+
+
+def _read_variables() -> dict[str, Options]:
+    """Return the settings that the current context variables hold."""
+    found = {"decimal": _changed_decimal_options(repr(decimal.getcontext()))}
+    if imported("numpy") is not None and not _has_old_numpy():
+        found |= adapter("numpy").settings()
+    return found
+
+
+@lru_cache(maxsize=16)
+def _changed_decimal_options(_: str) -> Options:
+    """Return the changed options of the current decimal context. The argument is its repr, which is faster to read."""
+    return changed_options(_decimal_options(decimal.getcontext()), _DECIMAL_DEFAULTS)
+
+
+@lru_cache(maxsize=64)
+def _received(settings: str) -> CallerContext:
+    """Return the context that `CallerContext.settings` describes. Imports the libraries that have settings."""
+    found: dict[str, Options] = json.loads(settings or "{}")
+    context = Context().run(_with_variables, found)
+    if _has_old_numpy():
+        context._old_numpy = {name: options for name, options in found.items() if name.startswith("numpy ")}
+    context.pandas = found.get("pandas", _NONE)
+    context._per_thread = {name: found[name] for name in _PER_THREAD if name in found and _library(name) is not None}
+    return context
+
+
+def _with_variables(found: Mapping[str, Options]) -> CallerContext:
+    if "decimal" in found:
+        options = {**_DECIMAL_DEFAULTS, **found["decimal"]}
+        options["traps"] = [getattr(decimal, name) for name in options["traps"].split()]
+        decimal.setcontext(decimal.Context(**options))
+    if any(name.startswith("numpy ") for name in found) and _library("numpy") is not None and not _has_old_numpy():
+        adapter("numpy").use_settings(found)
+    return CallerContext()
+
+
+def _library(name: str) -> Any:
+    """Import a library. None if it is not installed: steps cannot use it then, and do not need its settings."""
+    try:
+        return importlib.import_module(name)
+    except ModuleNotFoundError:
+        return None
+
+
+def _plain(options: Options) -> dict[str, Any]:
+    return {name: value for name, value in options.items() if isinstance(value, PLAIN_OPTIONS)}

@@ -1,0 +1,205 @@
+"""The settings of the program that its node processes follow: logging, warnings, matplotlib, `display` and `--set`.
+
+Unlike those of `caller_context`, they belong to a whole process, and are sent only when they change.
+"""
+
+from __future__ import annotations
+
+import builtins
+import json
+import logging
+import re
+import sys
+import warnings
+from collections.abc import Iterable
+from types import FrameType
+from typing import Any
+
+from mpreg_lab.engine.figures import painter
+from mpreg_lab.patches import after_import
+from mpreg_lab.step_context import is_in_step
+from mpreg_lab.values.copies.class_rules import adapter
+from mpreg_lab.values.inspection.libraries import imported
+
+from . import unfinished_imports
+from .assignments import assignments
+
+_UNUSED_LEVEL = -7
+
+_last: tuple[object, str] = None, ""
+"""What the settings were last read from, and their text."""
+
+
+def read() -> str:
+    """Return the settings of this process as JSON. Takes a few microseconds if they are unchanged."""
+    global _last  # it mirrors state of the process
+    root, matplotlib = logging.root, imported("matplotlib")
+    parameters = {} if matplotlib is None else adapter("matplotlib").parameters()
+    # Walking all loggers would take too long for each call. Setting any level clears the cache of each.
+    has_same_levels = _UNUSED_LEVEL in vars(root).get("_cache", ())
+    handlers = (
+        [(each, each.level, each.formatter) for each in root.handlers],
+        len(vars(logging).get("_handlerList", ())),
+    )
+    imports = assignments.texts, len(unfinished_imports.withheld)
+    sources = list(warnings.filters), handlers, parameters, hasattr(builtins, "display"), imports
+    if not has_same_levels or sources != _last[0]:
+        root.isEnabledFor(_UNUSED_LEVEL)
+        settings = {
+            "loggers": _read_loggers(),
+            "disabled": root.manager.disable,
+            "warnings": [_read_filter(*each) for each in sources[0]],
+            "matplotlib": {} if matplotlib is None else adapter("matplotlib").changed_parameters(parameters),
+            "display": sources[3],
+            "assignments": assignments.texts,
+            "withheld": unfinished_imports.withheld.copy(),
+        }
+        _last = sources, json.dumps(settings)
+    return _last[1]
+
+
+def _read_loggers() -> dict[str, tuple[int, bool, list[Any] | None]]:
+    found = {}
+    for name, logger in {"": logging.root, **logging.root.manager.loggerDict}.items():
+        # A library with its own class of loggers must be the one that creates them.
+        if logger is logging.root or type(logger) is logging.Logger:
+            # A module adds its handlers when it is imported, on a node too.
+            is_own = name == "__main__" or name.partition(".")[0] not in sys.modules
+            handlers = list(dict.fromkeys(filter(None, map(_read_handler, logger.handlers)))) if is_own else None
+            if logger.level or handlers:
+                found[name] = logger.level, logger.propagate, handlers
+    return found
+
+
+def _read_handler(handler: logging.Handler) -> tuple[Any, ...] | None:
+    """Return where a handler writes, its level and its format. Unknown kinds become handlers for standard error."""
+    if isinstance(handler, logging.NullHandler):
+        return None
+    if type(handler) is logging.FileHandler:
+        target = handler.baseFilename
+    elif type(handler) is logging.StreamHandler:
+        target = "stdout" if getattr(handler.stream, "name", "") in ("<stdout>", "stdout") else "stderr"
+    else:
+        return "stderr", handler.level, None, None, "%"
+    formatter = handler.formatter
+    if formatter is None or type(formatter) is not logging.Formatter:
+        return target, handler.level, None, None, "%"
+    style = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}.get(type(formatter._style), "%")
+    return target, handler.level, formatter._fmt, formatter.datefmt, style
+
+
+def _read_filter(action: str, message: Any, category: Any, module: Any, line: int) -> tuple[Any, ...]:
+    patterns = [
+        each and (re.escape(each) + "$" if isinstance(each, str) else each.pattern) for each in (message, module)
+    ]
+    kinds = category if isinstance(category, tuple) else (category,)
+    return action, *patterns, list(map(_name_of, kinds)), line
+
+
+def _name_of(kind: type) -> str:
+    return f"{kind.__module__}.{kind.__qualname__}"
+
+
+# --- on a node ---
+
+
+class Follower:
+    """Applies the settings in a node process."""
+
+    def __init__(self) -> None:
+        self._settings: dict[str, Any] = {"loggers": {}, "matplotlib": {}, "assignments": {}}
+        self._parameters: Iterable[str] = ()
+        self._matplotlib: Any = None
+        after_import("matplotlib", self._set_parameters)
+
+    def apply(self, text: str) -> None:
+        """Apply the parts of a result of `read` that have changed. Others stay as steps have left them."""
+        before, self._settings = self._settings, json.loads(text)
+        now = self._settings
+        if now["assignments"] != before["assignments"]:
+            assignments.use(now["assignments"])
+        for module, folders in now["withheld"].items():
+            unfinished_imports.stand_in(module, folders)
+        logging.disable(now["disabled"])
+        for name in before["loggers"].keys() | now["loggers"].keys():
+            old = before["loggers"].get(name, [0, True, None])
+            if (new := now["loggers"].get(name, [0, True, old[2] and []])) != old:
+                _set_logger(logging.getLogger(name), *new, had_handlers=bool(old[2]))
+        if now["warnings"] != before.get("warnings"):
+            _set_filters(now["warnings"])
+        if now["matplotlib"] != before["matplotlib"] and self._matplotlib is not None:
+            self._set_parameters(self._matplotlib)
+        painter.knows_caller = True
+        if now["display"]:
+            vars(builtins).setdefault("display", display)
+
+    def _set_parameters(self, matplotlib: Any) -> None:
+        self._matplotlib, wanted = matplotlib, self._settings["matplotlib"]
+        adapter("matplotlib").use_parameters(matplotlib, wanted, self._parameters)
+        self._parameters = wanted
+
+
+def display(*values: object, **_: object) -> None:
+    """Print values as the output of the step, in place of the function of IPython."""
+    for value in values:
+        sys.stdout.write(f"{value!r}\n")
+
+
+class _Stream:
+    """Writes to what is standard output or standard error at that moment, which captures the output of steps."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(getattr(sys, self._name), name)
+
+
+def _set_logger(logger: logging.Logger, level: int, propagates: bool, handlers: Any, *, had_handlers: bool) -> None:
+    logger.setLevel(level)
+    if handlers or had_handlers:
+        for handler in logger.handlers:
+            handler.close()
+        logger.handlers, logger.propagate = [_handler(*each) for each in handlers or ()], propagates
+
+
+def _handler(target: str, level: int, text: str | None, dates: str | None, style: Any) -> logging.Handler:
+    handler: logging.Handler
+    if target in ("stdout", "stderr"):
+        handler = logging.StreamHandler(_Stream(target))
+    else:
+        handler = logging.FileHandler(target, encoding="utf-8", delay=True)
+    handler.setLevel(level)
+    handler.setFormatter(logging.Formatter(text, dates, style, validate=False))
+    return handler
+
+
+class _Category(type):
+    """Matches warnings by the names of their classes, whose libraries need not be imported.
+
+    It only matches in steps, and not in imports: the user's process has made these before it had the filter.
+    """
+
+    names: frozenset[str]
+
+    def __subclasscheck__(cls, kind: type) -> bool:
+        return is_in_step() and not cls.names.isdisjoint(map(_name_of, kind.__mro__)) and not is_importing()
+
+
+def _set_filters(filters: list[Any]) -> None:
+    others = [each for each in warnings.filters if not isinstance(each[2], _Category)]
+    warnings.resetwarnings()
+    for action, message, module, names, line in filters:
+        category: Any = _Category("Category", (Warning,), {"names": frozenset(names)})
+        # The warnings of a node about its process are reported with the step, which they must not end.
+        module = module or (r"(?!mpreg_lab\.)" if action == "error" else "")
+        warnings.filterwarnings(action, message or "", category, module, line, append=True)
+    warnings.filters.extend(others)  # type: ignore[attr-defined]  # It is a list.
+
+
+def is_importing() -> bool:
+    """Whether the current thread executes a module that is being imported."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame.f_code.co_filename != "<frozen importlib._bootstrap>":
+        frame = frame.f_back
+    return frame is not None

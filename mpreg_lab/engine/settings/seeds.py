@@ -1,0 +1,314 @@
+"""`seed=`: gives each item random numbers that depend only on the seed and on the position of the item.
+
+`random`, NumPy and PyTorch each have one global generator in a process. Steps with a seed therefore take turns there,
+and leave the generators as they have found them. The numbers for a seed are part of what users rely on: never change
+how they are derived.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import importlib
+import re
+import struct
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import Context
+from functools import cache, lru_cache, partial
+from typing import Any, NamedTuple
+
+from mpreg_lab import runtime
+from mpreg_lab.deprecation import user_line
+from mpreg_lab.engine.program import program
+from mpreg_lab.frames import current_frames
+from mpreg_lab.patches import after_import
+from mpreg_lab.step_context import Lend, current_step, give_seed, lend_while_waiting, next_inner_loop
+from mpreg_lab.values.copies.step_warnings import warn_of_step
+from mpreg_lab.workflow.steps.notices import NoticeKind
+from mpreg_lab.workflow.steps.wrappers import wrapper
+
+_POSITION = re.compile(r".+\[(\d+)\](?: \d+)?", re.DOTALL)
+"""The name of an item. An open run adds a number to names that it already has."""
+_FIRST_PAUSE_S = 0.0005
+_LONGEST_PAUSE_S = 0.02
+_PATIENCE_S = 0.2
+"""A step that has waited so long for its turn says why."""
+_STUCK_S = 10.0
+"""If the step that has the turn stands still so long while another one is in an inner loop, they may be deadlocked."""
+_OWN_GENERATOR = "np.random.default_rng(mpreg_lab.current_step().seed)"
+_ON_THREADS = (
+    "with seed=, items take turns here: the nodes are threads of your process, which has only one global generator of "
+    "each library. If your program or a step without a seed draws from it meanwhile, the numbers are not reproducible. "
+    "Use LocalCluster(-1, processes=True)"
+)
+_IN_SLOTS = (
+    "with seed=, the items on one node take turns, because its process has only one global generator of each library. "
+    "So do the items of their inner loops. To run them at once, use more nodes with slots=1"
+)
+_ASYNC = (
+    "seed= cannot seed the global generators for an async function, because its calls take turns on one thread. "
+    f"Create a generator in the function: {_OWN_GENERATOR}"
+)
+_IN_DASK_WORKER = (
+    "seed= cannot seed the global generators for a function that runs in its Dask worker, because other tasks share "
+    f"them. Create a generator in the function: {_OWN_GENERATOR}"
+)
+_INNER_CALL = (
+    "an item with a seed has submitted a call without one, whose random numbers are not reproducible. Use map() or "
+    "parallel_map(), which derive a seed, or options(seed=mpreg_lab.current_step().seed).submit(...)"
+)
+_DEADLOCK = (
+    "with seed=, the items in one process take turns. One of them has stood at this line for {:g} s, while another "
+    "needs the turn to finish its inner loop. If that item holds a lock for which this line waits, neither can go on. "
+    "Release the lock before the inner loop, or use LocalCluster(..., processes=True, slots=1)"
+)
+
+
+class Seed(NamedTuple):
+    """The seed of a loop, and the position of an item in it."""
+
+    number: int
+    position: int
+
+    def wide(self, purpose: str) -> bytes:
+        """Return 256 bits that are independent of those of all other seeds, positions and purposes."""
+        return hashlib.sha256(f"{purpose} {self.number} {self.position}".encode()).digest()
+
+    def narrow(self, purpose: str) -> int:
+        """Return 32 bits, which is all that many libraries accept. They differ between the items of a loop."""
+        # A hash of the position would give two of 100,000 items the same number. Each of these steps is reversible.
+        value = self.position
+        keys: tuple[int, ...] = struct.unpack("<8I", Seed(self.number, -1).wide(purpose))
+        for factor, offset in zip(keys[::2], keys[1::2], strict=True):
+            value = (value * (factor | 1) + offset) % (1 << 32)
+            value ^= value >> 16
+        return value
+
+
+def seed_of(number: int, position: int | None, step: str) -> Seed:
+    """Return the seed of a step. Unless its position is given, it is the one in its name, or else 0."""
+    if position is None:
+        found = _POSITION.fullmatch(step)
+        position = int(found[1]) if found else 0
+    return Seed(number, position)
+
+
+def seed_of_inner_loop() -> int | None:
+    """Return the seed for a loop that has none and that the current step begins now. None: the step has no seed."""
+    found = next_inner_loop()
+    if found is None:
+        return None
+    return int.from_bytes(Seed(*found).wide("inner loop")[:7], "little")
+
+
+def warn_of_inner_call() -> None:
+    """Say that the current step has a seed, and submits a call without one.
+
+    That call gets no seed of ours: it would never have its turn if the step waited for it with `as_completed`.
+    """
+    _warn_once("inner call", _INNER_CALL)
+
+
+@wrapper
+def call_seeded(function: Callable[..., Any], seed: Seed, warns: bool, /, *args: Any, **kwargs: Any) -> Any:
+    """Call the function of the current step with the global generators of its seed.
+
+    Args:
+        warns: Whether other steps can run on other threads.
+    """
+    give_seed(seed.narrow("own"))
+    if warns and program.is_here:
+        _warn_once("threads", _ON_THREADS)
+    turn = _Turn(seed)
+    # The interrupt of a timeout can arrive anywhere, also in the first `end`. The turn must not stay taken.
+    try:
+        try:
+            turn.begin()
+            return function(*args, **kwargs)
+        finally:
+            turn.end()
+    finally:
+        turn.end()
+
+
+@contextmanager
+def seeded(seed: Seed) -> Iterator[None]:
+    """Same as `call_seeded`, for a step that is repeated in the debugger."""
+    give_seed(seed.narrow("own"))
+    turn = _Turn(seed)
+    try:
+        turn.begin()
+        yield
+    finally:
+        turn.end()
+
+
+def enter_async(seed: Seed) -> None:
+    """Give the current step, whose function is async, the part of its seed that it can have."""
+    give_seed(seed.narrow("own"))
+    _warn_once("async", _ASYNC)
+
+
+def warn_of_dask_worker() -> None:
+    """Say that the current step, whose function runs in another process, has only a part of its seed."""
+    _warn_once("Dask worker", _IN_DASK_WORKER)
+
+
+class _Library(NamedTuple):
+    """How to use the global generator of a library. Each function receives the module first."""
+
+    seed: Callable[[Any, Seed], object]
+    get_state: Callable[[Any], Any]
+    set_state: Callable[[Any, Any], object]
+
+
+def _seed_torch(torch: Any, seed: Seed) -> None:
+    # Not `torch.manual_seed`, which takes long, and keeps a traceback for each kind of device that is not in use.
+    torch.default_generator.manual_seed(seed.narrow("torch"))
+    if torch.cuda.is_available():
+        torch.cuda.manual_seed_all(seed.narrow("cuda"))
+
+
+def _torch_state(torch: Any) -> tuple[Any, list[Any]]:
+    return torch.get_rng_state(), torch.cuda.get_rng_state_all() if torch.cuda.is_initialized() else []
+
+
+def _set_torch_state(torch: Any, state: tuple[Any, list[Any]]) -> None:
+    torch.set_rng_state(state[0])
+    torch.cuda.set_rng_state_all(state[1])
+
+
+_LIBRARIES = {
+    "random": _Library(
+        lambda module, seed: module.seed(int.from_bytes(seed.wide("random"), "little")),
+        lambda module: module.getstate(),
+        lambda module, state: module.setstate(state),
+    ),
+    "numpy.random": _Library(
+        lambda module, seed: module.seed(struct.unpack("<8I", seed.wide("numpy"))),
+        lambda module: module.get_state(legacy=False),
+        lambda module, state: module.set_state(state),
+    ),
+    "torch": _Library(_seed_torch, _torch_state, _set_torch_state),
+}
+
+_holder: dict[None, _Turn] = {}
+"""The step whose turn it is. With a lock, an interrupted step could not tell whether it has acquired it."""
+_lending: set[_Turn] = set()
+"""The steps that have passed their turn on, and need it again."""
+
+
+class _Turn:
+    """The use of the global generators by one step. It passes them on while it waits for other steps."""
+
+    def __init__(self, seed: Seed) -> None:
+        self._seed = seed
+        self._found: dict[str, Any] = {}
+        """The states to restore, by library."""
+        self._own: dict[str, Any] = {}
+        """The states of the step while it waits."""
+        self._lend_slot: Lend | None = None
+        self._has_begun = False
+        self._thread = runtime.current_thread()
+        self._seen: tuple[object, float] = None, 0.0
+        """Where its thread was when a waiting step last looked, and since when."""
+        self._unsaid = {"stuck": True}
+
+    def begin(self) -> None:
+        _watch_imports()
+        self._lend_slot = lend_while_waiting(self._lend)
+        self._has_begun = True
+        self._take()
+
+    def end(self) -> None:
+        """Restore the generators. May be called repeatedly."""
+        if self._has_begun:
+            lend_while_waiting(self._lend_slot)
+        _lending.discard(self)
+        self._pass_on()
+
+    def use(self, name: str, module: Any) -> None:
+        """Give the generator of a library the state of this step."""
+        library = _LIBRARIES[name]
+        self._found.setdefault(name, library.get_state(module))
+        if name in self._own:
+            library.set_state(module, self._own[name])
+        else:
+            library.seed(module, self._seed)
+
+    def warn_if_stuck(self) -> None:
+        """Warn if this step, which has the turn, does not move. Called by those that wait."""
+        frame = current_frames().get(getattr(self._thread, "ident", None) or 0)
+        if frame is None:
+            return
+        place = id(frame), frame.f_lasti
+        now_s = runtime.monotonic()
+        if place != self._seen[0]:
+            self._seen = place, now_s
+        elif now_s - self._seen[1] > _STUCK_S and self._unsaid.pop("stuck", False):
+            # Not in the output of the waiting step, which is only shown when it has ended.
+            Context().run(user_line(frame).warn, _DEADLOCK.format(_STUCK_S))
+
+    def _take(self) -> None:
+        began_s = runtime.monotonic()
+        pause_s = _FIRST_PAUSE_S
+        while _holder.setdefault(None, self) is not self:
+            runtime.sleep(pause_s)
+            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+            if not program.is_here and runtime.monotonic() - began_s > _PATIENCE_S:
+                _warn_once("slots", _IN_SLOTS)
+            if _lending and (holder := _holder.get(None)) is not None:
+                holder.warn_if_stuck()
+        for name in _LIBRARIES:
+            if name in sys.modules:
+                self.use(name, importlib.import_module(name))  # It waits if another thread is importing it.
+
+    def _pass_on(self) -> None:
+        if _holder.get(None) is not self:
+            return
+        found, self._found = self._found, {}
+        try:
+            for name, state in found.items():
+                _LIBRARIES[name].set_state(sys.modules[name], state)
+        finally:
+            del _holder[None]
+
+    def _lend(self) -> Callable[[], None]:
+        """Let other steps have their turn, because this one may be waiting for them. See `lend_while_waiting`."""
+        self._own = {name: _LIBRARIES[name].get_state(sys.modules[name]) for name in self._found}
+        _lending.add(self)
+        self._pass_on()
+        take_slot = None if self._lend_slot is None else self._lend_slot()
+
+        def take_back() -> None:
+            if take_slot is not None:
+                take_slot()
+            self._take()
+            _lending.discard(self)
+
+        return take_back
+
+
+@cache
+def _watch_imports() -> None:
+    """Seed libraries that a function imports itself. NumPy imports `numpy.random` when it is first used."""
+    for name in _LIBRARIES:
+        if name not in sys.modules:
+            after_import(name, partial(_imported, name))
+
+
+def _imported(name: str, module: Any) -> None:
+    if (turn := _holder.get(None)) is not None:
+        turn.use(name, module)
+
+
+def _warn_once(cause: str, text: str) -> None:
+    if _unsaid(current_step().run, cause).pop("first", False):
+        warn_of_step(NoticeKind.SHARED_GENERATORS, (cause,), text, RuntimeWarning)
+
+
+@lru_cache(256)
+def _unsaid(*_subject: str) -> dict[str, bool]:
+    """Return a dict from which only one step can take an item."""
+    return {"first": True}

@@ -1,0 +1,259 @@
+"""Pickle functions and classes that other processes cannot import, such as those of a notebook, as code."""
+
+from __future__ import annotations
+
+import functools
+import linecache
+import math
+import sys
+from collections import ChainMap
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from enum import Enum
+from itertools import count
+from types import CodeType, FunctionType, MappingProxyType, SimpleNamespace
+from typing import Any, ClassVar
+from weakref import WeakKeyDictionary
+
+from mpreg_lab.values.comparing.parts import global_names
+from mpreg_lab.values.copies.class_rules import registrations
+from mpreg_lab.values.copies.reducers import reducer_of
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import is_always_code, is_library, unimportable
+from mpreg_lab.weak_set import WeakSet
+
+from . import arriving_classes
+from .main_module import note_received
+from .shared_caches import Version, earlier_copy, version_to_send
+from .skeletons import empty_class, empty_enum, enum_state, members_of, ordered_attributes, set_enum_state
+
+_checked: ContextVar[frozenset[int]] = ContextVar("mpreg_checked", default=frozenset())
+
+
+def reduce_code(code: CodeType) -> tuple[Any, ...]:
+    """Reduce code as cloudpickle does, but with its file name."""
+    import cloudpickle
+
+    make, args = cloudpickle.Pickler.dispatch_table[CodeType](code)
+    return make, tuple(code.co_filename if arg == "<dynamic-code>" else arg for arg in args)
+
+
+@functools.cache
+def code_pickler() -> Any:
+    """Return the class of picklers that include code."""
+    import cloudpickle  # The import takes 40 ms, and most values do not need it.
+
+    def with_source(code: CodeType) -> tuple[Any, ...]:
+        make, args = reduce_code(code)
+        name = code.co_filename
+        entry: tuple[Any, ...] = linecache.cache.get(name, ())
+        in_no_file = len(entry) == 4 and entry[1] is None
+        return (_made_code, (make, args, name, entry[2])) if in_no_file else (make, args)
+
+    def is_as_code(module: str) -> bool:
+        return module == "__main__" or module in cloudpickle.list_registry_pickle_by_value()
+
+    def without_values(function: Any) -> str | tuple[Any, ...]:
+        name, module = function.__qualname__, function.__module__
+        if not is_as_code(module) and getattr(sys.modules.get(module), name, None) is function:
+            return str(name)
+        return _cached, (function.__wrapped__, function.cache_parameters(), version_to_send(function))
+
+    def can_be_sent(value: Any) -> bool:
+        checked = _checked.get()
+        if id(value) in checked:  # Functions can name each other.
+            return True
+        token = _checked.set(checked | {id(value)})
+        try:
+            CodePickler(SimpleNamespace(write=len), 5, buffer_callback=lambda _: None).dump(value)
+        except Exception:  # noqa: BLE001 - runs code of the value's class; a function that needs it gets a NameError
+            return False
+        finally:
+            _checked.reset(token)
+        return True
+
+    class CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
+        """Preserves what tracebacks need: the file names of code, which cloudpickle 3.1.3 replaces, and the text of
+        those that do not exist, such as notebook cells.
+
+        It also sends functions with `functools.cache` as code, which cloudpickle only pickles by name, and those with
+        `functools.singledispatch`, which refer to a WeakKeyDictionary and a MappingProxyType. Functions keep the
+        variables that they only name in formulas and queries. Classes keep their slots, and are not changed by earlier
+        versions of themselves that come with their instances.
+        """
+
+        dispatch_table: ClassVar = ChainMap(
+            {
+                CodeType: with_source,
+                functools._lru_cache_wrapper: without_values,
+                # In Python 3.11, they have a lock.
+                functools.cached_property: lambda attribute: (
+                    functools.cached_property,
+                    (attribute.func,),
+                    {"attrname": attribute.attrname},
+                ),
+                WeakKeyDictionary: lambda items: (WeakKeyDictionary, (dict(items),)),
+                MappingProxyType: lambda items: (MappingProxyType, (dict(items),)),
+            },
+            cloudpickle.Pickler.dispatch_table,
+        )
+
+        def reducer_override(self, obj: Any) -> Any:
+            kind = type(obj)
+            if kind is not FunctionType and not issubclass(kind, type):
+                if kind.__module__ == "typing" and kind.__name__ in _NAMED_TYPES and is_as_code(obj.__module__):
+                    return _reduce_named_type(obj)
+                reducer = reducer_of(kind)
+                return NotImplemented if reducer is None else reducer(obj)
+            reduced = super().reducer_override(obj)
+            if type(reduced) is not tuple or len(reduced) < 6:
+                return reduced
+            if kind is not FunctionType:
+                return _reduce_class(obj, reduced)
+            make, args, state, _, _, set_state = reduced
+            return make, args, (set_state, state, *registrations.values()), None, None, _set_function_state
+
+        def _dynamic_function_reduce(self, func: FunctionType) -> Any:
+            reduced = super()._dynamic_function_reduce(func)
+            _, slots = reduced[2]
+            known, sent = func.__globals__, slots["__globals__"]
+            in_texts = [name for name in global_names(func) if name not in sent]
+            # A word in a text may have nothing to do with the variable, so it must not make the function unsendable.
+            are_names = not {"eval", "exec", "globals"}.isdisjoint(mentions(func.__code__).variables)
+            sent.update({name: known[name] for name in in_texts if are_names or can_be_sent(known[name])})
+            return reduced
+
+    return CodePickler
+
+
+@contextmanager
+def module_as_code(name: str | None) -> Iterator[None]:
+    """Pickle the functions and classes of this module as code, unless it belongs to a library."""
+    import cloudpickle
+
+    module = sys.modules.get(name or "")
+    # Modules without a file are built in, or were created by the program.
+    installed = hasattr(module, "__file__") and is_library(name)
+    if module is None or installed or module.__name__ in cloudpickle.list_registry_pickle_by_value():
+        yield
+        return
+    cloudpickle.register_pickle_by_value(module)
+    try:
+        yield
+    finally:
+        cloudpickle.unregister_pickle_by_value(module)
+
+
+def always_as_code(module: str) -> None:
+    """Pickle the functions and classes of a module as code from now on, because a node cannot import it."""
+    import cloudpickle
+
+    if module in sys.modules and not is_always_code(module):
+        cloudpickle.register_pickle_by_value(sys.modules[module])
+        unimportable.append(module.encode())
+
+
+_OWN = math.inf
+_class_versions: WeakKeyDictionary[type, float] = WeakKeyDictionary()
+"""The versions of classes that were received as code. _OWN: the class was defined here, and was sent."""
+_sent_classes = count(1)
+_received_names: WeakKeyDictionary[type, set[str]] = WeakKeyDictionary()
+
+
+def _reduce_class(kind: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Correct what cloudpickle returns for a class."""
+    _, args, state, _, _, set_state = reduced
+    namespace = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
+    build: Callable[..., type]
+    parts: tuple[Any, ...]
+    if issubclass(kind, Enum):
+        build, parts = empty_enum, (kind.__bases__, namespace, *members_of(kind))
+        set_state, state = set_enum_state, enum_state(kind, set_state, state)
+    else:
+        if "__slots__" in vars(kind) and not issubclass(kind, tuple):
+            namespace["__slots__"] = vars(kind)["__slots__"]
+        build, parts = empty_class, (args[2], namespace | args[3])
+        state = _without_notebook(ordered_attributes(kind, state[0])), state[1]
+    version = _class_versions.setdefault(kind, _OWN)
+    version = next(_sent_classes) if version == _OWN else version
+    args = args[-2], build, (type(kind), kind.__name__, *parts)
+    return _made_class, args, (version, set_state, state), None, None, _set_class_state
+
+
+def _without_notebook(attributes: dict[str, Any]) -> dict[str, Any]:
+    """Leave out all variables of the notebook, which a model of pydantic 2.7 keeps for forward references."""
+    variables = attributes.get("__pydantic_parent_namespace__") or ()
+    if "__builtins__" in variables and attributes.get("__pydantic_complete__"):
+        return attributes | {"__pydantic_parent_namespace__": None}
+    return attributes
+
+
+def _made_class(identifier: str, build: Callable[..., type], args: tuple[Any, ...]) -> Any:
+    """Return the class for which cloudpickle has chosen this identifier. Create it if this process does not have it."""
+    from cloudpickle import cloudpickle
+
+    with cloudpickle._DYNAMIC_CLASS_TRACKER_LOCK:
+        known = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.get(identifier)
+        if known is None:
+            known = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID[identifier] = build(_class_versions, *args)
+            cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS[known] = identifier
+            _class_versions[known] = 0
+    if _class_versions.get(known) != _OWN:
+        arriving_classes.begin(known)
+    return known
+
+
+def _set_function_state(function: FunctionType, state: tuple[Any, ...]) -> None:
+    set_state, attributes, *_ = state  # The registered classes follow, for the results of the function.
+    set_state(function, attributes)
+    note_received(function)
+
+
+_NAMED_TYPES = ("NewType", "ParamSpec", "TypeVarTuple", "TypeAliasType")
+"""Classes of `typing` whose objects are pickled by name."""
+
+
+def _reduce_named_type(value: Any) -> tuple[Any, ...]:
+    kind: Any = type(value)
+    if kind.__name__ == "NewType":
+        return kind, (value.__name__, value.__supertype__), {"__module__": value.__module__}
+    if kind.__name__ == "TypeAliasType":
+        return functools.partial(kind, type_params=value.__type_params__), (value.__name__, value.__value__)
+    return kind, (value.__name__,)
+
+
+def _set_class_state(kind: type, state: tuple[int, Callable[[type, Any], object], Any]) -> None:
+    """Set the attributes of a received class, unless this process has a later version of it.
+
+    Each result that contains an instance also contains the class, as it was when the instance was created.
+    """
+    version, set_state, attributes = state
+    if version > _class_versions.get(kind, 0):
+        set_state(kind, attributes)
+        _class_versions[kind] = version
+        if not issubclass(kind, Enum):
+            for deleted in _received_names.get(kind, set()).difference(attributes[0]).intersection(vars(kind)):
+                type.__delattr__(kind, deleted)
+            _received_names[kind] = set(attributes[0])
+    arriving_classes.end(kind)
+    note_received(kind)
+
+
+def _made_code(make: Callable[..., CodeType], args: tuple[Any, ...], name: str, lines: list[str]) -> CodeType:
+    linecache.cache[name] = sum(map(len, lines)), None, lines, name
+    return make(*args)
+
+
+def _cached(
+    function: Callable[..., Any], parameters: dict[str, Any], version: tuple[str, bytes, bytes] | None = None
+) -> Any:
+    cached = functools.lru_cache(**parameters)(function)
+    if version is not None:
+        cached = earlier_copy(Version(*version), cached)
+    received_caches.add(cached)
+    return cached
+
+
+received_caches: WeakSet[Any] = WeakSet()
+"""The functions with `functools.cache` that this process has received as code."""

@@ -1,0 +1,186 @@
+"""Values that have moved from the memory of this process to a file, on disk or in shared memory.
+
+Only their data moves. Classes and functions of the program, and objects that stand for something outside themselves,
+stay in memory. A value therefore comes back as a copy within the process would deliver it.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable, Iterator, Sequence
+from itertools import count
+from types import FunctionType, ModuleType, SimpleNamespace
+from typing import Any
+from weakref import WeakMethod, WeakValueDictionary
+
+from mpreg_lab.values.copies.class_rules import package_of, rules_of
+from mpreg_lab.values.copies.handles import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
+from mpreg_lab.values.inspection.libraries import is_of_library
+from mpreg_lab.values.mappings import Region, place_of
+from mpreg_lab.values.unpickling import Packed
+
+from .pickling import ValuePickler
+
+Write = Callable[[Sequence[bytes | memoryview]], Region]
+"""Writes parts one after the other, and returns their place. Raises OSError if there is no room."""
+
+_ALIGNMENT = 64
+_RELIABLE = frozenset(("datetime", "decimal", "builtins"))
+"""Packages whose objects can be unpickled if they can be pickled."""
+
+
+Find = Callable[[Sequence[bytes | memoryview], Sequence[bytes | memoryview]], Packed | None]
+"""Is given the parts of a pickle and its buffers, and returns them as views of an existing file, or None."""
+_finders: dict[object, WeakMethod[Find]] = {}
+
+
+def use_existing_files(find: Find) -> None:
+    """Let values move to the files of a store instead of being written again, while the object of a method exists."""
+    key = object()
+    _finders[key] = WeakMethod(find, lambda _: _finders.pop(key))
+
+
+def _existing(
+    head: Sequence[bytes | memoryview], buffers: Sequence[bytes | memoryview]
+) -> tuple[Packed, Region] | None:
+    for finder in _finders.copy().values():
+        found = None if (find := finder()) is None else find(head, buffers)
+        if found is not None and (place := place_of(max((found[0], *found[1]), key=len))) is not None:
+            return found, place[0]
+    return None
+
+
+class NoRoomError(Exception):
+    """A value cannot be written. Unlike an OSError, it does not come from the code that pickles the value."""
+
+
+class Kept:
+    """The parts of a value that stay in memory. Its pickle refers to them by number."""
+
+    def __init__(self) -> None:
+        self.objects: list[Any] = []
+        self.number = next(_numbers)
+        _all_kept[self.number] = self
+
+
+_numbers = count()
+_all_kept: WeakValueDictionary[int, Kept] = WeakValueDictionary()
+
+
+def _kept(number: int, position: int) -> Any:
+    return _all_kept[number].objects[position]
+
+
+class MovedValue:
+    """A pickled value in a file.
+
+    Args:
+        head: The pickle, in any number of parts.
+        kept: None: the pickle refers to nothing in this process, and can be sent to others.
+
+    Raises:
+        NoRoomError: If there is no room for it.
+
+    Attributes:
+        packed_bytes: What `Payload.packed_bytes` was before the value moved.
+        on_load: Called with the payload when it holds the value in memory again.
+    """
+
+    def __init__(
+        self,
+        head: Sequence[bytes | memoryview],
+        buffers: Sequence[bytes | memoryview],
+        kept: Kept | None,
+        write: Write,
+    ) -> None:
+        self.kept = kept
+        self.head_bytes = sum(map(len, head))
+        self.packed_bytes = 0
+        self.on_load: Callable[[Any], object] | None = None
+        self._lengths = list(map(len, buffers))
+        self._existing: Packed | None = None
+        if _finders and (found := _existing(head, buffers)) is not None:
+            self._existing, self.region = found
+            return
+        parts = [*head, bytes(-self.head_bytes % _ALIGNMENT)]
+        for buffer in buffers:
+            parts += (buffer, bytes(-len(buffer) % _ALIGNMENT))
+        try:
+            self.region = write(parts)
+        except OSError as error:
+            raise NoRoomError(error.strerror or str(error)) from None
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the pickle and its buffers."""
+        return self.head_bytes + sum(self._lengths)
+
+    def read(self) -> Packed:
+        """Return the pickle and its buffers, as views of the file if possible."""
+        if self._existing is not None:
+            return self._existing
+        content = self.region.read()
+        return content[: self.head_bytes], tuple(self._buffers(content))
+
+    def _buffers(self, content: memoryview) -> Iterator[memoryview]:
+        at = self.head_bytes
+        for length in self._lengths:
+            at += -at % _ALIGNMENT
+            yield content[at : at + length]
+            at += length
+
+
+class LocalPickle:
+    """A value that is pickled for this process. Raises any exception if it cannot be pickled.
+
+    Attributes:
+        head: The parts of the pickle. Long strings of bytes are not copied.
+        kept: See MovedValue.
+        is_reliable: Whether it is certain that the value can be unpickled.
+    """
+
+    def __init__(self, value: Any) -> None:
+        self.head: list[bytes | memoryview] = []
+        self.buffers: list[bytes | memoryview] = []
+        pickler = _LocalPickler(SimpleNamespace(write=self._write), 5, buffer_callback=self._add_buffer)
+        pickler.dump(value)
+        self.kept, self.is_reliable = pickler.kept, pickler.is_reliable
+
+    def _write(self, part: Any) -> None:
+        self.head.append(memoryview(part))
+
+    def _add_buffer(self, buffer: pickle.PickleBuffer) -> None:
+        self.buffers.append(buffer.raw())
+
+
+class _LocalPickler(ValuePickler):
+    kept: Kept | None = None
+    is_reliable = True
+
+    def reducer_override(self, obj: Any) -> Any:
+        kind = type(obj)
+        if kind is FunctionType or issubclass(kind, type):
+            if is_of_library(obj):
+                return NotImplemented
+            if kind is FunctionType and obj.__closure__:
+                raise TypeError("a closure may refer to the object that contains it")
+            return self._keep(obj)
+        if _stands_for_something(obj):
+            return self._keep(obj)
+        if package_of(kind) not in _RELIABLE and not rules_of(kind).is_reliable:
+            self.is_reliable = False
+        return super().reducer_override(obj)
+
+    def _keep(self, obj: Any) -> Any:
+        self.kept = self.kept or Kept()
+        self.kept.objects.append(obj)
+        return _kept, (self.kept.number, len(self.kept.objects) - 1)
+
+
+def _stands_for_something(value: Any) -> bool:
+    kind = type(value)
+    if hasattr(kind, "__array_interface__") and rules_of(kind).is_container:
+        return is_mapped(value)
+    if any(base.__module__ == "_ctypes" for base in kind.__mro__):
+        return is_shared_ctypes(value)
+    return issubclass(kind, ModuleType) or is_resource_class(kind) or has_finalizer(value)

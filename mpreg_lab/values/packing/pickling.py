@@ -1,0 +1,154 @@
+"""Pack a value as a head (pickle protocol 5) and raw buffers, so that arrays and DataFrames are not copied."""
+
+from __future__ import annotations
+
+import functools
+import io
+import pickle
+from collections.abc import Mapping, Sequence
+from typing import Any
+from weakref import getweakrefcount
+
+from mpreg_lab.values.copies.handles import has_finalizer, reduce_resource
+from mpreg_lab.values.copies.reducers import reduce_exception, reducer_of
+from mpreg_lab.values.inspection.libraries import is_always_code, module_of, unimportable
+from mpreg_lab.values.unpickling import Packed
+
+from .blame import LEAVES, blame
+from .code_pickling import code_pickler
+from .error_pickling import reduce_contained_error
+
+
+def pack_value(value: Any, inline_bytes: int = 0) -> Packed:
+    """Pickle a value. Raises CannotTravelError if a part of it cannot be pickled.
+
+    Args:
+        inline_bytes: Buffers up to this size become part of the head.
+    """
+    if type(value) in LEAVES:
+        return pickle.dumps(value, 5), ()
+    try:
+        packed = _dump(value, _ByName, inline_bytes)
+        if max(map(packed[0].find, unimportable)) < 0:
+            return packed
+    except Exception:  # noqa: BLE001 - runs code of the value's class; it may be possible to send it as code
+        pass
+    return pack_by_value(value, code_pickler(), inline_bytes)
+
+
+def pack_by_value(value: Any, pickler: Any, inline_bytes: int = 0) -> Packed:
+    """Pickle functions and classes that other processes cannot import as code. This is slower."""
+    try:
+        return _dump(value, _extended(_WithTracebacks, pickler), inline_bytes)
+    except Exception as exc:
+        raise blame(value, "value") from exc
+
+
+def snapshot(value: Any) -> Packed | None:
+    """Pickle a value so that the pickle can take its place, and later changes of the value do not reach it.
+
+    Returns:
+        None if the value mainly consists of arrays, or if something outside lasts only as long as the object does.
+
+    Raises:
+        CannotTravelError: If a part of it cannot be pickled.
+    """
+    try:
+        try:
+            head, buffers = _dump(value, _extended(_ForSnapshot, _ByName))
+            needs_code = max(map(head.find, unimportable)) >= 0
+        except _NeedsOriginalError:
+            raise
+        except Exception:  # noqa: BLE001 - as in pack_value
+            needs_code = True
+        if needs_code:
+            head, buffers = _dump(value, _extended(_ForSnapshot, _extended(_WithTracebacks, code_pickler())))
+    except _NeedsOriginalError:
+        return None
+    except Exception as exc:
+        raise blame(value, "value") from exc
+    return None if are_mainly_buffers([head], buffers) else (head, tuple(map(bytes, buffers)))
+
+
+def are_mainly_buffers(head: Sequence[bytes | memoryview], buffers: Sequence[bytes | memoryview]) -> bool:
+    """Whether most of a pickle, which can be in parts, is arrays."""
+    return sum(map(len, buffers)) > 8 * sum(map(len, head))
+
+
+@functools.cache
+def _extended(mixin: type, pickler: type) -> type:
+    return type("Pickler", (mixin, pickler), {})
+
+
+class _NeedsOriginalError(Exception):
+    pass
+
+
+class _ForSnapshot:
+    """Makes a pickler give up at an object that releases something when it is deleted."""
+
+    _checked: type | None = None
+
+    def reducer_override(self, obj: Any) -> Any:
+        if type(obj) is not self._checked or getweakrefcount(obj):
+            if reducer_of(type(obj)) is reduce_resource or has_finalizer(obj):
+                raise _NeedsOriginalError
+            self._checked = type(obj)
+        return super().reducer_override(obj)  # type: ignore[misc]  # the next base class is a pickler
+
+
+class _WithTracebacks:
+    """Makes a pickler keep the tracebacks and causes of the exceptions in a value."""
+
+    dispatch_table: Mapping[type, Any]
+    _ordinary: type | None = None
+    """The class of the last object that needed no reducer. Large values have many objects of one class."""
+
+    def reducer_override(self, obj: Any) -> Any:
+        kind = type(obj)
+        if kind is self._ordinary:
+            return obj.__reduce_ex__(5)  # Otherwise, the table is searched, which takes three times as long.
+        if issubclass(kind, BaseException) and reducer_of(kind) is reduce_exception:
+            return reduce_contained_error(obj)
+        reduced = super().reducer_override(obj)  # type: ignore[misc]  # the next base class is a pickler
+        is_ordinary = reduced is NotImplemented and not callable(obj) and module_of(kind) != "typing"
+        if is_ordinary and reducer_of(kind) is None and kind not in self.dispatch_table:
+            self._ordinary = kind
+        return reduced
+
+
+class ValuePickler(pickle.Pickler):
+    """Does what `_WithTracebacks` and `CarefulPickler` do, in one call for each object."""
+
+    def reducer_override(self, obj: Any) -> Any:
+        reducer = reducer_of(type(obj))
+        if reducer is None:
+            return NotImplemented
+        return reduce_contained_error(obj) if reducer is reduce_exception else reducer(obj)
+
+
+class _ByName(ValuePickler):
+    """Gives up at the first class that must be sent as code, instead of pickling all of its objects in vain."""
+
+    def reducer_override(self, obj: Any) -> Any:
+        reducer = reducer_of(type(obj))
+        if reducer is not None:
+            return reduce_contained_error(obj) if reducer is reduce_exception else reducer(obj)
+        if issubclass(type(obj), type) and is_always_code(module_of(obj)):
+            raise pickle.PicklingError(obj)
+        return NotImplemented
+
+
+def _dump(value: Any, pickler: Any, inline_bytes: int = 0) -> tuple[bytes, tuple[memoryview, ...]]:
+    file = io.BytesIO()
+    buffers: list[pickle.PickleBuffer] = []
+    take = functools.partial(_is_inline, buffers, inline_bytes) if inline_bytes else buffers.append
+    pickler(file, 5, buffer_callback=take).dump(value)
+    return file.getvalue(), tuple([buffer.raw() for buffer in buffers]) if buffers else ()
+
+
+def _is_inline(buffers: list[pickle.PickleBuffer], inline_bytes: int, buffer: pickle.PickleBuffer) -> bool:
+    if buffer.raw().nbytes <= inline_bytes:
+        return True
+    buffers.append(buffer)
+    return False

@@ -1,0 +1,736 @@
+"""The timeline and the latencies of a run, as data and as SVG: when steps waited and ran on each node, and faults."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from heapq import heappop, heappush
+from html import escape
+from itertools import groupby
+from statistics import quantiles
+from typing import Any, Literal
+
+import msgspec
+
+from mpreg_lab.types import FunctionName, NodeName, StepName
+from mpreg_lab.view.formats.style import MARK_PATH, PALETTE, duration, function_colours, line, shorten, text_width
+from mpreg_lab.workflow.record import (
+    Attempt,
+    FaultKind,
+    FaultNote,
+    RunRecord,
+    StepRecord,
+    StepStatus,
+    consequential,
+    ends,
+    lasts,
+)
+
+from .layout import topological
+
+SpanKind = Literal["waiting", "travelling", "running"]
+OutageKind = Literal["paused", "dead", "lost", "restarting"]
+
+
+class Span(msgspec.Struct, frozen=True):
+    """A phase of an attempt. Times are in seconds since the start of the run."""
+
+    kind: SpanKind
+    start_s: float
+    end_s: float
+
+
+class SetUpSpan(msgspec.Struct, frozen=True):
+    """The part of an attempt in which it has built the value of a function with `per_node`, or has waited for it."""
+
+    text: str
+    start_s: float
+    end_s: float
+    waited: bool
+
+
+class Bar(msgspec.Struct, frozen=True):
+    """An attempt of a step.
+
+    Attributes:
+        row: The row within the lane, from 0. Two bars in the same row never run at the same time.
+        status: How the attempt ended: `done`, `failed`, …, or `retrying` if another one followed.
+        spans: The phases in chronological order, without gaps.
+        critical: Whether it is the last attempt of a step on the critical path.
+        set_ups: They are drawn over the running phase.
+    """
+
+    step: StepName
+    attempt: int
+    row: int
+    status: StepStatus
+    spans: tuple[Span, ...]
+    critical: bool = False
+    set_ups: tuple[SetUpSpan, ...] = ()
+
+    @property
+    def busy(self) -> tuple[float, float]:
+        """The time in which the bar occupies its row: its run time, so that there is one row per slot in use."""
+        held = [s for s in self.spans if s.kind == "running"] or self.spans
+        return held[0].start_s, held[-1].end_s
+
+
+class LoadLayer(msgspec.Struct, frozen=True):
+    """A layer of the area chart that a folded lane shows instead of its bars.
+
+    Attributes:
+        function: The function whose attempts it counts. Empty for attempts that did not succeed.
+        status: How those attempts ended. `done` if there is a function.
+        heights: For equal parts of the time axis, the mean number of running attempts in this and all lower layers.
+    """
+
+    function: str
+    status: StepStatus
+    heights: tuple[float, ...]
+
+
+class Lane(msgspec.Struct, frozen=True):
+    """The attempts on one node. `node` is None for attempts without a node."""
+
+    node: NodeName | None
+    rows: int
+    bars: tuple[Bar, ...]
+    outages: tuple[Outage, ...] = ()
+    """The times when the node was unavailable."""
+    load: tuple[LoadLayer, ...] = ()
+    """The layers from the highest to the lowest if the lane is folded, because it has too many rows."""
+
+
+class Tick(msgspec.Struct, frozen=True):
+    """A tick on the time axis."""
+
+    at_s: float
+    label: str
+
+
+class Timeline(msgspec.Struct, frozen=True):
+    """All attempts of a run, until `end_s` seconds after its start."""
+
+    end_s: float
+    lanes: tuple[Lane, ...]
+    critical: tuple[StepName, ...]
+    ticks: tuple[Tick, ...]
+    faults: tuple[FaultBand, ...] = ()
+
+
+def timeline(record: RunRecord) -> Timeline:
+    """Return the timeline of a run. Bars of running attempts end at the current time.
+
+    Lanes are in the order of the nodes in the cluster. Nodes that joined later follow by name, with numbers in numeric
+    order. Attempts without a node come last.
+    """
+    end_s = record.now_s if record.duration_s is None else record.duration_s
+    critical = critical_path(record)
+    on_path = frozenset(critical)
+    lanes: dict[NodeName | None, list[Bar]] = {}
+    for step in record.steps.values():
+        for node, bar in _bars(step, end_s, is_critical=step.name in on_path):
+            lanes.setdefault(node, []).append(bar)
+    places = {node: i for i, node in enumerate(record.nodes)}
+
+    def order(node: NodeName | None) -> tuple[Any, ...]:
+        # The parts alternate between text and numbers, so that equal types are compared.
+        parts = [int(part) if i % 2 else part for i, part in enumerate(re.split(r"(\d{1,18})", node or ""))]
+        return node is None, places.get(node, len(places)) if node else 0, parts
+
+    packed = tuple(_packed(node, lanes[node], outages(record, node, end_s)) for node in sorted(lanes, key=order))
+    if sum(lane.rows for lane in packed) > _PAGE_ROWS and end_s > 0:
+        packed = tuple(_folded(record, lane, end_s) if lane.rows > _UNFOLDED_ROWS else lane for lane in packed)
+    return Timeline(end_s, packed, critical, ticks(end_s), fault_bands(record, end_s))
+
+
+def critical_path(record: RunRecord) -> tuple[StepName, ...]:
+    """Return the chain of dependent steps that took the longest, in the order in which they ran.
+
+    More slots could not make the run shorter than this chain. A step counts from its first start until its outcome was
+    known, so the time in which it waited for a slot is left out. The result is empty if no step has ended.
+    """
+    table, steps = record.table, list(record.steps.values())
+    edges = [(need, row) for row, needs in enumerate(table.needs) for need in needs]
+    longest: dict[int, tuple[float, int]] = {}  # The duration and the length of the chain that ends with each step.
+
+    def last_of(rows: Iterable[int]) -> int | None:
+        return max((row for row in rows if row in longest), key=longest.__getitem__, default=None)
+
+    for row in topological(len(table), edges):
+        if (end_s := _known_end(step := steps[row])) is not None:
+            starts_s = (*(attempt.started_s for attempt in step.earlier), step.started_s)
+            start_s = next((at_s for at_s in starts_s if at_s is not None), end_s)
+            before_s, count = (0.0, 0) if (need := last_of(table.needs[row])) is None else longest[need]
+            longest[row] = before_s + max(0.0, end_s - start_s), count + 1
+    path: list[StepName] = []
+    candidates: Iterable[int] = longest
+    while (last := last_of(candidates)) is not None:
+        path.append(table.names[last])
+        candidates = table.needs[last]
+    return tuple(reversed(path))
+
+
+def ticks(end_s: float) -> tuple[Tick, ...]:
+    """Return about six ticks at round numbers from 0 to `end_s`."""
+    if end_s <= 0:
+        return (Tick(0.0, "0"),)
+    power = 10.0 ** math.floor(math.log10(end_s / _TICKS))
+    steps_s = (power, 2 * power, 5 * power, 10 * power) if end_s <= 60 else (*_LONG_TICKS_S, end_s)
+    step_s = next(s for s in steps_s if s * _TICKS >= end_s * 0.999)
+    count = math.floor(end_s / step_s * 1.000001)
+    return Tick(0.0, "0"), *(Tick(i * step_s, _round_duration(i * step_s)) for i in range(1, count + 1))
+
+
+_TICKS = 6
+_LONG_TICKS_S = (10.0, 20.0, 30.0, 60.0, 120.0, 300.0, 600.0, 1200.0, 1800.0, 3600.0, 7200.0, 21600.0, 86400.0)
+
+
+def _round_duration(seconds: float) -> str:
+    return re.sub(r"\.?0+(?= )", "", text) if "." in (text := duration(seconds)) else text.removesuffix(" 0 s")
+
+
+def _known_end(step: StepRecord) -> float | None:
+    return step.ended_s if step.known_s is None else step.known_s
+
+
+def _bars(step: StepRecord, now_s: float, *, is_critical: bool) -> Iterable[tuple[NodeName | None, Bar]]:
+    """Yield the attempts of a step with their nodes."""
+    ready_s = step.ready_s
+    for number, earlier in enumerate(step.earlier, 1):
+        started_s = earlier.ended_s if earlier.started_s is None else earlier.started_s
+        spans = _spans(ready_s, earlier.sent_s, earlier.sent_s, started_s, earlier.ended_s)
+        yield earlier.node, Bar(step.name, number, 0, StepStatus.RETRYING, spans)
+        ready_s = earlier.ended_s
+    if step.sent_s is None or step.status is StepStatus.RETRYING or step.attempts <= len(step.earlier):
+        return
+    ended_s = now_s if step.ended_s is None else step.ended_s
+    if step.started_s is None:
+        spans = _spans(ready_s, step.sent_s, now_s if step.known_s is None else step.known_s)
+    else:
+        # The transit time is assumed to be the same in both directions, but the step cannot start before it was sent.
+        left_s = max(step.sent_s, step.started_s - (step.travel_s or 0.0) / 2)
+        known_s = ended_s if step.known_s is None else step.known_s
+        spans = _spans(ready_s, step.sent_s, left_s, step.started_s, ended_s, known_s)
+    yield step.node, Bar(step.name, step.attempts, 0, step.status, spans, is_critical, _set_ups(step, ended_s))
+
+
+def _set_ups(step: StepRecord, ended_s: float) -> tuple[SetUpSpan, ...]:
+    found = []
+    for each in step.usage.set_ups if step.started_s is not None else ():
+        start_s = min((step.started_s or 0.0) + each.after_s, ended_s)
+        text = f"{'waits for' if each.waited else 'set-up of'} {line(each.function)}()"
+        found.append(SetUpSpan(text, start_s, min(start_s + each.ran_s, ended_s), each.waited))
+    return tuple(sorted(found, key=lambda span: span.start_s))
+
+
+_KINDS: tuple[SpanKind, ...] = ("waiting", "travelling", "running", "travelling")
+
+
+def _spans(ready_s: float | None, sent_s: float, *ends_s: float) -> tuple[Span, ...]:
+    """Return the phases of an attempt, which end at these times."""
+    first_s = sent_s if ready_s is None else min(ready_s, sent_s)
+    phases = zip(_KINDS, (first_s, *ends_s), ends_s, strict=False)
+    spans = tuple(Span(kind, start_s, max(start_s, end_s)) for kind, start_s, end_s in phases)
+    # Keep the running phase even if it took no time, because it is the most important one.
+    return tuple(s for s in spans if s.end_s > s.start_s or s.kind == "running") or spans
+
+
+def _packed(node: NodeName | None, bars: Sequence[Bar], outages: tuple[Outage, ...]) -> Lane:
+    """Place each bar in the first row that is free when it starts."""
+    held: list[tuple[float, int]] = []
+    free: list[int] = []
+    placed: list[Bar] = []
+    for bar in sorted(bars, key=lambda b: b.busy):
+        start_s, end_s = bar.busy
+        while held and held[0][0] <= start_s:
+            heappush(free, heappop(held)[1])
+        row = heappop(free) if free else len(held)
+        heappush(held, (end_s, row))
+        placed.append(msgspec.structs.replace(bar, row=row))
+    return Lane(node, 1 + max(bar.row for bar in placed), tuple(placed), outages)
+
+
+_PAGE_ROWS = 16
+_UNFOLDED_ROWS = 3
+"""If all lanes together have more rows than a page, those with more rows than this are folded."""
+_LOAD_PARTS = 200
+
+
+def _folded(record: RunRecord, lane: Lane, end_s: float) -> Lane:
+    """Return the lane with its load."""
+    layers: dict[tuple[str, StepStatus], list[float]] = {}
+    for bar in sorted(lane.bars, key=lambda bar: _MARKED.index(bar.status) if bar.status in _MARKED else -1):
+        function = record.steps[bar.step].plan.function
+        key = ("", bar.status) if bar.status in _MARKED else (function, StepStatus.DONE)
+        parts = layers.setdefault(key, [0.0] * _LOAD_PARTS)
+        for span in bar.spans:
+            if span.kind == "running":
+                start, end = (max(0.0, at_s) / end_s * _LOAD_PARTS for at_s in (span.start_s, span.end_s))
+                for part in range(int(start), min(_LOAD_PARTS, math.ceil(end))):
+                    parts[part] += min(end, part + 1) - max(start, part)
+    load: list[LoadLayer] = []
+    heights = [0.0] * _LOAD_PARTS
+    for (name, status), parts in layers.items():
+        heights = [below + part for below, part in zip(heights, parts, strict=True)]
+        load.insert(0, LoadLayer(name, status, tuple([round(height, 2) for height in heights])))
+    return msgspec.structs.replace(lane, load=tuple(load))
+
+
+_MOST_ROWS = 12
+_TEXT_PX = 11.0
+_MARK_PX = 22.0
+
+FAULT_MARK: dict[FaultKind, str] = {
+    FaultKind.CUT: "≠",
+    FaultKind.DELAY: "◷",
+    FaultKind.DROP: "↯",
+    FaultKind.DUPLICATE: "‖",
+    FaultKind.REORDER: "⇄",
+    FaultKind.HEAL: "✓",
+    FaultKind.KILL: "✕",
+    FaultKind.RESTART: "↻",
+    FaultKind.PAUSE: "■",
+    FaultKind.RESUME: "▶",
+    FaultKind.SUSPECTED: "?",
+    FaultKind.LOST: "!",
+    FaultKind.BACK: "✓",
+    FaultKind.RENEW: "↻",
+}
+"""Symbols for text output."""
+
+_MENDED = (FaultKind.HEAL, FaultKind.RESTART, FaultKind.RESUME, FaultKind.BACK)
+
+
+class FaultBand(msgspec.Struct, frozen=True):
+    """A fault and its duration. `start_s` and `end_s` are equal for momentary faults.
+
+    Attributes:
+        tone: The state whose colours are used: `failed` for harmful faults, `done` for repairs, `cancelled` for
+            observations.
+        row: The row, from 0. On an axis of 600 px, the texts of two bands in the same row do not overlap.
+        before: Whether the text is to the left of the band, because there is no space to its right.
+    """
+
+    kind: FaultKind
+    mark: str
+    text: str
+    tone: StepStatus
+    row: int
+    start_s: float
+    end_s: float
+    before: bool = False
+
+
+class Outage(msgspec.Struct, frozen=True):
+    """A period in which a node was paused, dead, or unreachable from the entry node. `tone`: see FaultBand."""
+
+    kind: OutageKind
+    tone: StepStatus
+    start_s: float
+    end_s: float
+
+
+def fault_bands(record: RunRecord, end_s: float) -> tuple[FaultBand, ...]:
+    """Return the faults of a run until `end_s`, each in the first row with space for its text."""
+    free_px = [0.0] * _MOST_ROWS
+    bands: list[FaultBand] = []
+    width_px = 600.0  # The approximate width of the time axis.
+    scale = width_px / end_s if end_s > 0 else 0.0
+    for fault, until_s in _with_ends(consequential(record.faults), end_s):
+        start_s = min(max(0.0, fault.now_s), end_s)
+        until_s = max(until_s, start_s)
+        text = line(fault.text)
+        text_px, from_px = text_width(text, _TEXT_PX) + _MARK_PX, start_s * scale
+        before = from_px + text_px > width_px and from_px > text_px
+        left_px = from_px - text_px if before else from_px
+        row = next((row for row, free in enumerate(free_px) if free <= left_px), _MOST_ROWS - 1)
+        free_px[row] = max(free_px[row], until_s * scale, left_px + text_px)
+        tone = StepStatus.CANCELLED if fault.kind.noticed else StepStatus.FAILED
+        if fault.over or fault.kind in _MENDED:
+            tone = StepStatus.DONE
+        bands.append(FaultBand(fault.kind, FAULT_MARK[fault.kind], text, tone, row, start_s, until_s, before))
+    return tuple(bands)
+
+
+def fault_rows(bands: Iterable[FaultBand]) -> int:
+    """Return the number of rows."""
+    return max((band.row + 1 for band in bands), default=0)
+
+
+def outages(record: RunRecord, node: NodeName | None, end_s: float) -> tuple[Outage, ...]:
+    """Return the periods in which a node was unavailable, without overlaps."""
+    found: list[Outage] = []
+    current: Outage | None = None
+    ended_by: tuple[FaultKind, ...] = ()
+    for fault in record.faults:
+        if fault.nodes != (node,):
+            continue
+        at_s = min(max(0.0, fault.now_s), end_s)
+        if current and fault.kind in ended_by:
+            found.append(msgspec.structs.replace(current, end_s=at_s))
+            current = None
+        if not current and not fault.over and fault.kind in _OUTAGES:
+            kind, tone, ended_by = _OUTAGES[fault.kind]
+            current = Outage(kind, tone, at_s, end_s)
+    return (*found, current) if current else tuple(found)
+
+
+_OUTAGES: dict[FaultKind, tuple[OutageKind, StepStatus, tuple[FaultKind, ...]]] = {
+    FaultKind.PAUSE: ("paused", StepStatus.RETRYING, (FaultKind.RESUME, FaultKind.KILL, FaultKind.RESTART)),
+    FaultKind.KILL: ("dead", StepStatus.FAILED, (FaultKind.RESTART,)),
+    FaultKind.LOST: ("lost", StepStatus.CANCELLED, (FaultKind.BACK, FaultKind.KILL, FaultKind.RESTART)),
+    FaultKind.RENEW: (
+        "restarting",
+        StepStatus.QUEUED,
+        (FaultKind.RENEW, FaultKind.LOST, FaultKind.KILL, FaultKind.RESTART),
+    ),
+}
+"""The outages that faults cause: their kind and tone, and the faults that end them."""
+
+
+def fault_before(record: RunRecord, attempt: StepRecord | Attempt) -> str:
+    """Describe the fault that affected the node of a lost attempt or its links. Empty if there was none."""
+    if attempt.failure is None or attempt.failure.type_name not in _SUFFERED or attempt.ended_s is None:
+        return ""
+    suspects = [
+        fault
+        for fault, until_s in _with_ends(record.faults, attempt.ended_s)
+        if attempt.node in fault.nodes
+        and fault.now_s <= attempt.ended_s
+        and not fault.kind.noticed
+        and lasts(fault)
+        and until_s >= (attempt.sent_s or 0.0)
+    ]
+    return line(suspects[-1].text) if suspects else ""
+
+
+def when(at_s: float) -> str:
+    """Format a time relative to the start of the run: `1.24 s`, or `1.24 s before`."""
+    return duration(at_s) if at_s >= 0 else f"{duration(-at_s)} before"
+
+
+_SUFFERED = ("NodeLostError", "StepTimeoutError")
+
+
+def _with_ends(faults: tuple[FaultNote, ...], end_s: float) -> Iterable[tuple[FaultNote, float]]:
+    """Yield each fault with the time when it ended."""
+    for place, fault in enumerate(faults):
+        if not lasts(fault):
+            yield fault, fault.now_s
+            continue
+        later = (other.now_s for other in faults[place + 1 :] if ends(other, fault))
+        yield fault, min(next(later, end_s), end_s)
+
+
+class FunctionLatency(msgspec.Struct, frozen=True):
+    """The run times of one function in seconds. Only the last attempt of each ended step counts.
+
+    Attributes:
+        runs_s: All run times, sorted.
+    """
+
+    function: FunctionName
+    count: int
+    p50_s: float
+    p90_s: float
+    p99_s: float
+    max_s: float
+    runs_s: tuple[float, ...]
+
+
+class Share(msgspec.Struct, frozen=True):
+    """How the time of all steps of a function divides, in seconds. All attempts are included.
+
+    The total is the time between the step being ready and its end being known. `running_s` is the run time of the
+    function, and `computing_s` is that part of it in which the function used a processor, as far as it is known.
+    `travelling_s` is the transit time of the call and the result. `waiting_s` is the rest: waiting for a slot, or
+    between two attempts.
+    """
+
+    name: str
+    waiting_s: float
+    travelling_s: float
+    running_s: float
+    computing_s: float
+
+    @property
+    def total_s(self) -> float:
+        return self.waiting_s + self.travelling_s + self.running_s
+
+
+class Latency(msgspec.Struct, frozen=True):
+    """The latencies of a run. Functions are in the order of the workflow."""
+
+    functions: tuple[FunctionLatency, ...]
+    by_function: tuple[Share, ...]
+    ticks: tuple[Tick, ...]
+    """From 0 to the slowest call."""
+
+
+def latency(record: RunRecord) -> Latency:
+    """Return the latencies of all steps that have run and ended."""
+    calls: dict[FunctionName, list[StepRecord]] = {}
+    for step in record.steps.values():
+        if step.ran_s is not None:
+            calls.setdefault(step.plan.function, []).append(step)
+    functions = tuple(_function(name, (s.ran_s or 0.0 for s in steps)) for name, steps in calls.items())
+    return Latency(
+        functions,
+        tuple(Share(name, *map(math.fsum, zip(*map(_spent, steps), strict=True))) for name, steps in calls.items()),
+        ticks(max((f.max_s for f in functions), default=0.0)),
+    )
+
+
+def _function(name: FunctionName, values: Iterable[float]) -> FunctionLatency:
+    runs = tuple(sorted(values))
+    percentiles = quantiles(runs, n=100, method="inclusive") if len(runs) > 1 else runs * 99
+    return FunctionLatency(name, len(runs), percentiles[49], percentiles[89], percentiles[98], runs[-1], runs)
+
+
+def _spent(step: StepRecord) -> tuple[float, float, float, float]:
+    """Return how long a step waited, travelled, ran and computed."""
+    earlier_s = math.fsum(a.ended_s - a.started_s for a in step.earlier if a.started_s is not None)
+    running_s, travelling_s = earlier_s + (step.ran_s or 0.0), step.travel_s or 0.0
+    begun_s = step.sent_s if step.ready_s is None else step.ready_s
+    known_s = _known_end(step)
+    total_s = 0.0 if begun_s is None or known_s is None else known_s - begun_s
+    # The processor time of several threads can be longer than the run time.
+    computing_s = min(step.usage.cpu_s or 0.0, running_s)
+    return max(0.0, total_s - running_s - travelling_s), travelling_s, running_s, computing_s
+
+
+# --- SVG ----------------------------------------------------------------------------------------------------------
+
+WIDTH = 760
+LEFT = 132
+ROW = 22
+_FAULT_ROW = 18
+_BAR = 16
+INK = "#76808c"
+"""Readable on light and dark backgrounds."""
+_DARK, _LIGHT = "#1b1f24", "#ffffff"
+_STYLE = (
+    f"text{{font:{_TEXT_PX:g}px system-ui,-apple-system,'Segoe UI',Roboto,'Noto Sans',sans-serif;fill:{INK}}}"
+    f".g{{stroke:{INK};stroke-opacity:.25}}.b{{font-weight:600}}.r{{text-anchor:end}}.c{{text-anchor:middle}}"
+    f".w{{stroke:{INK};stroke-opacity:.6;stroke-dasharray:2 3}}.t{{stroke-width:4;stroke-opacity:.55}}"
+    f".p{{stroke-width:{_BAR}}}.k{{stroke:{INK};stroke-width:2}}"
+    ".o{font-size:10px;text-anchor:end}.m{fill:none;stroke-width:2;stroke-linecap:round;stroke-linejoin:round}"
+)
+_MARKED = (StepStatus.FAILED, StepStatus.RETRYING, StepStatus.CANCELLED)
+_PHASES = {"waiting": "#a9b2bd", "travelling": "#e69f00", "computing": "#0072b2", "running": "#7fb9dd"}
+"""The colours of the parts of a step's time."""
+
+
+class Chart:
+    """An SVG document with a horizontal axis for the time from 0 to `end_s`, which ends at `right`."""
+
+    def __init__(self, end_s: float, right: float) -> None:
+        self._end_s, self.right = end_s, right
+        self._parts: list[str] = []
+
+    def x(self, at_s: float) -> float:
+        return round(LEFT + (self.right - LEFT) * (at_s / self._end_s if self._end_s > 0 else 0.0), 1)
+
+    def add(self, kind: str, text: str = "", /, **attributes: float | str) -> None:
+        """Add an element. An underscore in the name of an attribute stands for a hyphen, or follows a keyword."""
+        named = "".join(
+            f' {name.rstrip("_").replace("_", "-")}="{value if isinstance(value, str) else f"{value:g}"}"'
+            for name, value in attributes.items()
+        )
+        self._parts.append(f"<{kind}{named}>{escape(text)}</{kind}>" if text else f"<{kind}{named}/>")
+
+    def axis(self, top: float, bottom: float) -> None:
+        """Add vertical lines at round times, with labels below."""
+        for tick in ticks(self._end_s):
+            x = self.x(tick.at_s)
+            self.add("path", class_="g", d=f"M{x:g} {top:g}V{bottom:g}")
+            self.add("text", tick.label, class_="c", x=x, y=bottom + 14)
+
+    def label(self, text: str, top: float) -> None:
+        short = escape(shorten(text, LEFT - 12, _TEXT_PX))
+        self._parts.append(f'<text class="b" x="0" y="{top + 14:g}">{short}<title>{escape(text)}</title></text>')
+
+    def legend(self, colours: Mapping[str, str], y: float) -> None:
+        x = float(LEFT)
+        for text, colour in colours.items():
+            name = shorten(text, 110, _TEXT_PX)
+            self.add("rect", x=x, y=y - 9, width=10, height=10, rx=2, fill=colour)
+            self.add("text", name, x=x + 15, y=y)
+            x += 32 + text_width(name, _TEXT_PX)
+
+    def document(self, height: float, title: str) -> str:
+        return (
+            f'<svg xmlns="http://www.w3.org/2000/svg" role="img" width="{WIDTH}" height="{height:g}" '
+            f'viewBox="0 0 {WIDTH} {height:g}"><title>{escape(title)}</title><style>{_STYLE}</style>'
+            f"{''.join(self._parts)}</svg>"
+        )
+
+
+def timeline_svg(record: RunRecord) -> str:
+    """Draw one lane per node and one bar per attempt, coloured by function, below the faults."""
+    drawn, colours = timeline(record), _colours(record)
+    lanes_top = fault_rows(drawn.faults) * _FAULT_ROW + 16 if drawn.faults else 4
+    bottom = lanes_top + sum(_height(lane) + 8 for lane in drawn.lanes)
+    chart = Chart(drawn.end_s, WIDTH - 16)
+    chart.axis(0, bottom)
+    if drawn.faults:
+        _draw_faults(chart, drawn.faults, lanes_top)
+    top = lanes_top
+    for lane in drawn.lanes:
+        _draw_lane(chart, record, lane, top, colours)
+        top += _height(lane) + 8
+    marked = {layer.status for lane in drawn.lanes for layer in lane.load if not layer.function}
+    legend = {line(function): colour for function, colour in list(colours.items())[: 6 - len(marked)]}
+    chart.legend(legend | {str(s): PALETTE[s].light.stroke for s in _MARKED if s in marked}, bottom + 40)
+    return chart.document(bottom + 48, "Timeline")
+
+
+def _height(lane: Lane) -> int:
+    return (_UNFOLDED_ROWS if lane.load else lane.rows) * ROW
+
+
+def _draw_load(chart: Chart, lane: Lane, top: float, colours: Mapping[str, str]) -> None:
+    chart.add("text", f"up to {lane.rows:,} at once", x=0, y=top + 30)
+    bottom, part_px = top + _height(lane), (chart.right - LEFT) / _LOAD_PARTS
+    for layer in lane.load:
+        pieces, parts = [], 0
+        for y, run in groupby(round(bottom - height / lane.rows * _height(lane)) for height in layer.heights):
+            parts += len(list(run))
+            pieces.append(f"V{y}H{LEFT + parts * part_px:.0f}")
+        colour = colours[layer.function] if layer.function else PALETTE[layer.status].light.stroke
+        chart.add("path", d=f"M{LEFT} {bottom:g}{''.join(pieces)}V{bottom:g}Z", fill=colour)
+
+
+def _draw_faults(chart: Chart, bands: Sequence[FaultBand], bottom: float) -> None:
+    chart.label("faults", 4)
+    for band in bands:
+        y, stroke = 4 + band.row * _FAULT_ROW, PALETTE[band.tone].light.stroke
+        x, right = chart.x(band.start_s), chart.x(band.end_s)
+        chart.add("rect", x=x, y=y + 2, width=max(2.0, right - x), height=15, fill=stroke, fill_opacity=0.2)
+        chart.add("path", d=f"M{x:g} {y + 2:g}v15", stroke=stroke, stroke_width=2.5)
+        place = (x - 4, "end") if band.before else (x + 5, "start")
+        chart.add("text", f"{band.mark} {band.text}", x=place[0], y=y + 13, text_anchor=place[1])
+    chart.add("path", class_="g", d=f"M0 {bottom - 6:g}H{WIDTH}")
+
+
+def _draw_lane(chart: Chart, record: RunRecord, lane: Lane, top: float, colours: Mapping[str, str]) -> None:
+    height = _height(lane) + 2
+    chart.label("no node" if lane.node is None else line(lane.node), top)
+    chart.add("path", class_="g", d=f"M0 {top + height:g}H{WIDTH}")
+    for outage in lane.outages:
+        stroke = PALETTE[outage.tone].light.stroke
+        x, right = chart.x(outage.start_s), chart.x(outage.end_s)
+        chart.add("rect", x=x, y=top, width=max(2.0, right - x), height=height, fill=stroke, fill_opacity=0.16)
+        chart.add("path", d=f"M{x:g} {top:g}v{height:g}", stroke=stroke, stroke_width=2)
+        # The bars of a paused node would cover the text.
+        if outage.kind != "paused" and text_width(outage.kind, _TEXT_PX) < right - x - 8:
+            chart.add("text", outage.kind, class_="o", x=right - 4, y=top + height - 3)
+    if lane.load:
+        _draw_load(chart, lane, top, colours)
+        return
+    # A single path per style keeps the file small. Waiting comes first, because another bar of the row may cover it.
+    lines: dict[tuple[int, str, str], list[str]] = {}
+    bars: list[tuple[Bar, float, float]] = []
+    for bar in lane.bars:
+        colour, y = colours[record.steps[bar.step].plan.function], top + bar.row * ROW + 3 + _BAR / 2
+        for span in bar.spans:
+            x, right = chart.x(span.start_s), chart.x(span.end_s)
+            width = right - x
+            if span.kind == "running":
+                width = max(2.0, width - 1)  # Leave a gap of 1 px between adjacent bars.
+                bars.append((bar, x, width))
+                if bar.critical:
+                    lines.setdefault((3, "k", INK), []).append(f"M{x:g} {y + 10:g}h{width:.4g}")
+            if width > 0:
+                style = {"waiting": (0, "w", INK), "travelling": (1, "t", colour), "running": (2, "p", colour)}[
+                    span.kind
+                ]
+                lines.setdefault(style, []).append(f"M{x:g} {y:g}h{width:.4g}")
+    for (_, kind, colour), pieces in sorted(lines.items()):
+        chart.add("path", class_=kind, stroke=colour, d="".join(pieces))
+    for bar, x, width in bars:
+        _draw_text(chart, record, bar, x, width, top + bar.row * ROW + 3, colours)
+        for set_up in bar.set_ups:
+            _draw_set_up(chart, set_up, top + bar.row * ROW + 3)
+
+
+def _draw_set_up(chart: Chart, set_up: SetUpSpan, top: float) -> None:
+    x, shade = chart.x(set_up.start_s), PALETTE[StepStatus.QUEUED].light
+    width = chart.x(set_up.end_s) - x
+    outline = {"stroke": shade.stroke, "stroke_dasharray": "2 3" if set_up.waited else "none"}
+    chart.add("rect", x=x, y=top, width=f"{width:.4g}", height=_BAR, rx=2, fill=shade.fill, **outline)
+    if text_width(set_up.text, _TEXT_PX) < width - 8:
+        chart.add("text", set_up.text, x=x + 5, y=top + 12, style=f"fill:{ink_on(shade.fill)}")
+
+
+def _draw_text(
+    chart: Chart, record: RunRecord, bar: Bar, x: float, width: float, top: float, colours: Mapping[str, str]
+) -> None:
+    """Draw the name of the step on its bar, if there is space, and the symbol of an attempt that did not succeed."""
+    left, colour = x + 5, colours[record.steps[bar.step].plan.function]
+    if bar.status in _MARKED:
+        shade = PALETTE[bar.status].light
+        chart.add("rect", x=x, y=top, width=max(_BAR, width), height=_BAR, rx=2, fill=shade.fill, stroke=shade.stroke)
+        place = f"translate({x + 2:g} {top + 2:g}) scale(.75)"
+        chart.add("path", class_="m", d=MARK_PATH[bar.status], stroke=shade.stroke, transform=place)
+        left, colour = x + _BAR + 2, shade.fill
+    name = line(record.label(bar.step) or bar.step)
+    if text_width(name, _TEXT_PX) < x + width - left - 3:
+        chart.add("text", name, x=left, y=top + 12, fill=ink_on(colour))
+
+
+def latency_svg(record: RunRecord) -> str:
+    """Draw the durations of each function's calls, and how the time of its steps divides."""
+    drawn, colours = latency(record), _colours(record)
+    right = WIDTH - 236
+    columns = {name: right + 68 + 56 * i for i, name in enumerate(("p50", "p90", "p99", "max"))}
+    chart = Chart(max((f.max_s for f in drawn.functions), default=0.0), right)
+    top = 22.0
+    chart.axis(18, top + len(drawn.functions) * ROW)
+    for name, x in columns.items():
+        chart.add("text", name, class_="r", x=x, y=12)
+    for f in drawn.functions:
+        middle, colour, median = top + ROW / 2, colours[f.function], chart.x(f.p50_s)
+        dots = "".join(f"M{chart.x(run_s):g} {middle:g}h0" for run_s in f.runs_s[:: max(1, f.count // 100)])
+        chart.label(f"{line(f.function)} ({f.count})" if f.count > 1 else line(f.function), top + 1)
+        chart.add(
+            "path", d=f"M{LEFT} {middle:g}H{chart.x(f.max_s):g}", stroke=colour, stroke_opacity=0.4, stroke_width=2
+        )
+        chart.add("path", d=dots, stroke=colour, stroke_opacity=0.6, stroke_width=8, stroke_linecap="round")
+        if f.count > 1:
+            chart.add("path", d=f"M{median:g} {middle - 8:g}v16", stroke=colour, stroke_width=2.5)
+        for x, value_s in zip(columns.values(), (f.p50_s, f.p90_s, f.p99_s, f.max_s), strict=True):
+            chart.add("text", duration(value_s), class_="r", x=x, y=top + 15)
+        top += ROW
+    top += 48
+    chart.add("text", "Where the time went", class_="b", x=0, y=top)
+    chart.legend(_PHASES, top)
+    longest_s = max((share.total_s for share in drawn.by_function), default=0.0)
+    for row, share in enumerate(drawn.by_function):
+        _draw_share(chart, share, top + 10 + row * ROW, longest_s)
+    return chart.document(top + 14 + len(drawn.by_function) * ROW, "Latency")
+
+
+def _draw_share(chart: Chart, share: Share, top: float, longest_s: float) -> None:
+    chart.label(line(share.name), top)
+    left = float(LEFT)
+    idle_s = share.running_s - share.computing_s
+    parts_s = (share.waiting_s, share.travelling_s, share.computing_s, idle_s)
+    for colour, part_s in zip(_PHASES.values(), parts_s, strict=True):
+        width = (WIDTH - 236 - LEFT) * (part_s / longest_s if longest_s > 0 else 0.0)
+        chart.add("rect", x=round(left, 1), y=top + 4, width=round(width, 1), height=14, fill=colour)
+        left += width
+    told = f"{duration(share.total_s)}, {share.running_s / (share.total_s or 1.0):.0%} running"
+    chart.add("text", told, x=WIDTH - 236 + 12, y=top + 15)
+
+
+def _colours(record: RunRecord) -> dict[str, str]:
+    return function_colours(step.plan.function for step in record.steps.values())
+
+
+def ink_on(colour: str) -> str:
+    """Return black or white, whichever is readable on this #rrggbb colour."""
+    red, green, blue = (int(colour[i : i + 2], 16) for i in (1, 3, 5))
+    return _DARK if 0.299 * red + 0.587 * green + 0.114 * blue > 140 else _LIGHT

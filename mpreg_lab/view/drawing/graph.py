@@ -1,0 +1,806 @@
+"""The dependency graph of a run: its boxes, with large fan-outs folded, as SVG and as data for the live view."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from html import escape
+from itertools import groupby, pairwise
+from typing import Any, TypeVar
+
+import msgspec
+
+from mpreg_lab.types import FunctionName
+from mpreg_lab.view.formats.style import BOLD, counted, function_colours, line, shorten_end, state_css, text_width, wrap
+from mpreg_lab.view.formats.values import Argument, arguments
+from mpreg_lab.view.summaries.outlook import Freshness
+from mpreg_lab.workflow.model import Workflow
+from mpreg_lab.workflow.record import RunRecord, StepStatus
+from mpreg_lab.workflow.steps.text import plain
+
+from .charts import INK, ink_on
+from .layout import Box, Direction, Edge, Layout, Point, Size, depths, extended, layers, layout, topological
+from .legend import EARLIER_OUTDATED, LOOKS, Shape, State, explained, shown_states, tally
+
+# --- boxes --------------------------------------------------------------------------------------------------------
+
+T = TypeVar("T")
+
+PAGE_BOXES = 40
+"""Graphs with more boxes start with folded fan-outs."""
+_MOST_BOXES = 300
+"""If folding leaves more boxes, layers are merged until about `_BANDS` remain."""
+_BANDS = 20
+
+
+class Fold(msgspec.Struct, frozen=True):
+    """Steps that are or can be shown as one box, by their positions in the workflow.
+
+    Attributes:
+        name: The name of the step or the fan-out. For similar steps, it consists of the first and the last one.
+        similar: Whether the steps are similar, but not a fan-out.
+    """
+
+    name: str
+    steps: tuple[int, ...]
+    similar: bool = False
+
+
+def folds(record: RunRecord) -> list[Fold]:
+    """Return the folds of a run: all fan-outs and, if more than 40 boxes would remain, groups of similar steps.
+
+    Similar steps call the same function and are equally far from the start. If more than 300 boxes would remain, the
+    steps of one or more layers form a fold.
+    """
+    position = {name: i for i, name in enumerate(record.table.names)}
+    members = (
+        (group.name, tuple(position[name] for name in group.steps if name in position)) for group in record.groups
+    )
+    fan_outs = [Fold(name, steps) for name, steps in members if len(steps) > 1]
+    found = fan_outs
+    for most, key in _KEYS.items():
+        if len(position) <= most or len(boxes(record, found)) <= most:
+            break
+        found = [*fan_outs, *_similar(record, fan_outs, key)]
+    return found
+
+
+def boxes(record: RunRecord, folded: Sequence[Fold]) -> list[Fold]:
+    """Return the steps of each box: these folds, and all other steps by themselves.
+
+    A fold stays expanded if folding it would create a cycle.
+    """
+    everything = _boxes(record, folded)
+    if _is_acyclic(record, everything):
+        return everything
+    closed: list[Fold] = []
+    for fold in folded:
+        if _is_acyclic(record, _boxes(record, [*closed, fold])):
+            closed.append(fold)
+    return _boxes(record, closed)
+
+
+def _boxes(record: RunRecord, folded: Iterable[Fold]) -> list[Fold]:
+    fold_of = {step: fold for fold in folded for step in fold.steps}
+    firsts = {fold_of[step].steps[0] if step in fold_of else step: step for step in range(len(record.table))}
+    return [fold_of.get(step) or Fold(record.table.names[step], (step,)) for step in firsts.values()]
+
+
+def edges_between(record: RunRecord, boxes: Sequence[Fold]) -> list[Edge]:
+    """Return the edges between different boxes, as pairs of positions in `boxes`."""
+    if not any(record.table.needs):
+        return []
+    box_of = {step: i for i, box in enumerate(boxes) for step in box.steps}
+    edges = {(box_of[need], box_of[step]) for step, needs in enumerate(record.table.needs) for need in needs}
+    return sorted((source, target) for source, target in edges if source != target)
+
+
+def _is_acyclic(record: RunRecord, boxes: Sequence[Fold]) -> bool:
+    try:
+        topological(len(boxes), edges_between(record, boxes))
+    except ValueError:
+        return False
+    return True
+
+
+_KEYS: dict[int, Callable[[FunctionName, int, int], Hashable]] = {
+    PAGE_BOXES: lambda function, layer, _: (layer, function),
+    _MOST_BOXES: lambda _, layer, depth: layer * _BANDS // max(depth, _BANDS),
+}
+"""How similar steps are grouped if there are more boxes than this: by function, layer and number of layers."""
+
+
+def _similar(
+    record: RunRecord, fan_outs: Sequence[Fold], key: Callable[[FunctionName, int, int], Hashable]
+) -> list[Fold]:
+    every, table = boxes(record, fan_outs), record.table
+    layer = depths(len(every), edges_between(record, every))
+    depth = 1 + max(layer, default=0)
+    similar: dict[Hashable, list[int]] = {}
+    for box, level in zip(every, layer, strict=True):
+        if len(box.steps) == 1:
+            (step,) = box.steps
+            similar.setdefault(key(table.functions[step], level, depth), []).append(step)
+    return [
+        Fold(f"{table.names[steps[0]]} … {table.names[steps[-1]]}", tuple(steps), similar=True)
+        for steps in similar.values()
+        if len(steps) > 1
+    ]
+
+
+# --- the scene ----------------------------------------------------------------------------------------------------
+
+LABEL_PX = 13.0
+SUBLABEL_PX = 11.0
+LINE_PX = 15.0
+TEXT_LEFT = 28.0
+"""The distance in px from the left border to the text, with space for the symbol."""
+_TEXT_RIGHT = 8.0
+_SIGN_PX = 24.0
+"""The space on the right for the sign that unfolds a box."""
+_WIDTHS = (140.0, 172.0, 204.0)
+"""All boxes of a graph have one of these widths: the first one at which no text needs to be shortened."""
+_NARROW_WIDTHS = (92.0, 108.0, 124.0, 140.0, 156.0, 172.0, 188.0, 204.0)
+"""The same for each layer, in a graph that would otherwise be wider than the page."""
+_NARROW_GAP = 28.0
+_MEMBER_PX = 124.0
+"""The minimum width of a step of an expanded fan-out, whose name is displayed above it."""
+_HEIGHT = 44.0
+"""The minimum height of a box."""
+_ABOVE_TEXT = 14.0
+_PAGE_PX = (816.0, 410.0)
+"""The space for the graph in a notebook, on a screen of 1280 by 800 px."""
+_WIDE_PX = 1066.0
+"""The width of that space if the file browser is closed."""
+
+_FOLD_FROM = (13, 7, 2)
+"""Fan-outs with this many steps are folded. The later numbers are used if more than 40 boxes would remain."""
+_TILE_PX = 12.0
+_TILES_PX = 280.0
+"""The greatest width of all tiles of a box. With more columns, the tiles get narrower."""
+_TILES_LEFT, _TILES_BELOW = 9.0, 8.0
+_COLUMNS = 9
+"""The number of tiles side by side in the narrowest box."""
+_MOST_TILES = 2000
+
+
+class Tiles(msgspec.Struct, frozen=True):
+    """The grid of small squares in the box of a fold, one for each step, row by row. x and y are its top left corner.
+
+    Attributes:
+        size_px: The width and height of a square, without the gap.
+        steps: The number of steps of each square. More than 1 for very large fan-outs.
+    """
+
+    x: float
+    y: float
+    columns: int
+    size_px: float
+    gap_px: float
+    steps: int
+
+
+class PictureNode(msgspec.Struct, frozen=True):
+    """A box of the graph. x and y are its top left corner, in px.
+
+    Attributes:
+        name: The printable name of the step or the fold.
+        label: One or two lines with the name. For a step of a fan-out, what differs from the others, such as `svc
+            C=10`. For similar steps, the name of their function.
+        below: Up to two lines with the function and the resources. For similar steps, the first and the last one.
+        head: The height of the part with the text. The tiles of a fold are below.
+        steps: The positions of its steps in the workflow.
+    """
+
+    name: str
+    label: tuple[str, ...]
+    below: tuple[str, ...]
+    x: float
+    y: float
+    width: float
+    height: float
+    head: float
+    steps: tuple[int, ...]
+    tiles: Tiles | None
+
+
+class PictureEdge(msgspec.Struct, frozen=True):
+    """An arrow: the `d` of its SVG path, and the positions of its nodes in the scene."""
+
+    path: str
+    source: int
+    target: int
+
+
+class Scene(msgspec.Struct, frozen=True):
+    """The layout of a graph, in px.
+
+    Attributes:
+        nodes: The boxes, in the order of their first steps.
+        order: The positions of the nodes in reading order. Dependencies come first.
+    """
+
+    width: float
+    height: float
+    nodes: tuple[PictureNode, ...]
+    edges: tuple[PictureEdge, ...]
+    order: tuple[int, ...]
+
+
+class Drawing(Scene, frozen=True):
+    """A scene to which boxes can be added."""
+
+    layout: Layout
+    folds: list[Fold]
+
+
+def page_scene(record: RunRecord, folded: Mapping[str, bool] | None = None, before: Drawing | None = None) -> Drawing:
+    """Lay out the graph from left to right or from top to bottom, so that it needs less scaling on a page.
+
+    Args:
+        folded: Whether the folds with these names are closed. Others are closed if they have more than 12 steps, or if
+            the graph would have more than 40 boxes. If it still has more than 300, the first ones are closed, too.
+        before: The previous scene. If the run has only grown since then, its boxes stay where they are.
+    """
+    found = folds(record)
+    for least in _FOLD_FROM:
+        closed = [fold for fold in found if (folded or {}).get(fold.name, len(fold.steps) >= least)]
+        every = boxes(record, closed)
+        if len(every) <= PAGE_BOXES:
+            break
+    order = {name: i for i, name in enumerate(folded or ())}
+    opened = sorted((fold for fold in found if fold not in closed), key=lambda fold: order.get(fold.name, -1))
+    while len(every) > _MOST_BOXES and opened:
+        closed.append(opened.pop(0))
+        every = boxes(record, closed)
+    edges = edges_between(record, every)
+    contents = [_content(record, box) for box in every]
+    if before and _has_grown(before, every) and not _is_crowded(before, contents):
+        width = min(node.width for node in before.nodes)
+        sizes = [content.size(max(width, _width([content], _NARROW_WIDTHS))) for content in contents]
+        drawing = extended(before.layout, sizes, edges)
+    else:
+        drawing = _placed(contents, edges)
+    nodes = tuple(
+        _node(record, fold, content, box) for fold, content, box in zip(every, contents, drawing.boxes, strict=True)
+    )
+    direction = drawing.direction
+    places = [(node.y, node.x) if direction == "down" else (node.x, node.y) for node in nodes]
+    return Drawing(
+        drawing.width,
+        drawing.height,
+        nodes,
+        tuple(PictureEdge(curve(route.points, direction), route.source, route.target) for route in drawing.routes),
+        tuple(sorted(range(len(nodes)), key=places.__getitem__)),
+        drawing,
+        found,
+    )
+
+
+def is_too_wide(scene: Scene) -> bool:
+    """Return whether a graph must be scaled down to fit the width of a page."""
+    return scene.width > _WIDE_PX
+
+
+def _has_grown(before: Drawing, every: Sequence[Fold]) -> bool:
+    """Return whether the boxes are the previous ones, perhaps with more steps, and new ones after them."""
+    pairs = list(zip(before.nodes, every, strict=False))
+    return (
+        0 < len(before.nodes) == len(pairs)
+        and len(every) <= _MOST_BOXES
+        and all(old.steps[0] == new.steps[0] and bool(old.tiles) == (len(new.steps) > 1) for old, new in pairs)
+    )
+
+
+def _is_crowded(before: Drawing, contents: Sequence[_Content]) -> bool:
+    """Return whether a fan-out has grown so much that its tiles would have less than half of their normal size."""
+    return any(
+        content.columns and content.tile_px(node.width, node.height) < min(_TILE_PX, _TILES_PX / content.columns) / 2
+        for node, content in zip(before.nodes, contents, strict=False)
+    )
+
+
+def _placed(contents: Sequence[_Content], edges: Sequence[Edge]) -> Layout:
+    """Return the layout that needs less scaling, preferably the left-to-right one."""
+    width = _width(contents, _WIDTHS)
+    sizes = [content.size(width) for content in contents]
+    layer = layers(len(sizes), edges)
+    if len(sizes) > PAGE_BOXES:
+        # Without trying both: boxes are wider than high, and pages are scrolled down.
+        counts = Counter(layer)
+        return layout(sizes, edges, "right" if max(counts.values()) > len(counts) else "down")
+    right = layout(sizes, edges, "right")
+    if edges and right.width > _PAGE_PX[0]:
+        members = {n: [content for content, at in zip(contents, layer, strict=True) if at == n] for n in set(layer)}
+        widths = {n: _width(members[n], _NARROW_WIDTHS) for n in members}
+        narrow = [content.size(widths[at]) for content, at in zip(contents, layer, strict=True)]
+        right = layout(narrow, edges, "right", _NARROW_GAP)
+    return max(right, layout(sizes, edges), key=_scale)
+
+
+def _width(contents: Sequence[_Content], widths: Sequence[float]) -> float:
+    return next((width for width in widths if all(content.fits(width) for content in contents)), widths[-1])
+
+
+def _room(width: float) -> float:
+    """Return the space for text in a box of this width."""
+    return width - TEXT_LEFT - _TEXT_RIGHT
+
+
+def _scale(drawing: Layout) -> float:
+    width, height = _PAGE_PX
+    # From top to bottom, a pipeline would leave most of the page empty.
+    width = _WIDE_PX if drawing.direction == "right" else width
+    return min(1.0, width / max(1.0, drawing.width), height / max(1.0, drawing.height))
+
+
+class _Content(msgspec.Struct, frozen=True):
+    """The content of a box: the name, which can need two lines, the lines below, and the grid of tiles of a fold."""
+
+    name: str
+    below: tuple[str, ...]
+    columns: int = 0
+    rows: int = 0
+    least_px: float = 0.0
+
+    def lines(self, width: float) -> tuple[str, ...]:
+        return wrap(self.name, width - TEXT_LEFT - (_SIGN_PX if self.columns else _TEXT_RIGHT), LABEL_PX * BOLD)
+
+    def fits(self, width: float) -> bool:
+        """Return whether the name is neither shortened nor broken within a word, and the lines below are whole."""
+        first, *second = self.lines(width)
+        if width < self.least_px:
+            return False
+        if second and (first + second[0]).replace(" ", "") != self.name.replace(" ", ""):
+            return False
+        if second and first[-1:].isalnum() and self.name[len(first) : len(first) + 1].isalnum():
+            return False
+        return all(text_width(text, SUBLABEL_PX) <= _room(width) for text in self.whole_below)
+
+    @property
+    def whole_below(self) -> list[str]:
+        """The lines below the name that a wide box can show in full."""
+        return [text for text in self.below if text_width(text, SUBLABEL_PX) <= _room(_WIDTHS[-1])]
+
+    def text_height(self, width: float) -> float:
+        return max(_HEIGHT, (len(self.lines(width)) + len(self.below)) * LINE_PX + _ABOVE_TEXT)
+
+    def size(self, width: float) -> Size:
+        """Return the size of a box that is at least this wide."""
+        if not self.columns:
+            return width, self.text_height(width)
+        size_px = min(_TILE_PX, _TILES_PX / self.columns)
+        width = max(width, self.columns * size_px + 2 * _TILES_LEFT)
+        return width, self.text_height(width) + self.rows * size_px + _TILES_BELOW
+
+    def tile_px(self, width: float, height: float) -> float:
+        """Return the size of a tile, including the gap, in a box of this size."""
+        below_px = height - self.text_height(width) - _TILES_BELOW
+        return min((width - 2 * _TILES_LEFT) / self.columns, below_px / self.rows, _TILE_PX)
+
+
+def _content(record: RunRecord, box: Fold) -> _Content:
+    table, count = record.table, len(box.steps)
+    functions = _distinct(table.functions, box.steps)
+    resources = list(dict.fromkeys(name for names in _distinct(table.resources, box.steps) for name in sorted(names)))
+    name, below = box.name, ", ".join(functions[:3])
+    if box.similar:
+        name, below = functions[0] if len(functions) == 1 else "steps", name
+    if count > 1:
+        below = f"{count:,} \N{MULTIPLICATION SIGN} {below}"
+    elif differs := record.label(table.names[box.steps[0]]):
+        both = f"{name}: {below}"
+        is_short = text_width(both, SUBLABEL_PX) <= _room(_WIDTHS[1])
+        name, below = differs, both if is_short and not name.startswith(below.lstrip("_")) else name
+    elif name.startswith(below):  # A call without a name of its own: `load`, `load 2`.
+        below = ""
+    if not _Content(line(name, 500), ()).fits(_WIDTHS[-1]) and box.name == name and _is_code(name):
+        name = _brief(name)
+    if text_width(below, SUBLABEL_PX) > _room(_WIDTHS[-1]) and any(map(_is_code, functions[:3])):
+        below = "expression" if count == 1 else f"{count:,} \N{MULTIPLICATION SIGN} expression"
+    lines = below, "@ " + ", ".join(resources[:3]) if resources else ""
+    least_px = _MEMBER_PX if count == 1 and box.name.endswith("]") else 0.0
+    grid = _grid(record, box) if count > 1 else (0, 0)
+    return _Content(line(name, 500), tuple(line(text, 500) for text in lines if text), *grid, least_px)
+
+
+def _distinct(column: Sequence[T], steps: tuple[int, ...]) -> list[T]:
+    """Return the values of some steps, each once. In a table with ranges, a slice is much faster than its keys."""
+    if steps and steps == tuple(range(steps[0], steps[0] + len(steps))):
+        return list(dict.fromkeys(column[steps[0] : steps[0] + len(steps)]))
+    return list(dict.fromkeys(map(column.__getitem__, steps)))
+
+
+def _is_code(text: str) -> bool:
+    """Return whether the name of a step or function is source code. A part of it would mislead."""
+    return text.startswith("for ") or "(" in text or any(f" {sign} " in text for sign in (*"+-*/<>%@|&", "if", "for"))
+
+
+def _brief(code: str) -> str:
+    """Return a label for source code that does not fit: the variables of a loop, or its kind."""
+    if not code.startswith("for "):
+        return "expression"
+    variables = code.partition(" in ")[0]
+    return variables if _Content(variables, ()).fits(_WIDTHS[-1]) else "for loop"
+
+
+def _grid(record: RunRecord, box: Fold) -> tuple[int, int]:
+    """Return the number of columns and rows of the tiles.
+
+    If the fan-out has parameters, one of them changes with each row, unless that makes the grid too wide or too high.
+    """
+    count = min(_MOST_TILES, len(box.steps))
+    wanted = min(count, max(_COLUMNS, math.sqrt(2.2 * count)))
+    group = next((group for group in record.groups if group.name == box.name), None)
+    repeats = [sum(1 for _ in next(groupby(column))[1]) for column in group.parameters.values()] if group else []
+    fitting = [n for n in repeats if wanted / 2 < n < 2 * wanted and count % n == 0]
+    columns = min(fitting, key=lambda n: abs(n - wanted), default=math.ceil(wanted))
+    return columns, -(-count // columns)
+
+
+def _node(record: RunRecord, fold: Fold, content: _Content, box: Box) -> PictureNode:
+    head, tiles = box.height, None
+    if content.columns:
+        # The box of a fan-out that has grown is as large as before, so its tiles get smaller.
+        head = content.text_height(box.width)
+        pitch = content.tile_px(box.width, box.height)
+        gap, every = 2.0 if pitch > 8 else 1.0, -(-len(fold.steps) // _MOST_TILES)
+        tiles = Tiles(box.x + _TILES_LEFT, box.y + head, content.columns, round(pitch - gap, 2), gap, every)
+    return PictureNode(
+        line(fold.name if tiles else record.title(record.table.names[fold.steps[0]]), 500),
+        content.lines(box.width),
+        tuple(shorten_end(text, _room(box.width), SUBLABEL_PX) for text in content.below),
+        box.x,
+        box.y,
+        box.width,
+        box.height,
+        head,
+        fold.steps,
+        tiles,
+    )
+
+
+def curve(points: Sequence[Point], direction: Direction = "down") -> str:
+    """Return the `d` of an SVG path along a route, with S-curves for diagonal pieces."""
+    parts = [f"M{_at(points[0])}"]
+    for i, ((x, y), (x_, y_)) in enumerate(pairwise(points), 2):
+        if x == x_ or y == y_:
+            parts.append(f"L{_at((x_, y_))}")
+            continue
+        # The direction of the arrowhead follows the last pixels of the path.
+        tail = _ARROW if i == len(points) else 0.0
+        if direction == "down":
+            middle, stop = (y + y_ - tail) / 2, (x_, y_ - tail)
+            handles = (x, middle), (x_, middle)
+        else:
+            middle, stop = (x + x_ - tail) / 2, (x_ - tail, y_)
+            handles = (middle, y), (middle, y_)
+        parts.append(f"C{_at(handles[0])} {_at(handles[1])} {_at(stop)}" + (f"L{_at((x_, y_))}" if tail else ""))
+    return "".join(parts)
+
+
+def _at(point: Point) -> str:
+    return f"{_number(point[0])} {_number(point[1])}"
+
+
+def _number(value: float) -> str:
+    return f"{value:.1f}".removesuffix(".0")
+
+
+# --- SVG ----------------------------------------------------------------------------------------------------------
+
+_MARGIN = 12.0
+_ARROW = 8.0
+_ROUND = 7.0
+_DENSE_PX = 6.0
+"""Smaller hollow tiles are pale, because they would look solid."""
+_LEGEND_PX = 32.0
+"""The height of the legend, with the space above it."""
+EDGE = "#8791a0"
+_URGENT = (
+    StepStatus.FAILED,
+    StepStatus.RETRYING,
+    StepStatus.RUNNING,
+    StepStatus.QUEUED,
+    StepStatus.WAITING,
+    StepStatus.CANCELLED,
+    StepStatus.SKIPPED,
+    StepStatus.DONE,
+    StepStatus.REUSED,
+    StepStatus.CACHED,
+)
+_STYLE = (
+    "text{font-family:system-ui,-apple-system,'Segoe UI',Roboto,'Noto Sans',sans-serif}"
+    f".l{{font-size:{LABEL_PX:g}px;font-weight:600}}.s{{font-size:{SUBLABEL_PX:g}px;opacity:.8}}"
+    f".e{{fill:none;stroke:{EDGE};stroke-width:1.5;stroke-linecap:round;marker-end:url(#a)}}"
+    ".m{fill:none;stroke-width:2;stroke-linecap:round;stroke-linejoin:round}"
+    "rect.waiting,rect.skipped,rect.dependent{stroke-dasharray:4 3}.w{stroke-dasharray:4 4;opacity:.7}"
+    f"rect.g{{fill:#fff}}.n{{font-size:{SUBLABEL_PX:g}px;fill:{INK}}}.r{{text-anchor:end}}"
+    "@media(prefers-color-scheme:dark){rect.g{fill:#111}.n{fill:#9aa3ad}}"
+)
+
+
+def svg(scene: Scene, record: RunRecord, *, title: str = "Workflow", states: Sequence[State] | None = None) -> str:
+    """Return a standalone SVG document, coloured by the states of the steps.
+
+    It contains no times, nodes or ids, so equal states result in equal documents.
+
+    Args:
+        states: The state of each step. None: its status in the record.
+    """
+    states = shown_states(record) if states is None else states
+    total = Counter(states)
+    legend, legend_px = _svg_legend(explained(total), scene.height + _LEGEND_PX, any(n.tiles for n in scene.nodes))
+    width = _number(max(scene.width, legend_px) + 2 * _MARGIN)
+    height = _number(scene.height + _LEGEND_PX * bool(legend) + 2 * _MARGIN)
+    counts = [Counter(states[step] for step in node.steps) for node in scene.nodes]
+    description = f"Dependency graph of {counted(len(states), 'step')}{f': {_states(total)}' if total else ''}"
+    has_results = [all(map(_has_result, count)) for count in counts]
+    # With `on_error`, a step can succeed although some of its inputs have failed.
+    is_partial = record.partial
+    waits = [not (has_results[edge.source] or (is_partial and has_results[edge.target])) for edge in scene.edges]
+    parts = [
+        '<svg xmlns="http://www.w3.org/2000/svg" role="img" aria-labelledby="t d" '
+        f'width="{width}" height="{height}" viewBox="{-_MARGIN:g} {-_MARGIN:g} {width} {height}">',
+        f'<title id="t">{escape(plain(title))}</title><desc id="d">{escape(description)}</desc>',
+        f"<style>{_STYLE}{_colours(counts)}</style>",
+        '<defs><marker id="a" viewBox="0 0 8 8" refX="7" refY="4" markerWidth="8" markerHeight="8" '
+        f'markerUnits="userSpaceOnUse" orient="auto"><path d="M0 .5L7.5 4L0 7.5Z" fill="{EDGE}"/></marker></defs>',
+        *(f'<path class="e{" w" * w}" d="{edge.path}"/>' for edge, w in zip(scene.edges, waits, strict=True)),
+        *(_svg_node(node, count, record, states) for node, count in zip(scene.nodes, counts, strict=True)),
+        *legend,
+        "</svg>",
+    ]
+    return "\n".join(parts)
+
+
+def group_status(counts: Counter[StepStatus]) -> StepStatus:
+    """Return the state of a box of several steps. It is running if some of its steps have ended."""
+    status = next((status for status in _URGENT if counts[status]), StepStatus.WAITING)
+    begun = any(status.ended for status in counts)
+    return StepStatus.RUNNING if begun and status in (StepStatus.QUEUED, StepStatus.WAITING) else status
+
+
+def _group_state(counts: Counter[Any]) -> State:
+    return next((state for state in Freshness if counts[state]), None) or group_status(counts)
+
+
+def _has_result(state: State) -> bool:
+    return state.succeeded if isinstance(state, StepStatus) else state is Freshness.CURRENT
+
+
+def _colours(counts: Sequence[Counter[State]]) -> str:
+    """Return the CSS rules for the states that occur, to keep stored images small."""
+    seen = {_group_state(count) for count in counts}.union(*counts)
+    return state_css({state: look.colours for state, look in LOOKS.items() if state in seen})
+
+
+def _svg_node(node: PictureNode, counts: Counter[State], record: RunRecord, states: Sequence[State]) -> str:
+    state = _group_state(counts)
+    place = f'x="{_number(node.x)}" y="{_number(node.y)}" width="{_number(node.width)}" height="{_number(node.height)}"'
+    lines = [*(("l", text) for text in node.label), *(("s", text) for text in node.below)]
+    left, top = _number(node.x + TEXT_LEFT), node.y + (node.head - (len(lines) - 1) * LINE_PX) / 2 + 4.5
+    above = f'x="{_number(node.x + node.width)}" y="{_number(node.y - 3.5)}"'
+    return "".join(
+        [
+            f"<g><title>{escape(_tooltip(node, counts, record))}</title>",
+            f'<rect class="{state}{" g" if node.tiles else ""}" {place} rx="{_ROUND:g}"/>',
+            _svg_mark(state, (node.x + 8, node.y + node.head / 2 - 8)),
+            *(
+                f'<text class="{kind} {state}-t" x="{left}" y="{_number(top + i * LINE_PX)}">{escape(text)}</text>'
+                for i, (kind, text) in enumerate(lines)
+            ),
+            f'<text class="n r" {above}>{text}</text>' if (text := box_tally(counts, node.width)) else "",
+            *(_svg_tiles(node.tiles, [states[step] for step in node.steps]) if node.tiles else ()),
+            "</g>",
+        ]
+    )
+
+
+def box_tally(counts: Mapping[Any, int], width: float) -> str:
+    """Return the text above a box of this width whose steps have different states."""
+    return tally(counts, width + _NARROW_GAP / 2, SUBLABEL_PX)
+
+
+def _svg_mark(state: State, corner: Point) -> str:
+    return f'<path class="m {state}-m" transform="translate({_at(corner)})" d="{LOOKS[state].mark}"/>'
+
+
+def _svg_tiles(tiles: Tiles, of_steps: Sequence[State]) -> Iterable[str]:
+    """Draw the tiles of each state as one dashed line, whose dashes are the tiles."""
+    parts = [frozenset(of_steps[i : i + tiles.steps]) for i in range(0, len(of_steps), tiles.steps)]
+    of_part = {part: _group_state(Counter(part)) for part in set(parts)}
+    states = [of_part[part] for part in parts]
+    pitch = tiles.size_px + tiles.gap_px
+    runs: dict[State, list[tuple[float, float, int]]] = {}
+    for row, first in enumerate(range(0, len(states), tiles.columns)):
+        x, y = tiles.x, tiles.y + row * pitch + tiles.size_px / 2
+        for state, run in groupby(states[first : first + tiles.columns]):
+            count = len(list(run))
+            runs.setdefault(state, []).append((x, y, count))
+            x += count * pitch
+    for state, pieces in runs.items():
+        shape = LOOKS[state].shape
+        insets = {f"{state}-m": tiles.size_px / 4 if shape == "small" else 0.0}
+        if shape == "hollow":
+            insets[f"{state}-h"] = min(1.0, tiles.size_px / 5)
+        for kind, inset in insets.items():
+            size = tiles.size_px - 2 * inset
+            path = "".join(f"M{x + inset:.5g} {y:.5g}h{(count - 1) * pitch + size:.4g}" for x, y, count in pieces)
+            dashes = f"{size:.4g} {pitch - size:.4g}"
+            pale = ' opacity=".45"' * (shape == "hollow" and not inset and tiles.size_px < _DENSE_PX)
+            yield f'<path class="{kind}" stroke-width="{size:.4g}" stroke-dasharray="{dashes}"{pale} d="{path}"/>'
+
+
+def _svg_legend(texts: Mapping[State, str], bottom: float, has_tiles: bool) -> tuple[list[str], float]:
+    """Return the elements of the legend, and its width."""
+    parts: list[str] = []
+    x = 0.0
+    for state, text in texts.items():
+        parts.append(_svg_mark(state, (x, bottom - 14)))
+        x += 19
+        if has_tiles:
+            parts += _svg_tiles(Tiles(x, bottom - 11, 1, _TILE_PX - 2, 2.0, 1), [state])
+            x += 15
+        parts.append(f'<text class="n" x="{_number(x)}" y="{_number(bottom - 2)}">{text}</text>')
+        x += text_width(text, SUBLABEL_PX) + 16
+    return parts, x
+
+
+def _tooltip(node: PictureNode, counts: Counter[State], record: RunRecord) -> str:
+    if len(node.steps) > 1:
+        return f"{node.name}: {_states(counts)}"
+    plan = record.table.plan(node.steps[0])
+    where = f" @ {', '.join(plan.resources)}" if plan.resources else ""
+    return line(f"{record.title(plan.name)}: {plan.function}{where}, {_group_state(counts)}", 500)
+
+
+def _states(counts: Counter[State]) -> str:
+    return ", ".join(f"{counts[state]} {state}" for state in LOOKS if counts[state])
+
+
+# --- the data of the live view ------------------------------------------------------------------------------------
+
+LIVE_STATES: tuple[State, ...] = (*StepStatus, Freshness.OUTDATED)
+_ARGUMENT_CHARS = 100_000
+"""The approximate maximum number of characters for the arguments of all steps."""
+_AROUND, _ABOVE = 8.0, 19.0
+"""The distance in px between the boxes of an expanded fan-out and the frame around them."""
+_BESIDE_LABEL = 60.0
+"""The part of the width of a box, in px, that the label of the frame leaves to the fold button and the elapsed time."""
+
+
+class PictureFold(msgspec.Struct, frozen=True):
+    """Steps that can be shown as one box or as several.
+
+    Attributes:
+        label: The name, and the number of steps. Shortened to fit above the first box.
+        closed: Whether the steps are currently shown as one box.
+        frame: x, y, width and height of the frame around their boxes. None if they are folded, or if the frame would
+            contain other boxes.
+    """
+
+    name: str
+    label: str
+    steps: tuple[int, ...]
+    closed: bool
+    frame: tuple[float, float, float, float] | None
+
+
+class PictureStep(msgspec.Struct, frozen=True, gc=False):
+    """The plan of a step.
+
+    Attributes:
+        key: Its name.
+        name: The printable name. For a step of a fan-out, followed by the label.
+        label: What differs from the other steps of the fan-out. May be empty.
+        needs: The positions of the steps that it refers to.
+    """
+
+    key: str
+    name: str
+    label: str
+    function: str
+    resources: tuple[str, ...]
+    needs: tuple[int, ...]
+    colour: str
+    ink: str
+    arguments: tuple[Argument, ...]
+
+
+class Picture(Scene, frozen=True):
+    """The data that a widget draws once.
+
+    Attributes:
+        text_left: The distance in px between the left border of a box and its text.
+        line_px: The height of a line of text.
+        marks, shapes, legend: The Look of each status, and of `outdated` results of earlier runs.
+    """
+
+    text_left: float
+    line_px: float
+    folds: list[PictureFold]
+    steps: list[PictureStep]
+    marks: dict[str, str]
+    shapes: dict[str, Shape]
+    legend: dict[str, str]
+
+
+def picture(record: RunRecord, workflow: Workflow | None = None, scene: Drawing | None = None) -> dict[str, Any]:
+    """Return a Picture of the run as plain JSON.
+
+    Args:
+        workflow: The workflow, which provides the arguments of the steps. None if it is not available.
+        scene: The scene of the run. None for a new one.
+    """
+    scene = scene or page_scene(record)
+    node_of = {step: i for i, node in enumerate(scene.nodes) for step in node.steps}
+    values: dict[str, Any] = msgspec.to_builtins(
+        Picture(
+            scene.width,
+            scene.height,
+            scene.nodes,
+            scene.edges,
+            scene.order,
+            text_left=TEXT_LEFT,
+            line_px=LINE_PX,
+            folds=[
+                _fold(fold, {node_of[step] for step in fold.steps}, scene)
+                for fold in scene.folds
+                if len(fold.steps) <= _MOST_BOXES - PAGE_BOXES
+            ],
+            steps=_steps(record, workflow),
+            marks={state: LOOKS[state].mark for state in LIVE_STATES},
+            shapes={state: LOOKS[state].shape for state in LIVE_STATES},
+            legend={**{status: LOOKS[status].text for status in StepStatus}, Freshness.OUTDATED: EARLIER_OUTDATED},
+        )
+    )
+    return values
+
+
+def _fold(fold: Fold, nodes: set[int], scene: Scene) -> PictureFold:
+    label = f"{line(fold.name)} \N{MULTIPLICATION SIGN}{len(fold.steps)}"
+    label = shorten_end(label, min(scene.nodes[i].width for i in nodes) - _BESIDE_LABEL, SUBLABEL_PX)
+    frame = None if len(nodes) == 1 else _frame(nodes, scene)
+    return PictureFold(fold.name, label, fold.steps, len(nodes) == 1, frame)
+
+
+def _frame(nodes: set[int], scene: Scene) -> tuple[float, float, float, float] | None:
+    inside = [scene.nodes[i] for i in nodes]
+    # The elapsed time of a step is displayed above its box.
+    left, top = min(n.x for n in inside) - _AROUND, min(n.y for n in inside) - _ABOVE
+    right = max(n.x + n.width for n in inside) + _AROUND
+    bottom = max(n.y + n.height for n in inside) + _AROUND
+    for i, node in enumerate(scene.nodes):
+        apart = node.x > right or node.x + node.width < left or node.y > bottom or node.y + node.height < top
+        if i not in nodes and not apart:
+            return None
+    return left, top, right - left, bottom - top
+
+
+def _steps(record: RunRecord, workflow: Workflow | None) -> list[PictureStep]:
+    table = record.table
+    written = {}
+    if workflow:
+        limit = max(20, min(160, _ARGUMENT_CHARS // max(1, len(table))))
+        position = {name: i for i, name in enumerate(table.names)}
+        written = {step.name: arguments(step, position, limit) for step in workflow.steps}
+    colours = function_colours(table.functions)
+    inks = {function: ink_on(colour) for function, colour in colours.items()}
+    return [
+        PictureStep(
+            name,
+            line(f"{name} ({label})" if label else name, 200),
+            label and line(label, 200),
+            function,
+            tuple(map(line, sorted(resources))) if resources else (),
+            tuple(needs),
+            colours[function],
+            inks[function],
+            written.get(name, ()),
+        )
+        for name, label, function, resources, needs in zip(
+            table.names, map(record.label, table.names), table.functions, table.resources, table.needs, strict=True
+        )
+    ]

@@ -1,0 +1,447 @@
+"""Render a run as HTML that stays readable in a saved notebook, without scripts and without a kernel."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from html import escape
+from itertools import count, islice
+from typing import TYPE_CHECKING
+from urllib.parse import quote
+
+from mpreg_lab.view.drawing.charts import FAULT_MARK, latency_svg, timeline_svg, when
+from mpreg_lab.view.drawing.graph import page_scene, svg
+from mpreg_lab.view.drawing.legend import shown_states
+from mpreg_lab.view.formats.full_tables import MOST_COLUMNS, MOST_ROWS, full_table
+from mpreg_lab.view.formats.style import MARK, clip, counted, duration, line, listed
+from mpreg_lab.view.formats.tracebacks import folded_trace, own_frame, trace_parts
+from mpreg_lab.view.formats.values import PICTURES, POLICY, Preview, data_uri, is_picture, rendered, result_preview
+from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
+from mpreg_lab.view.summaries.outlook import FRESHNESS_MARK, Outlook, reason_rows
+from mpreg_lab.view.summaries.reasons import reason_of, reasons_without_time, time_saved
+from mpreg_lab.view.summaries.tables import data_frame, event_rows, labelled_results
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepStatus, consequential
+from mpreg_lab.workflow.steps.text import plain, whole
+
+from .state import headline, partial_line, planned, took
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+_RESULTS = 20
+_STEPS = 200
+_EVENTS = 50
+_REASONS = 8
+_UNSCROLLED = 12
+"""Tables with more rows have a scroll bar."""
+_CHARTED = 2000
+"""Runs with more steps are saved without a timeline, because each bar adds 60 bytes to the notebook."""
+_TEXT = 2000
+"""The maximum number of characters of a result, of a traceback, and of the output of a step."""
+_MONO = "margin:4px 0;white-space:pre-wrap;word-break:normal"
+_WARNING = "margin:4px 0;padding:4px 8px;border-left:3px solid #e69f00;background:rgb(230 159 0/16%)"
+
+
+_PAGE = """<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width">
+<meta http-equiv="Content-Security-Policy" content="{policy}">
+<title>{title}</title>
+<style>{style}</style>
+{body}
+</html>
+"""
+_STYLE = (
+    ":root{color-scheme:light dark}"
+    "body{max-width:960px;margin:24px auto;padding:0 16px;font:14px/1.5 system-ui,sans-serif}"
+    "h1{margin:0;font-size:22px}header{margin-bottom:12px}header p{margin:0;opacity:.7}"
+    "header pre{padding:8px 10px;border-radius:4px;background:rgb(128 128 128/12%);overflow:auto}"
+    "img{max-width:100%}iframe{width:100%;border:0}table{border-collapse:collapse;font-variant-numeric:tabular-nums}"
+    "th,td{padding:2px 16px 2px 0;border-bottom:1px solid rgb(128 128 128/25%)}"
+    "th{position:sticky;top:0;background:Canvas}"
+    "@media print{div{max-height:none!important}}"
+)
+_OPEN_LINES = 15
+"""A longer source is collapsed."""
+
+
+def run_page(record: RunRecord, results: Mapping[str, object], source: str = "") -> str:
+    """Return an HTML document that shows a run and its results, with tables and figures. It needs no other files.
+
+    Args:
+        source: The text of the workflow. If it is empty, the report has an outline of the steps.
+    """
+    title = escape(line(record.name) or "Workflow")
+    head = [f"<h1>{title}</h1>"]
+    if record.began_at is not None:
+        began = datetime.fromtimestamp(int(record.began_at), UTC).astimezone()
+        head.append(f'<p>Run on <time datetime="{began.isoformat()}">{began:%Y-%m-%d at %H:%M %Z}</time></p>')
+    if text := plain(source).strip("\n") or _outline(record):
+        is_open = " open" * (text.count("\n") < _OPEN_LINES)
+        summary = "Source" if source else "Outline"
+        head.append(f"<details{is_open}><summary>{summary}</summary><pre>{escape(text)}</pre></details>")
+    body = f"<header>{''.join(head)}</header>{run_html(record, results, rich=True)}"
+    return _PAGE.format(policy=escape(POLICY), title=title, style=_STYLE, body=body)
+
+
+def _outline(record: RunRecord) -> str:
+    """Return a line for each step and fan-out. Arguments other than results are omitted, because they may be secret."""
+    table = record.table
+    group_of = {step: group for group in record.groups for step in group.steps}
+    names = [line(group_of[name].name if name in group_of else name) for name in table.names]
+    lines: dict[str, str] = {}
+    for row, name in enumerate(names):
+        if name not in lines:
+            needs = dict.fromkeys(names[need] for need in table.needs[row])
+            text = f"{name} = {line(table.functions[row], 200)}"
+            notes = [counted(len(group.steps), "step")] if (group := group_of.get(table.names[row])) else []
+            notes += [f"uses {listed(needs, 8)}"] if needs else []
+            lines[name] = f"{text}  # {', '.join(notes)}" if notes else text
+    more = [f"# and {len(lines) - _STEPS:,} more"] if len(lines) > _STEPS else []
+    return "\n".join([*islice(lines.values(), _STEPS), *more])
+
+
+def run_html(
+    record: RunRecord,
+    results: Mapping[str, object],
+    *,
+    begun: bool = True,
+    rich: bool = False,
+    outlook: Outlook | None = None,
+) -> str:
+    """Render the headline, graph, errors, results and collapsed details of a run.
+
+    Args:
+        record: The run, which may still be in progress.
+        results: The results to show, by name of step or group.
+        begun: False if the record is the plan of a run that has not started.
+        rich: Whether each result is displayed in its own way, with tables and figures. Otherwise, results are shown as
+            previews to save space, except figures.
+        outlook: Which steps would run, if the run has not begun.
+
+    Returns:
+        One `<div class="mpreg-run-static">`. Data that differs between runs is in an `<img class="mpreg-timing" …>` or
+        a `<span class="mpreg-timing">…</span>`, so that comparisons of outputs can ignore it.
+    """
+    steps = [StepRecord(record.table, row) for row in range(min(len(record.table), _STEPS))]
+    labelled = labelled_results(record, results, in_full=rich)
+    failures = failure_groups(record)
+    time = "" if record.duration_s is None else f" {timing(took(record))}"
+    head = outlook.headline if outlook else headline(record) if begun else planned(record)
+    parts = [
+        f"<div><b>{escape(head)}</b>{time}</div>",
+        f'<div style="{_WARNING}">{escape(lacking)}</div>' if (lacking := partial_line(record)) else "",
+        _why(record) if begun else "",
+        _graph(record, outlook) if steps else "",
+        _reasons(record, outlook.reasons) if outlook else "",
+        *(_error(record, group) for group in failures[:_RESULTS]),
+        _more(len(failures) - _RESULTS, "error"),
+        *(_shown(name, value, rich=rich) for name, value in islice(labelled.items(), _RESULTS)),
+        _more(len(results) - _RESULTS, "result"),
+        _steps_table(record, steps, outlook),
+        _printed(record),
+        _faults(record),
+        _times(record),
+        _events(record) if begun else "",
+        HIDE_WIDGET_ERRORS,
+    ]
+    return single_line(f'<div class="mpreg-run-static">{without_math("".join(parts))}</div>')
+
+
+def timing(text: str) -> str:
+    """Mark a text that differs between runs, such as a duration."""
+    return f'<span class="mpreg-timing">{escape(text)}</span>'
+
+
+def _graph(record: RunRecord, outlook: Outlook | None) -> str:
+    states = outlook.states if outlook else shown_states(record)
+    first = [f"{line(name)} {state}" for name, state in zip(record.table.names[:50], states, strict=False)]
+    told = listed([*first, *record.table.names[50:]], 50, "step")
+    picture = data_uri(svg(page_scene(record), record, states=states))
+    return f'<div style="margin-top:4px"><img alt="Dependency graph: {escape(told)}" src="{picture}"></div>'
+
+
+def _why(record: RunRecord) -> str:
+    texts = [_with_code(reasons_without_time(record))]
+    if saved := time_saved(record):
+        texts.append(f"the cache saved {timing(saved)}")
+    text = "; ".join(filter(None, texts))
+    return f"<div>{text}</div>" if text else ""
+
+
+def _reasons(record: RunRecord, reasons: Sequence[str]) -> str:
+    """List each reason once, with the steps that it applies to."""
+    rows = reason_rows(record, reasons)
+    shown = (f"<div><b>{escape(row.steps)}</b>: {_with_code(row.reason)}</div>" for row in rows[:_REASONS])
+    return "".join(shown) + _more(len(rows) - _REASONS, "reason")
+
+
+_NAME = re.compile(r"(?:^|(?<=[;:] )|(?<=argument ))`([^`]+)`(?= changed| was | is | cannot )")
+"""Matches a name in a reason. Other backticks are text of the user, as in the name of a file. Also in dom.js."""
+
+
+def _with_code(text: str) -> str:
+    """Escape the text of reasons, and show the names in backticks as code."""
+    return "".join(
+        f"<code>{escape(part)}</code>" if i % 2 else escape(part) for i, part in enumerate(_NAME.split(text))
+    )
+
+
+def _error(record: RunRecord, group: FailureGroup) -> str:
+    name, failure = record.table.names[group.steps[0]], record.table.failure[group.steps[0]]
+    head = f"{MARK[StepStatus.FAILED]} {escape(line(record.title(name)))}</b> {escape(line(failure.type_name))}: "
+    text = f'<div style="margin-top:8px"><b>{head}{escape(clip(plain(failure.message), _TEXT))}</div>'
+    text += f'<div style="white-space:pre-wrap">{escape(chr(10).join(group.others))}</div>' if group.others else ""
+    if len(parts := trace_parts(trace := plain(failure.traceback))) > 1:
+        text += _pre(str(own_frame(trace) or ""))
+    return text + (_folded("Traceback", _pre(folded_trace(parts)[-_TEXT:])) if trace else "")
+
+
+def _titled(name: str, preview: Preview, body: str) -> str:
+    about = ", ".join(filter(None, (preview.type_name, preview.note)))
+    return f'<div style="margin-top:8px"><b>{escape(line(name))}</b> <small>{escape(about)}</small></div>{body}'
+
+
+def _shown(name: str, value: object, *, rich: bool) -> str:
+    if rich and (table := full_table(value)) is not None:
+        limit = f"A report shows the first {MOST_ROWS:,} rows and {MOST_COLUMNS} columns of a table."
+        return _result(name, table, limit) + _pictures(name, value)
+    if rich or is_picture(value):
+        return _rich_result(name, value)
+    return _result(name, result_preview(value, _TEXT)) + _pictures(name, value)
+
+
+def _result(name: str, preview: Preview, cut: str = "Only the beginning is shown.") -> str:
+    if preview.kind == "text":
+        body = _pre(preview.text)
+    else:
+        align = ["right" if number else "left" for number in preview.numeric]
+        body = html_table(preview.columns, (map(escape, row) for row in preview.rows), align)
+        if len(preview.rows) > _UNSCROLLED or len(preview.columns) > _UNSCROLLED:
+            body = f'<div style="max-height:380px;overflow:auto">{body}</div>'
+    return _titled(name, preview, body + f"<small>{cut}</small>" * preview.cut)
+
+
+def _rich_result(name: str, value: object) -> str:
+    """Render a result with its own representation, which is displayed without scripts and network access."""
+    shown = rendered(value)
+    if shown.image:
+        return _titled(name, shown.preview, f'<img alt="{escape(line(name))}" src="{shown.image}">')
+    if shown.html:
+        frame = f'<iframe sandbox height="{shown.height_px}" srcdoc="{escape(shown.html)}"></iframe>'
+        return _titled(name, shown.preview, frame)
+    return _result(name, shown.preview) + _pictures(name, value)
+
+
+def _pictures(name: str, value: object) -> str:
+    pictures = (rendered(picture).image for picture in islice(_pictures_in(value), PICTURES))
+    return "".join(f'<img alt="{escape(line(name))}" src="{picture}">' for picture in pictures if picture)
+
+
+def _pictures_in(value: object) -> Iterator[object]:
+    """Yield the figures and images in a list, such as the results of a fan-out with their parameters."""
+    for item in value[:PICTURES] if isinstance(value, (list, tuple)) else ():
+        yield from filter(is_picture, item.values() if isinstance(item, Mapping) else (item,))
+
+
+def html_table(
+    columns: Iterable[str], rows: Iterable[Iterable[str]], align: Sequence[str], heads: Sequence[str] | None = None
+) -> str:
+    """Return a table. Cells are HTML already, names of columns are not.
+
+    Args:
+        align: "left" or "right" for each column.
+        heads: The same for the names of the columns. None: as `align`.
+    """
+
+    def cells(tag: str, texts: Iterable[str], align: Sequence[str]) -> str:
+        row = (f'<{tag} style="text-align:{a}">{text}</{tag}>' for text, a in zip(texts, align, strict=True))
+        return f"<tr>{''.join(row)}</tr>"
+
+    head, body = cells("th", map(escape, columns), heads or align), (cells("td", row, align) for row in rows)
+    return f"<table><thead>{head}</thead><tbody>{''.join(body)}</tbody></table>"
+
+
+def _pre(text: str) -> str:
+    return f'<pre style="{_MONO}">{escape(text.rstrip())}</pre>'
+
+
+def _folded(summary: str, body: str) -> str:
+    return f"<details><summary>{escape(summary)}</summary>{body}</details>"
+
+
+def _more(count: int, noun: str) -> str:
+    return f"<div><small>and {counted(count, f'more {noun}')}</small></div>" if count > 0 else ""
+
+
+def _steps_table(record: RunRecord, shown: list[StepRecord], outlook: Outlook | None) -> str:
+    if not shown:
+        return ""
+    states = [f"{MARK[step.status]} {step.status}" for step in shown]
+    if outlook:
+        states = [f"{FRESHNESS_MARK[state]} {state}" for state in outlook.states[:_STEPS]]
+    every = {
+        "Step": [escape(line(record.title(step.name), 200)) for step in shown],
+        "State": states,
+        "Function": [escape(line(step.plan.function)) for step in shown],
+        "Resources": [escape(line(", ".join(step.plan.resources))) for step in shown],
+        # The node can differ between runs, because it depends on which node was free.
+        "Node": ["" if step.node is None else timing(line(step.node)) for step in shown],
+        "Attempts": [str(step.attempts or "") for step in shown],
+        "Why": [_with_code(line(why, 200)) for why in (outlook.reasons[:_STEPS] if outlook else map(reason_of, shown))],
+    }
+    columns = {name: cells for name, cells in every.items() if any(cells)}
+    align = ["right" if name == "Attempts" else "left" for name in columns]
+    table = html_table(columns, zip(*columns.values(), strict=True), align)
+    return _folded("Steps", table + _more(len(record.table) - _STEPS, "step"))
+
+
+def _printed(record: RunRecord) -> str:
+    rows = sorted(row for row, text in record.table.printed.copy().items() if text)
+    shown = [StepRecord(record.table, row) for row in rows[:_RESULTS]]
+    texts = (
+        f"<div><b>{escape(line(record.title(s.name)))}</b></div>{_pre(clip(plain(s.printed), _TEXT))}" for s in shown
+    )
+    return _folded("Printed", "".join(texts)) if shown else ""
+
+
+def _faults(record: RunRecord) -> str:
+    faults = consequential(record.faults)
+    shown = faults[:_STEPS]
+    rows = ((timing(when(fault.now_s)), escape(f"{FAULT_MARK[fault.kind]} {line(fault.text)}")) for fault in shown)
+    table = html_table(("At", "Fault"), rows, ["right", "left"])
+    return _folded("Faults", table + _more(len(faults) - _STEPS, "fault")) if shown else ""
+
+
+def _events(record: RunRecord) -> str:
+    """Return the events as preformatted text. All of it differs between runs."""
+    if len(record.table) > _CHARTED:
+        return _folded("Events", "There are too many to show here: run.events() has all.")
+    rows = event_rows(record)
+    shown = [
+        (duration(row.at_s), row.what, line(row.step or "", 40), line(row.node or "", 40), line(row.text, 120))
+        for row in rows[-_EVENTS:]
+    ]
+    widths = [max(map(len, column)) for column in zip(*shown, strict=True)]
+    told = ("  ".join(text.ljust(width) for text, width in zip(row, widths, strict=True)).rstrip() for row in shown)
+    cut = f"(the last {_EVENTS} of {len(rows):,}: run.events() has all)\n" if len(rows) > _EVENTS else ""
+    return _folded("Events", f'<pre style="margin:4px 0">{timing(cut + chr(10).join(told))}</pre>')
+
+
+def _times(record: RunRecord) -> str:
+    steps = (StepRecord(record.table, row) for row in range(len(record.table)))
+    if record.status is RunStatus.RUNNING or not any(step.ran_s is not None for step in steps):
+        return ""
+    if len(record.table) > _CHARTED:
+        told = f"{len(record.table):,} steps are too many for a timeline here. Use run.frame() for their times."
+        return f'<div style="margin-top:8px">{told}</div>'
+    charts = (("Timeline", timeline_svg(record)), ("Latency", latency_svg(record)))
+    return "".join(
+        _folded(name, f'<img class="mpreg-timing" alt="{name} of the steps" src="{data_uri(chart)}">')
+        for name, chart in charts
+    )
+
+
+def _hiding(static: str) -> str:
+    rule = (
+        ".jp-OutputArea-child:not(:has(.jp-OutputArea-output *))"
+        f":has(+.jp-OutputArea-child :is({static})){{display:none}}"
+    )
+    return f'<link rel="stylesheet" href="data:text/css,{quote(rule)}">'
+
+
+HIDE_WIDGET_ERRORS = _hiding(".mpreg-run-static,.mpreg-cluster-static")
+"""Hides the messages "Loading widget..." and "Error displaying widget" of JupyterLab if there is no live view.
+
+These messages are plain text, unlike all other outputs. Untrusted notebooks and GitHub remove this element. They would
+display a `<style>` element as text.
+"""
+
+
+def note_html(text: str) -> str:
+    """Return a line that stands for the live view above it in a saved notebook. It may be empty."""
+    lines = without_math(escape(text)).replace("\n", "<br>")
+    return f'<div class="mpreg-saved-note">{lines}{_hiding(".mpreg-saved-note")}</div>'
+
+
+_MATH = re.compile(r"\$|\\(\(|\[|begin|(eq)?ref)")
+"""Matches where MathJax starts to typeset: a dollar sign, an escaped bracket, an environment or a reference."""
+
+
+def without_math(html: str) -> str:
+    """Return HTML whose text is not typeset by MathJax, which reads "$5 and $10" as a formula. For all HTML outputs."""
+    return f'<div class="tex2jax_ignore mathjax_ignore">{html}</div>' if _MATH.search(html) else html
+
+
+def single_line(html: str) -> str:
+    """Return the HTML on a single line, with the line breaks in its text encoded.
+
+    In Markdown, an empty line ends an HTML block, and the rest would be parsed as Markdown.
+    """
+    return html.replace("\n", "&#10;")
+
+
+def runs_frame(runs: Sequence[RunRecord]) -> pd.DataFrame:
+    """Return one row per run: name, began, status, steps, done, failed, seconds (NaN while it is in progress)."""
+    return data_frame(
+        ((whole(r.name), _time(r), r.status.value, len(r.steps), _done(r), len(r.failed), r.duration_s) for r in runs),
+        name="string",
+        began="datetime64[s]",
+        status=RunStatus,
+        steps="int64",
+        done="int64",
+        failed="int64",
+        seconds="float64",
+    )
+
+
+def runs_text(runs: Sequence[RunRecord]) -> str:
+    """Return one line per run, without data that differs between executions."""
+    lines = [f"Runs({counted(len(runs), 'run')})"]
+    for number, record in enumerate(runs):
+        lines.append(
+            f"  {number:>2}  {MARK[StepStatus(record.status)]} {record.status:<9}  {_name(record)}  {record.summary}"
+        )
+    return "\n".join(lines)
+
+
+def runs_html(runs: Sequence[RunRecord]) -> str:
+    """Return a table with one row per run, newest last. Durations are marked as times."""
+    if not runs:
+        return "<div>No runs yet</div>"
+    columns = ("", "Name", "Began", "State", "Steps", "Took", "Failed")
+    table = html_table(columns, map(_row, count(), runs), ["left"] * 7)
+    return f"<div><b>{counted(len(runs), 'run')}</b></div>{without_math(table)}"
+
+
+def _row(number: int, record: RunRecord) -> Iterable[str]:
+    return (
+        str(number),
+        escape(_name(record)),
+        "" if (time := _time(record)) is None else timing(f"{time:%d %b, %H:%M}"),
+        f"{MARK[StepStatus(record.status)]} {record.status}",
+        f"{_done(record):,} of {len(record.steps):,} done",
+        "" if record.duration_s is None else timing(duration(record.duration_s)),
+        escape(listed((line(step.name, 40) for step in record.failed), 3)),
+    )
+
+
+def _name(record: RunRecord) -> str:
+    """Return the name of a run, or the names of its first steps and fan-outs."""
+    if record.name:
+        return line(record.name, 60)
+    group_of = {step: group.name for group in record.groups for step in group.steps}
+    return listed(dict.fromkeys(line(group_of.get(step, step), 30) for step in record.table.names), 4)
+
+
+def _time(record: RunRecord) -> datetime | None:
+    """Return when a run began, in the time zone of this machine."""
+    if record.began_at is None:
+        return None
+    return datetime.fromtimestamp(int(record.began_at), UTC).astimezone().replace(tzinfo=None)
+
+
+def _done(record: RunRecord) -> int:
+    return sum(step.status.succeeded for step in record.steps.values())

@@ -1,0 +1,502 @@
+"""Describe the state of a run as plain data for the live view, with an estimate of the remaining time."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from heapq import nlargest
+from itertools import islice
+from statistics import fmean
+from typing import Any
+
+import msgspec
+
+from mpreg_lab.types import FunctionName, NodeName, StepName
+from mpreg_lab.view.drawing.charts import Latency, Timeline, critical_path, fault_before, latency, timeline
+from mpreg_lab.view.drawing.graph import box_tally, group_status
+from mpreg_lab.view.drawing.layout import neighbours, topological
+from mpreg_lab.view.drawing.legend import outdated_results
+from mpreg_lab.view.formats.style import clip, counted, duration, line, listed
+from mpreg_lab.view.formats.tracebacks import TracePart, own_frame, trace_parts
+from mpreg_lab.view.formats.values import PICTURES, Argument, Preview, arguments, is_picture, result_preview
+from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
+from mpreg_lab.view.summaries.reasons import cache_texts, changed_lines, reason_of, reasons_line
+from mpreg_lab.view.summaries.row_texts import alignment_warnings
+from mpreg_lab.view.summaries.step_states import StepColumns, step_columns
+from mpreg_lab.view.summaries.tables import (
+    EventRow,
+    attempts,
+    event_rows,
+    labelled_results,
+    results_of_steps,
+    usage_texts,
+)
+from mpreg_lab.workflow.model import Workflow
+from mpreg_lab.workflow.record import (
+    Attempt,
+    Fallback,
+    FaultKind,
+    Progress,
+    RunRecord,
+    RunStatus,
+    StepRecord,
+    StepStatus,
+    StepTable,
+    lasting,
+)
+from mpreg_lab.workflow.steps.text import plain
+
+_TEXT_LIMIT = 400_000
+"""The approximate maximum number of characters of all steps, and of all results, in one message to a widget."""
+_RESULTS = 50
+_EVENTS = 500
+
+
+def headline(record: RunRecord, counts: Counter[StepStatus] | None = None) -> str:
+    """Summarize a run: `4 steps: 3 done, 1 failed`, or `17 of 40 done, 3 running` while it is in progress.
+
+    The name of the run comes first, if it has one.
+
+    Args:
+        counts: The number of steps by status, if the caller has counted them.
+    """
+    name = f"{line(record.name)}, " if record.name else ""
+    if record.status is not RunStatus.RUNNING:
+        return f"{name}{record.summary}"
+    counts = counts or Counter(record.table.status)
+    shown = (StepStatus.RUNNING, StepStatus.RETRYING, StepStatus.FAILED, StepStatus.SKIPPED, StepStatus.CANCELLED)
+    rest = "".join(f", {counts[status]:,} {status}" for status in shown if counts[status])
+    for reason, count in Counter(record.table.waits_for.copy().values()).most_common(2):
+        rest += f", {count:,} waiting for {line(reason, 60)}"
+    rest += "".join(f", {text}" for text in _delays(record))
+    done = sum(n for status, n in counts.items() if status.succeeded)
+    return f"{name}{done:,} of {len(record.table):,} done{rest}" + ", waiting for workers" * record.waits_for_workers
+
+
+def _delays(record: RunRecord) -> list[str]:
+    """Return the set-ups and restarts that a run in progress waits for."""
+    set_ups = sorted({progress.text for progress in record.table.progress.copy().values() if progress.is_set_up})
+    restarts = [fault.nodes[0] for fault in lasting(record.faults) if fault.kind is FaultKind.RENEW]
+    return [f"waiting for the {line(text, 60)}" for text in (*set_ups[:2], *(f"restart of {n}" for n in restarts[:2]))]
+
+
+def took(record: RunRecord) -> str:
+    """Return the duration of a run, and the total with the runs that it continues. Empty while it is in progress."""
+    if record.duration_s is None:
+        return ""
+    total = f" ({duration(record.earlier_s + record.duration_s)} with the earlier runs)" if record.earlier_s else ""
+    return duration(record.duration_s) + total
+
+
+def partial_line(record: RunRecord) -> str:
+    """Return what the results of a run lack because it has gone on after failures. Empty if they are complete."""
+    if record.status is not RunStatus.DONE:
+        return ""
+    table = record.table
+    counts = Counter((table.status[row], _instead(each)) for row, each in table.fallback.copy().items())
+    texts = [
+        f"{counted(n, 'failed step' if status is StepStatus.FAILED else 'dependent step')} {how}"
+        for (status, how), n in counts.most_common()
+    ]
+    texts += [f"{counted(n, 'failed call')} replaced by the exception"] if (n := record.failed_calls) else []
+    if not texts:
+        return ""
+    doubts = "".join(f". Check {line(text, 400)}" for text in alignment_warnings(table)[:1])
+    return f"Partial results: {listed(texts, 4)}{doubts}"
+
+
+def planned(record: RunRecord) -> str:
+    """Return `7 steps, not run`, the headline of a workflow that has not started."""
+    return f"{line(record.name)}, " * bool(record.name) + f"{counted(len(record.steps), 'step')}, not run"
+
+
+class RunState(msgspec.Struct, frozen=True):
+    """The data that changes often during a run.
+
+    Attributes:
+        left_s: The estimated remaining time in seconds, from `now_s`. None if unknown.
+        at_least: Whether the remaining time may be longer. See Estimate.
+        steps: The rows that have changed since the base. See StepChanges.
+        folded: The state of each box of several steps, by the index of the box as a string.
+        tallies: The text above each of these boxes, such as `1 done, 39 cached`.
+    """
+
+    status: RunStatus
+    headline: str
+    counts: dict[str, int]
+    now_s: float
+    duration_s: float | None
+    took: str
+    partial: str
+    """See `partial_line`."""
+    left_s: float | None
+    at_least: bool
+    steps: StepColumns
+    progress: dict[str, Progress]
+    """The progress that running steps have reported, by the index of the step as a string."""
+    folded: dict[str, StepStatus]
+    tallies: dict[str, str]
+    outdated: list[int]
+    """The rows of results of earlier runs that are outdated."""
+
+
+class AttemptDetail(msgspec.Struct, frozen=True):
+    """An attempt of a step that had several. Times are in seconds since the start of the run."""
+
+    number: int
+    node: str | None
+    sent_s: float | None
+    started_s: float | None
+    ended_s: float | None
+    outcome: str
+    """`done`, `running`, …, or the exception."""
+    status: StepStatus
+
+
+class FailureDetail(msgspec.Struct, frozen=True):
+    """An exception, with the frames of libraries collapsed."""
+
+    type_name: str
+    message: str
+    trace: tuple[TracePart, ...]
+    origin: str
+    """The last line of the user's own code, with its place. May be empty."""
+
+
+class StepDetail(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The details that are shown when a step is opened."""
+
+    failure: FailureDetail | None = None
+    because: str | None = None
+    fault: str = ""
+    """The fault that affected the node of the last lost attempt."""
+    printed: str = ""
+    printed_chars: int = 0
+    """The length of the complete text if `printed` is truncated, otherwise 0."""
+    attempts: tuple[AttemptDetail, ...] = ()
+    """All attempts, if there were several."""
+    usage: tuple[tuple[str, str], ...] = ()
+    """The title and the text of each known field of `Usage`."""
+    result: Preview | None = None
+    why: str = ""
+    """Why the step ran although it uses the cache."""
+    cache: tuple[tuple[str, str], ...] = ()
+    """The title and the text of each fact about its use of the cache."""
+    changes: str = ""
+    """The lines of code that have changed since it last ran."""
+    waits_for: str = ""
+    """The limit, rate or delay that the step waits for."""
+    instead: str = ""
+    """What later steps receive in place of its result."""
+    arguments: tuple[Argument, ...] = ()
+    """Only for opened steps of large runs. Otherwise, the picture has them."""
+
+
+class Result(msgspec.Struct, frozen=True):
+    """A result that the run returned. `key` is the name of the step or group, and `name` its printable form.
+
+    Attributes:
+        pictures: The rows of its first steps whose results are figures or images.
+    """
+
+    name: str
+    key: str
+    preview: Preview
+    pictures: list[int]
+
+
+class RunDetail(msgspec.Struct, frozen=True):
+    """The data that is needed less often than the state.
+
+    Attributes:
+        steps: The details of the steps, by index as a string. Steps without details are omitted.
+        reasons: Why steps ran, for the header. Empty if the run uses no cache.
+        results: The first 50 results.
+        failures: The first 50 groups of equal errors.
+        critical: The steps of the critical path.
+        timeline, latency, events: None if no page shows them. See Wanted.
+        events: The last 500 events. `earlier_events` is the number of omitted ones.
+    """
+
+    steps: dict[str, StepDetail]
+    reasons: str
+    results: list[Result]
+    failures: list[FailureGroup]
+    critical: tuple[StepName, ...] | None
+    timeline: Timeline | None
+    latency: Latency | None
+    events: tuple[EventRow, ...] | None
+    earlier_events: int
+
+
+class Wanted(msgspec.Struct, frozen=True):
+    """The details that pages show. Computing all of them would slow a large run down.
+
+    Attributes:
+        parts: The names of tabs, and `Critical path`.
+        steps: The rows of the opened steps.
+        everything: Whether to include all parts and steps anyway.
+    """
+
+    parts: frozenset[str] = frozenset()
+    steps: frozenset[int] = frozenset()
+    everything: bool = False
+
+
+_EVERYTHING = Wanted(everything=True)
+
+
+def state(
+    record: RunRecord,
+    folded: Mapping[int, Sequence[int]] | None = None,
+    widths: Sequence[float] = (),
+    steps: StepColumns | None = None,
+    estimated: Callable[[RunRecord], Estimate | None] | None = None,
+) -> dict[str, Any]:
+    """Return the current state of a run as plain JSON: a RunState.
+
+    Args:
+        record: The run.
+        folded: The indices of the steps in each box of several steps, by the index of the box. None if there are none.
+        widths: The width of each box in px. Without them, there are no tallies.
+        steps: The rows to include. None: all.
+        estimated: Replaces `estimate`.
+    """
+    statuses = record.table.status
+    counts = Counter(statuses)
+    boxes = {
+        box: counts if len(inside) == len(statuses) else Counter(map(statuses.__getitem__, inside))
+        for box, inside in (folded or {}).items()
+    }
+    rest = (estimated or estimate)(record)
+    return _plain_json(
+        RunState(
+            status=record.status,
+            headline=headline(record, counts),
+            counts={status.value: counts[status] for status in StepStatus if counts[status]},
+            now_s=record.now_s,
+            duration_s=record.duration_s,
+            took=took(record),
+            partial=partial_line(record),
+            left_s=None if rest is None else round(rest.left_s, 3),
+            at_least=rest is not None and rest.at_least,
+            steps=steps or step_columns(record.table),
+            progress={str(key): Progress(p.share, line(p.text, 80)) for key, p in record.table.progress.items()},
+            folded={str(box): group_status(inside) for box, inside in boxes.items()},
+            outdated=outdated_results(record),
+            tallies={str(box): box_tally(inside, widths[box]) for box, inside in boxes.items() if widths},
+        )
+    )
+
+
+def detail(
+    record: RunRecord,
+    results: Mapping[str, object],
+    wanted: Wanted = _EVERYTHING,
+    workflow: Callable[[], Workflow | None] = lambda: None,
+) -> dict[str, Any]:
+    """Return the details of a run as plain JSON: a RunDetail.
+
+    Args:
+        workflow: Returns the workflow, which provides the arguments of the wanted steps.
+    """
+
+    def wants(part: str) -> bool:
+        return wanted.everything or part in wanted.parts
+
+    table = record.table
+    of_step = results_of_steps(record, results)
+    shown = labelled_results(record, results)
+    failures = failure_groups(record)[:_RESULTS]
+    events = event_rows(record) if wants("Events") else ()
+    rows: Collection[int] = range(len(table))
+    if not wanted.everything:
+        rows = {group.steps[0] for group in failures}.union(filter(rows.__contains__, wanted.steps))
+        if wants("Steps"):
+            rows = rows.union(table.failure, table.because, table.cache, table.waits_for, table.fallback)
+    limit = max(500, min(20_000, _TEXT_LIMIT // max(1, len(rows))))
+    steps = {row: _step_detail(record, StepRecord(table, row), of_step, limit) for row in rows}
+    if wanted.steps and (written := workflow()) is not None:
+        position = {name: row for row, name in enumerate(table.names)}
+        for step in written.steps:
+            if (row := position.get(step.name, -1)) in wanted.steps:
+                steps[row] = msgspec.structs.replace(steps[row] or StepDetail(), arguments=arguments(step, position))
+    # The graph shows the path of a run that has ended without being asked, unless it is a single step.
+    has_path = wants("Critical path") or (record.status is not RunStatus.RUNNING and any(table.needs))
+    chart = timeline(record) if wants("Timeline") else None
+    return _plain_json(
+        RunDetail(
+            steps={str(row): found for row, found in steps.items() if found is not None},
+            reasons=reasons_line(record),
+            results=[
+                Result(line(name), name, result_preview(value, 4000), _pictures(record, name, of_step))
+                for name, value in islice(shown.items(), _RESULTS)
+            ],
+            failures=failures,
+            critical=chart.critical if chart else critical_path(record) if has_path else None,
+            timeline=chart,
+            latency=latency(record) if wants("Latency") else None,
+            events=tuple(map(_printable, events[-_EVENTS:])) or None,
+            earlier_events=max(0, len(events) - _EVENTS),
+        )
+    )
+
+
+def _printable(event: EventRow) -> EventRow:
+    return msgspec.structs.replace(event, node=event.node and NodeName(line(event.node)))
+
+
+def _pictures(record: RunRecord, name: str, results: Mapping[str, object]) -> list[int]:
+    steps = [step for step in islice(record.members(StepName(name)), PICTURES) if is_picture(results.get(step))]
+    return [record.table.names.index(step) for step in steps]
+
+
+def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, object], limit: int) -> StepDetail | None:
+    has_result, usage = step.name in results, usage_texts(step)
+    facts = step.failure, step.because, step.printed, step.earlier, usage, has_result, step.cache, step.waits_for
+    if not any(facts):
+        return None
+    text, failure = plain(step.printed), None
+    if step.failure is not None:
+        # The exception is at the end of a traceback.
+        trace = plain(step.failure.traceback)
+        kept = trace if len(trace) <= limit else "…" + trace[-limit:]
+        message = clip(plain(step.failure.message), limit)
+        failure = FailureDetail(line(step.failure.type_name), message, trace_parts(kept), str(own_frame(trace) or ""))
+    return StepDetail(
+        failure=failure,
+        because=None if step.because is None else line(step.because),
+        fault=fault_before(record, step),
+        printed=clip(text, limit),
+        printed_chars=len(text) if len(text) > limit else 0,
+        attempts=tuple(_attempt(record, *each) for each in attempts(step)) if step.earlier else (),
+        usage=usage,
+        waits_for=line(step.waits_for),
+        instead="" if step.fallback is None else _instead(step.fallback),
+        why=reason_of(step),
+        cache=tuple([(title, clip(text, limit)) for title, text in cache_texts(step)]),
+        changes=clip(changed_lines(step), limit),
+        result=result_preview(results[step.name], limit) if has_result else None,
+    )
+
+
+def _instead(fallback: Fallback) -> str:
+    return "left out" if fallback.is_left_out else f"replaced by {line(repr(fallback.value), 80)}"
+
+
+def _attempt(record: RunRecord, number: int, attempt: Attempt | StepRecord) -> AttemptDetail:
+    if isinstance(attempt, StepRecord):
+        status, end = attempt.status, "" if attempt.failure is None else f": {attempt.failure.type_name}"
+        outcome = line(status + end)
+    else:
+        status, fault = StepStatus.FAILED, fault_before(record, attempt)
+        after = f"after {fault}: " if fault else ""
+        outcome = line(f"{after}{attempt.failure.type_name}: {attempt.failure.message}", 200)
+    node = None if attempt.node is None else line(attempt.node)
+    times = _us(attempt.sent_s), _us(attempt.started_s), _us(attempt.ended_s)
+    return AttemptDetail(number, node, *times, outcome, status)
+
+
+def _us(seconds: float | None) -> float | None:
+    # Round to microseconds, which halves the number of digits to send.
+    return None if seconds is None else round(seconds, 6)
+
+
+def _plain_json(struct: msgspec.Struct) -> dict[str, Any]:
+    values: dict[str, Any] = msgspec.to_builtins(struct)
+    return values
+
+
+_RECENT = 200
+"""The pace of a function is measured over its last steps, at most this many."""
+_ROUNDS = 4
+"""It is only measured after each slot has ended about this many steps, because steps tend to end in bursts."""
+
+
+class Estimate(msgspec.Struct, frozen=True):
+    """The estimated time in seconds until the run ends.
+
+    Attributes:
+        at_least: Whether steps are missing from the estimate, because their functions have no measured duration yet, or
+            because they may still be added.
+    """
+
+    left_s: float
+    at_least: bool
+
+
+def estimate(record: RunRecord) -> Estimate | None:
+    """Estimate the remaining time. None if the run has ended, or if no remaining function has a measured duration.
+
+    Each step is assumed to take the average time of its function. The estimate is the longest of three times: the
+    longest remaining chain, the remaining work divided by the maximum number of parallel steps so far, and the time
+    that the remaining steps of a function need at its recent pace. The pace includes limits and overhead, and is at
+    most the rate that the steps wait for.
+    """
+    if record.status is not RunStatus.RUNNING:
+        return None
+    table = record.table
+    ran_s: dict[FunctionName, list[float]] = {}
+    ends_s: dict[FunctionName, list[float]] = {}
+    rest: list[int] = []
+    running_s: dict[int, float] = {}
+    # In a table with ranges, each access by key is a search.
+    functions = list(table.functions)
+    columns = zip(functions, table.status, table.started_s, table.ended_s, strict=False)
+    for row, (function, status, started_s, ended_s) in enumerate(columns):
+        if status is StepStatus.DONE and started_s is not None and ended_s is not None:
+            ran_s.setdefault(function, []).append(max(0.0, ended_s - started_s))
+            ends_s.setdefault(function, []).append(ended_s)
+        elif not status.ended:
+            rest.append(row)
+            if status is StepStatus.RUNNING and started_s is not None:
+                running_s[row] = record.now_s - started_s
+    mean_s = {function: fmean(times_s) for function, times_s in ran_s.items()}
+    left_s = {row: mean_s[functions[row]] for row in rest if functions[row] in mean_s}
+    for row in running_s.keys() & left_s.keys():
+        left_s[row] = max(0.0, left_s[row] - running_s[row])
+    if not left_s:
+        return None
+    at_once = max(1, most_at_once(table, record.now_s))
+    waiting = Counter(map(functions.__getitem__, left_s))
+    paced_s = max(count * _pace_s(ends_s[function], at_once) for function, count in waiting.items())
+    held = Counter((table.functions[row], text) for row, text in table.waits_for.copy().items())
+    paced_s = max([paced_s, *(count * table.spacings_s.get(text, 0.0) for (_, text), count in held.items())])
+    longest_s = max(sum(left_s.values()) / at_once, _longest_chain_s(list(table.needs), rest, left_s), paced_s)
+    return Estimate(longest_s, record.can_grow or len(left_s) < len(rest))
+
+
+def time_left(record: RunRecord) -> float | None:
+    """Return the estimated seconds from the last change of a run to its end. 0 if it has ended, None if unknown."""
+    if record.status is not RunStatus.RUNNING:
+        return 0.0
+    return None if (found := estimate(record)) is None else found.left_s
+
+
+def _pace_s(ends_s: Sequence[float], at_once: int) -> float:
+    """Return the mean time between the ends of recent steps. 0 if too few have ended."""
+    if len(ends_s) < max(10, _ROUNDS * at_once):
+        return 0.0
+    recent = nlargest(max(_RECENT, _ROUNDS * at_once), ends_s)
+    return (recent[0] - recent[-1]) / (len(recent) - 1)
+
+
+def most_at_once(table: StepTable, now_s: float) -> int:
+    """Return the maximum number of steps that ran at the same time."""
+    pairs = [pair for pair in zip(table.started_s, table.ended_s, strict=False) if pair[0] is not None]
+    starts_s = sorted([start_s or 0.0 for start_s, _ in pairs])
+    ends_s = sorted([now_s if end_s is None else end_s for _, end_s in pairs])
+    return max((started - bisect_right(ends_s, at_s) for started, at_s in enumerate(starts_s, 1)), default=0)
+
+
+def _longest_chain_s(needs: Sequence[Sequence[int]], rest: Sequence[int], left_s: Mapping[int, float]) -> float:
+    number = {row: i for i, row in enumerate(rest)}
+    links = [(number[need], i) for i, row in enumerate(rest) for need in needs[row] if need in number]
+    if not links:
+        return max(left_s.values())
+    up, _ = neighbours(len(rest), links)
+    end_s = [0.0] * len(rest)
+    for i in topological(len(rest), links):
+        end_s[i] = max((end_s[u] for u in up[i]), default=0.0) + left_s.get(rest[i], 0.0)
+    return max(end_s, default=0.0)

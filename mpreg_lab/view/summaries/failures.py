@@ -1,0 +1,58 @@
+"""Group the failed steps of a run, so that views show one traceback for equal errors."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Hashable
+
+import msgspec
+
+from mpreg_lab.view.formats.style import counted, line, listed
+from mpreg_lab.workflow.record import Failure, RunRecord, StepStatus
+
+_PLACE = re.compile(r'File "[^"\n]*", line \d+')
+_NUMBER = re.compile(r"\d+")
+_MESSAGES = 4
+
+
+class FailureGroup(msgspec.Struct, frozen=True):
+    """Steps whose function raised the same type of exception at the same place.
+
+    Attributes:
+        steps: Their rows, in order. Views show the traceback of the first one.
+        others: Lines about the other steps: their names, and their messages if these differ.
+    """
+
+    steps: tuple[int, ...]
+    others: tuple[str, ...]
+
+
+def failure_groups(record: RunRecord) -> list[FailureGroup]:
+    """Return the groups in the order of their first steps."""
+    table = record.table
+    keys: dict[Failure, Hashable] = {}
+    groups: dict[Hashable, list[int]] = {}
+    for row, failure in sorted(table.failure.items()):
+        if table.status[row] is StepStatus.FAILED:
+            if failure not in keys:
+                # Without frames, only the message tells errors apart. It may name the step or its node.
+                places = tuple(_PLACE.findall(failure.traceback))
+                keys[failure] = failure.type_name, places or _NUMBER.sub("", failure.message)
+            groups.setdefault((table.functions[row], keys[failure]), []).append(row)
+    return [FailureGroup(tuple(rows), _others(record, rows)) for rows in groups.values()]
+
+
+def _others(record: RunRecord, rows: list[int]) -> tuple[str, ...]:
+    table = record.table
+    first, *others = rows
+    if not others:
+        return ()
+    if all(table.failure[row].message == table.failure[first].message for row in others):
+        names = listed((line(table.names[row], 60) for row in others), 4)
+        return (f"The same error in {counted(len(others), 'more step')}: {names}",)
+    shown = (
+        f"  {line(record.title(table.names[row]))}: {line(table.failure[row].message, 160)}"
+        for row in others[:_MESSAGES]
+    )
+    more = [f"  and {len(others) - _MESSAGES:,} more"] if len(others) > _MESSAGES else []
+    return (f"The same kind of error, at the same place, in {counted(len(others), 'more step')}:", *shown, *more)

@@ -1,0 +1,128 @@
+"""Why a run was not faster, from the times and sizes in its record."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from mpreg_lab.view.formats.style import duration, line
+from mpreg_lab.workflow.record import MEASURED_S, RunRecord, RunStatus, StepTable
+
+SHORTEST_S = 1.0
+"""A shorter run leaves too little to gain."""
+_PARALLEL = 1.5
+"""From this average number of running steps, a run counts as parallel."""
+_LEAST_BYTES = 10_000_000
+_MOST_ROWS = 20_000
+"""Larger runs only get the checks that need no loop over their steps."""
+
+
+class Slowness(NamedTuple):
+    """A cause, the function that it concerns, and a message with its remedy."""
+
+    kind: str
+    function: str
+    text: str
+
+
+def why_not_faster(record: RunRecord, processors: int, packed_s: float = 0.0) -> Slowness | None:
+    """Return the main cause, if all steps have ended and the record shows one.
+
+    Args:
+        packed_s: The processor time that the program took to copy and pack the arguments.
+    """
+    table, total_s = record.table, record.now_s + packed_s
+    if total_s < SHORTEST_S or len(table) < 2 or None in table.ended_s or record.status is RunStatus.FAILED:
+        return None
+    if len(table) > _MOST_ROWS and _has_several_processes(table):
+        return None
+    first_s = min(_known(table.started_s), default=None)
+    if first_s is None or None in table.started_s:
+        return None
+    span_s = max(_known(table.ended_s)) - first_s
+    ran_s = sum(_known(table.ended_s)) - sum(_known(table.started_s))
+    is_parallel = span_s >= SHORTEST_S and ran_s >= _PARALLEL * span_s
+    if processors > 1 and is_parallel and (found := _took_turns(table, span_s, ran_s)):
+        return found
+    if len(table) > _MOST_ROWS:
+        return None
+    return _moved_data(table, ran_s, packed_s) or (None if is_parallel else _one_step(table, span_s))
+
+
+def _known(times_s: Iterable[float | None]) -> Iterator[float]:
+    return (time_s for time_s in times_s if time_s is not None)
+
+
+def _has_several_processes(table: StepTable) -> bool:
+    # Sizes are only known between processes.
+    return len({table.node[row] for row, usage in table.usage.items() if usage.out_bytes is not None}) > 1
+
+
+def _ran_s(table: StepTable, row: int) -> float:
+    started_s, ended_s = table.started_s[row], table.ended_s[row]
+    return 0.0 if started_s is None or ended_s is None else ended_s - started_s
+
+
+def _took_turns(table: StepTable, span_s: float, ran_s: float) -> Slowness | None:
+    """Several steps ran at once in one process, which used a single processor all the time."""
+    measured = {row: usage for row, usage in table.usage.items() if usage.cpu_s is not None}
+    if _has_several_processes(table):
+        return None
+    cpu_s = sum(usage.cpu_s or 0.0 for usage in measured.values())
+    other_s = ran_s - sum(_ran_s(table, row) for row in measured)
+    if other_s < MEASURED_S * (len(table) - len(measured)):  # They were too short to be measured, and did not await.
+        cpu_s += other_s
+    if not 0.6 * span_s <= cpu_s <= 1.25 * span_s:
+        return None
+    function = table.functions[max(measured, key=lambda row: measured[row].cpu_s or 0.0, default=0)]
+    text = (
+        f"This was no faster than a loop: {ran_s / span_s:.0f} steps ran at once, but as threads that took turns for "
+        "the GIL on one processor. To use all processors: cluster = LocalCluster(-1, processes=True)"
+    )
+    return Slowness("threads", function, text)
+
+
+def _moved_data(table: StepTable, ran_s: float, packed_s: float) -> Slowness | None:
+    """The program and the nodes were busy with large values for longer than the steps ran."""
+    sizes = {row: (usage.in_bytes or 0) + (usage.out_bytes or 0) for row, usage in table.usage.items()}
+    if (moved_bytes := sum(sizes.values())) < _LEAST_BYTES:
+        return None
+    held, ran = defaultdict(list), defaultdict(list)
+    columns = table.node, table.sent_s, table.started_s, table.ended_s, table.known_s
+    for node, sent_s, started_s, ended_s, known_s in zip(*columns, strict=True):
+        if sent_s is not None and started_s is not None and ended_s is not None:
+            held[node].append((sent_s, known_s or ended_s))
+            ran[node].append((started_s, ended_s))
+    # Before its first step, a node may have imported libraries.
+    moved_s = packed_s + sum(_covered_s(held[node], min(ran[node])[0]) - _covered_s(ran[node], 0.0) for node in ran)
+    if moved_s < max(SHORTEST_S, ran_s):
+        return None
+    text = (
+        f"Moving at least {moved_bytes / 1e6:,.0f} MB between processes took {duration(moved_s)}, "
+        f"and computing {duration(ran_s)}. Let one function load and reduce the data, as in "
+        "parallel_map(lambda path: summarize(read(path)), paths), or use threads: cluster = LocalCluster(2)"
+    )
+    return Slowness("data", table.functions[max(sizes, key=sizes.__getitem__)], text)
+
+
+def _covered_s(spans: Iterable[tuple[float, float]], from_s: float) -> float:
+    """Return how much of the time after `from_s` is in one of the spans."""
+    total_s = 0.0
+    for begin_s, end_s in sorted(spans):
+        total_s += max(0.0, end_s - max(begin_s, from_s))
+        from_s = max(from_s, end_s)
+    return total_s
+
+
+def _one_step(table: StepTable, span_s: float) -> Slowness | None:
+    row = max(range(len(table)), key=lambda row: _ran_s(table, row))
+    if (ran_s := _ran_s(table, row)) < max(2 * SHORTEST_S, 0.75 * span_s):
+        return None
+    function = table.functions[row]
+    name = function if function.isidentifier() else "function"
+    text = (
+        f"The step {line(table.names[row], 60)} took {duration(ran_s)} of {duration(span_s)}, so more nodes would not "
+        f"help. Split its work: results = [{name}(part) for part in parts]"
+    )
+    return Slowness("step", function, text)

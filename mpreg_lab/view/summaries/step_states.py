@@ -1,0 +1,86 @@
+"""The status, node and times of steps as data for the live view, which receives only the rows that have changed.
+
+Nothing here handles single rows in Python, because a run can change thousands of them per second.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from itertools import compress
+from operator import ne
+from typing import Any
+
+import msgspec
+
+from mpreg_lab.view.formats.style import line
+from mpreg_lab.workflow.record import StepStatus, StepTable
+
+_FEW = 100
+"""With at most this many rows, each message contains all."""
+_BLOCK = 256
+_FOR_GRAPH = ("status", "started_s", "ended_s")
+_COLUMNS = (*_FOR_GRAPH, "node", "attempts", "ready_s", "sent_s", "known_s")
+
+
+class StepColumns(msgspec.Struct, frozen=True):
+    """The state of some steps. One list per field is smaller than one struct per step.
+
+    The lists that the graph does not need can be empty.
+    """
+
+    row: list[int]
+    status: list[StepStatus]
+    started_s: list[float | None]
+    ended_s: list[float | None]
+    node: list[str | None] = []
+    attempts: list[int] = []
+    ready_s: list[float | None] = []
+    sent_s: list[float | None] = []
+    known_s: list[float | None] = []
+
+
+def step_columns(table: StepTable) -> StepColumns:
+    """Return the state of all steps."""
+    return _of_rows({name: getattr(table, name) for name in _COLUMNS}, range(len(table)))
+
+
+class StepChanges:
+    """Splits the states of steps into a base, which is seldom sent, and the rows that have changed since.
+
+    The latest two are enough to show the run, so a page can miss messages, and can be loaded at any time.
+    """
+
+    def __init__(self) -> None:
+        self._seen: dict[str, list[Any]] = {}
+        self._recent: set[int] = set()
+        self._sent = 0
+
+    def update(self, table: StepTable, count: int, *, for_graph: bool) -> tuple[StepColumns | None, StepColumns]:
+        """Return a new base, or None if the previous one still applies, and the changes since the base.
+
+        Args:
+            count: The number of rows to read. It must not decrease.
+            for_graph: Whether to include only the columns that the graph needs.
+        """
+        columns = {name: getattr(table, name)[:count] for name in (_FOR_GRAPH if for_graph else _COLUMNS)}
+        seen, self._seen = self._seen if self._seen.keys() == columns.keys() else {}, columns
+        self._recent.update(range(len(seen.get("status", ())), count))
+        for name, before in seen.items():
+            for at in range(0, len(before), _BLOCK):
+                old, new = before[at : at + _BLOCK], columns[name][at : at + _BLOCK]
+                if old != new:
+                    self._recent.update(compress(range(at, at + _BLOCK), map(ne, old, new)))
+        self._sent += len(self._recent)
+        # A new base is due when repeating the changes has cost as much as it does.
+        if not _FEW < count <= self._sent:
+            return None, _of_rows(columns, sorted(self._recent))
+        self._recent, self._sent = set(), 0
+        return _of_rows(columns, range(count)), _of_rows(columns, ())
+
+
+def _of_rows(columns: Mapping[str, Sequence[Any]], rows: Sequence[int]) -> StepColumns:
+    found = {name: list(map(column.__getitem__, rows)) for name, column in columns.items()}
+    if nodes := found.get("node"):
+        printable = {node: node and line(node) for node in set(nodes)}
+        found["node"] = list(map(printable.__getitem__, nodes))
+    return StepColumns(list(rows), **found)

@@ -1,0 +1,444 @@
+"""Exports of a workflow as text: in the notation, and as a Python script."""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import inspect
+import keyword
+import math
+import unicodedata
+from collections.abc import Iterable, Iterator, Sequence
+from graphlib import TopologicalSorter
+from itertools import islice
+from typing import Any
+
+import msgspec
+
+from mpreg_lab.errors import WorkflowError
+from mpreg_lab.parsing import parse_expression
+from mpreg_lab.types import StepName
+from mpreg_lab.workflow.model import (
+    EACH,
+    MAX_DEPTH,
+    OPTION_DEFAULTS,
+    Attr,
+    Group,
+    GrowingWorkflow,
+    Ref,
+    Step,
+    Workflow,
+    references,
+    with_references,
+)
+from mpreg_lab.workflow.plan import expression_of
+from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, StepOption, released_in_cells
+
+from .syntax import UNPACKS, free_names
+
+
+def to_notation(workflow: Workflow) -> str:
+    """Return the workflow in the notation, which `parse_workflow` can parse.
+
+    Arguments may be references, None, booleans, numbers, strings, bytes, and lists, tuples, sets and dicts of them. The
+    members of a fan-out may have different values. They may have different references only if these are, in order, the
+    members of another fan-out. Expressions with results keep the names of their variables.
+
+    Raises:
+        WorkflowError: If the notation cannot express a part of the workflow.
+    """
+    fan_outs = {each.step.name: each for each in workflow.fan_outs} if isinstance(workflow, GrowingWorkflow) else {}
+    steps = _all_steps(workflow)
+    names: set[str] = {*steps} | {group.name for group in workflow.groups}
+    group_of = {name: group for group in workflow.groups for name in group.steps}
+    used = {ref.step for step in steps.values() for ref in references(step)}
+    used |= {fan_out.items for fan_out in fan_outs.values()} | {group_of[name].name for name in used & group_of.keys()}
+
+    def is_inner(name: str) -> bool:
+        """Whether a step is a part of an argument. Its name is the source code of this part."""
+        step = steps.get(StepName(name))
+        if step is None or name in group_of or _is_name(name) or name not in used:
+            return False
+        return expression_of(step) is not None or name.startswith(f"{step.function}(")
+
+    def call(step: Step, variables: Sequence[str] = ()) -> str:
+        """Return the call or expression. The variables are those of a fan-out over a result."""
+
+        def written(ref: Ref) -> Ref:
+            is_item = ref.path[:1] == (EACH,)
+            if is_inner(ref.step) and (ref.step in fan_outs or not is_item):
+                return Ref(call(steps[ref.step], variables))
+            if not is_item:
+                return ref
+            if len(variables) == 1:
+                return Ref(variables[0], ref.path[1:])
+            return Ref(variables[ref.path[1]], ref.path[2:])  # type: ignore[index]  # the position in the item
+
+        if (expression := expression_of(step)) is None:
+            return _call(step, list(map(_text, _values(with_references(step, written)))), names)
+        options = _options(map(_text, _values(msgspec.structs.replace(step, args=(), kwargs={}))))
+        return f"({expression.__name__}){options}" if options else expression.__name__
+
+    lines: dict[str, str] = {}
+    waiting = list(workflow.groups)
+
+    def write_group() -> None:
+        group = waiting.pop(0)
+        lines[group.name] = _fan_out(group, [steps[name] for name in group.steps], workflow, names)
+
+    for name, step in steps.items():
+        if name in fan_outs and not is_inner(name):
+            if not (variables := fan_outs[name].variables):
+                raise WorkflowError("a fan-out over a result can only be exported if it was written in the notation")
+            lines[name] = f"[{call(step, variables)} {fan_outs[name].loops}]"
+        elif (unpacked := _unpacked(step)) is not None:
+            targets, whole = unpacked
+            lines[targets] = call(steps[whole]) if is_inner(whole) else _plain(whole)
+        elif name not in group_of and not is_inner(name):
+            lines[name] = call(step)
+        while group_of.get(name) in waiting:  # Includes empty fan-outs before this one, as they have no steps.
+            write_group()
+    while waiting:
+        write_group()
+    order: Iterable[str] = lines
+    if fan_outs:  # They are listed after all other steps, even after those that use them.
+        uses = {name: [used for used in _used(line) if used in lines] for name, line in lines.items()}
+        order = TopologicalSorter(uses).static_order()
+    # A line without a name in the text is named after its call.
+    unnamed = {name for name in names - used if not _is_name(name) and _is_source(name, lines.get(name, ""))}
+    returned = unnamed & {*(workflow.returns or ())}
+    text = [
+        lines[name] if name in unnamed else f"{_plain(name) if name in names else name} = {lines[name]}"
+        for name in order
+        if name not in returned
+    ]
+    if workflow.returns is not None:
+        last = [lines[name] if name in returned else name for name in workflow.returns]
+        text.append(", ".join(last) + "," * (len(last) == len(returned) == 1) or "()")
+    return "\n".join(text) + "\n"
+
+
+def _unpacked(step: Step) -> tuple[str, StepName] | None:
+    """For a step of a line such as `a, b = f()`, return the text before the `=`, and the step that is unpacked."""
+    expression = expression_of(step)
+    if expression is None or not expression.__name__.endswith(UNPACKS):
+        return None
+    if type(whole := step.args[1]) is not Ref:
+        raise WorkflowError("a fan-out that is unpacked cannot be exported. Give it a name", step=step.name)
+    return expression.__name__.removesuffix(UNPACKS), whole.step
+
+
+def _is_source(name: str, line: str) -> bool:
+    """Whether the name of a step is the source code of its call or expression, and not one that a user has chosen."""
+    start = name.partition("(")[0] + "(" if "(" in name else name.removesuffix("…")
+    return line.startswith((start, f"[{start}", f"({start}"))
+
+
+def _all_steps(workflow: Workflow) -> dict[StepName, Step]:
+    """Return the steps by name, and then the templates of fan-outs over results."""
+    fan_outs = workflow.fan_outs if isinstance(workflow, GrowingWorkflow) else ()
+    return {step.name: step for step in (*workflow.steps, *(fan_out.step for fan_out in fan_outs))}
+
+
+def _used(line: str) -> Iterator[str]:
+    """Yield the names in a line, except those of functions, which steps can have too."""
+    expression = parse_expression(line)
+    functions = {id(call.func) for call in ast.walk(expression) if isinstance(call, ast.Call)}
+    return (name.id for name in free_names(expression) if id(name) not in functions)
+
+
+def _values(step: Step) -> list[Any]:
+    """Return all values that may differ between the members of a fan-out, in the order that `_call` expects."""
+    resources: Any = tuple(sorted(step.resources))
+    resources = resources[0] if len(resources) == 1 else resources
+    options = [getattr(step, value.field) for _, option in _after_bars() for value in option.values]
+    return [*step.args, *step.kwargs.values(), resources, *options]
+
+
+def _call(step: Step, texts: Sequence[str], names: set[str]) -> str:
+    root, *fields = step.function.split(".")
+    if not all(map(_is_name, (root, *fields))) or (fields and root in names):
+        raise WorkflowError(
+            f"the notation cannot call {step.function!r}, because it is not a plain or dotted name", step=step.name
+        )
+    remaining = iter(texts)
+    positional = list(islice(remaining, len(step.args)))
+    keywords = [
+        f"{key}={text}" if _is_name(key) else f"**{{{key!r}: {text}}}"
+        for key, text in zip(step.kwargs, islice(remaining, len(step.kwargs)), strict=True)
+    ]
+    return f"{step.function}({', '.join([*positional, *keywords])})" + _options(remaining)
+
+
+def _options(remaining: Iterator[str]) -> str:
+    """Return the resources and options that follow a call, in spellings that earlier releases read too."""
+    call = ""
+    if (resources := next(remaining)) != "()":
+        call += f" @ {resources}"
+    for name, option in _after_bars():
+        value, *others = islice(remaining, len(option.values))
+        keywords = zip(option.keywords.items(), others, strict=True)
+        given = [
+            f"{released_in_cells(key)}={text}" for (key, each), text in keywords if not _is_default(each.field, text)
+        ]
+        if given or not _is_default(option.value.field, value):
+            call += f" | {released_in_cells(name)}({', '.join(given if option.is_switch else [value, *given])})"
+    return call
+
+
+def _after_bars() -> list[tuple[str, StepOption]]:
+    """Return the options that are written after `|`. Resources follow `@`."""
+    return [(name, option) for name, option in STEP_OPTIONS.items() if name != "resources"]
+
+
+def _is_default(field: str, text: str) -> bool:
+    return text.removesuffix(".0") == _text(OPTION_DEFAULTS[field]).removesuffix(".0")
+
+
+def _fan_out(group: Group, members: Sequence[Step], workflow: Workflow, names: set[str]) -> str:
+    if not members:
+        return f"[{group.name}() for {_fresh('_', names)} in ()]"
+    first = members[0]
+    for i, step in enumerate(members):
+        if step.name != f"{group.name}[{i}]" or _shape(step) != _shape(first):
+            raise _unlike(group, step)
+    columns = list(zip(*map(_values, members), strict=True))
+    texts = [[_text(value) for value in column] for column in columns]
+    call = [column[0] for column in texts]
+    varying = [i for i, column in enumerate(texts) if len(set(column)) > 1]
+    taken = {*names, first.function.split(".")[0]}
+    if not varying:
+        return f"[{_call(first, call, names)} for {_fresh('_', taken)} in [None] * {len(members)}]"
+    variables: list[str] = []
+    for n, i in enumerate(varying):
+        variables.append(_fresh(_parameter(group, columns[i]) or f"x{n}", {*taken, *variables}))
+        call[i] = variables[-1]
+    iterable = _tuples([texts[i] for i in varying])
+    if any(_has_reference(value) for i in varying for value in columns[i]):
+        run = _run_through(columns[varying[0]], workflow) if len(varying) == 1 else None
+        if run is None:
+            raise _unlike(group, members[1])
+        iterable, path = run
+        call[varying[0]] += path
+    return f"[{_call(first, call, names)} for {', '.join(variables)} in {iterable}]"
+
+
+def _parameter(group: Group, values: tuple[Any, ...]) -> str | None:
+    """Return the name of the parameter with these values."""
+    return next((name for name, known in group.parameters.items() if known == values and _is_name(name)), None)
+
+
+def _shape(step: Step) -> tuple[object, ...]:
+    # A switch takes no value, so it cannot use a loop variable.
+    switches = (getattr(step, option.value.field) for option in STEP_OPTIONS.values() if option.is_switch)
+    return step.function, len(step.args), tuple(step.kwargs), *switches
+
+
+def _tuples(columns: Sequence[Sequence[str]]) -> str:
+    rows = (", ".join(row) for row in zip(*columns, strict=True))
+    return f"[{', '.join(rows if len(columns) == 1 else (f'({row})' for row in rows))}]"
+
+
+def _run_through(values: Sequence[Any], workflow: Workflow) -> tuple[str, str] | None:
+    """If the references are the members of a fan-out in order, return its name and the path into each result."""
+    if any(type(value) is not Ref or value.path != values[0].path for value in values):
+        return None
+    steps = tuple(ref.step for ref in values)
+    name = next((group.name for group in workflow.groups if group.steps == steps), None)
+    return (name, _path(values[0])) if name else None
+
+
+def _has_reference(value: object) -> bool:
+    if isinstance(value, dict):
+        return any(map(_has_reference, value.values()))
+    if isinstance(value, (list, tuple, set)):
+        return any(map(_has_reference, value))
+    return type(value) is Ref
+
+
+def _text(value: Any) -> str:
+    if value is None or type(value) in (bool, int, str, bytes):
+        return repr(value)
+    if type(value) is float:
+        # Python has no literals for infinity and NaN, but parses a number that is too large as infinity.
+        return (
+            repr(value) if math.isfinite(value) else "1e999 - 1e999" if value != value else f"{'-' * (value < 0)}1e999"
+        )
+    if type(value) is Ref:
+        return value.step + _path(value)
+    if type(value) is dict:
+        return f"{{{', '.join(f'{_text(key)}: {_text(item)}' for key, item in value.items())}}}"
+    if type(value) not in (list, tuple, set):
+        raise WorkflowError(f"a {type(value).__name__} cannot be written in the notation. Pass it in a variable")
+    items = ", ".join(map(_text, value))
+    if type(value) is list:
+        return f"[{items}]"
+    if type(value) is set:
+        return f"{{{items or '*()'}}}"
+    return f"({items},)" if len(value) == 1 else f"({items})"
+
+
+def _path(ref: Ref) -> str:
+    return "".join(f".{_plain(part.name)}" if isinstance(part, Attr) else f"[{part!r}]" for part in ref.path)
+
+
+def _fresh(name: str, taken: set[str]) -> str:
+    while name in taken:
+        name += "_"
+    return name
+
+
+def _plain(name: str) -> str:
+    if not _is_name(name):
+        raise WorkflowError(f"the notation needs plain names, but {name!r} is not one. Rename it")
+    return name
+
+
+def _is_name(text: str) -> bool:
+    # Python normalises identifiers.
+    return text.isidentifier() and not keyword.iskeyword(text) and unicodedata.normalize("NFKC", text) == text
+
+
+def _unlike(group: Group, step: Step) -> WorkflowError:
+    return WorkflowError(
+        f"the fan-out {group.name!r} cannot be written as one line, because {step.name!r} differs from its first step",
+        step=step.name,
+    )
+
+
+# --- Python -------------------------------------------------------------------------------------------------------
+
+
+def python_script(workflow: Workflow) -> str:
+    """Return a script that defines `workflow`, and runs it when started from the command line.
+
+    Raises:
+        WorkflowError: If an argument cannot be written as a Python literal. Names the step and the argument.
+    """
+    expressions = [step for step in _all_steps(workflow).values() if expression_of(step) is not None]
+    if expressions or isinstance(workflow, GrowingWorkflow):
+        text = to_notation(workflow)
+        quoted = repr(text) if '"""' in text else f'r"""\n{text}"""'
+        names = _variables(expressions)
+        lines = [f"text = {quoted}", f"workflow = parse_workflow(text, {names}).workflow"]
+        if workflow.keep != "all":
+            lines.append(f"workflow = workflow.keeping({workflow.keep!r})")
+        return _script("parse_workflow", lines)
+    uses_group = ["Group, "] if workflow.groups else []
+    uses_ref = ["Ref, "] if any(map(references, workflow.steps)) else []
+    parts = ["    [", *(f"        {_step(step)}," for step in workflow.steps), "    ],"]
+    if workflow.returns is not None:
+        parts.append(f"    returns={_tuple(map(repr, workflow.returns))},")
+    if workflow.groups:
+        parts.append(f"    groups=[{', '.join(map(_group, workflow.groups))}],")
+    if workflow.name:
+        parts.append(f"    name={workflow.name!r},")
+    if workflow.keep != "all":
+        parts.append(f"    keep={workflow.keep!r},")
+    imports = f"{''.join(uses_group)}{''.join(uses_ref)}Step, Workflow"
+    return _script(imports, ["workflow = Workflow(", *parts, ")"])
+
+
+def _variables(expressions: Iterable[Step]) -> str:
+    """Return a dict of the variables in expressions that are not results. Its values are literals."""
+    values: dict[str, str] = {}
+    for step in expressions:
+        for name, value in zip(inspect.signature(step.args[0]).parameters, step.args[1:], strict=True):
+            if _is_name(name) and not _has_reference(value) and value is not getattr(builtins, name, None):
+                values[repr(name)] = _literal(value, step, repr(name))
+    return _container(dict, [*values, *values.values()])
+
+
+def _script(imports: str, lines: Iterable[str]) -> str:
+    return "\n".join(
+        [
+            '"""A workflow that was exported from a run. Run it on a cluster: python FILE ws://HOST:PORT"""',
+            "",
+            "import sys",
+            "",
+            f"from mpreg_lab import Client, {imports}",
+            "",
+            *lines,
+            "",
+            'if __name__ == "__main__":',
+            "    with Client(sys.argv[1]) as client:",
+            "        print(client.run(workflow).results)",
+            "",
+        ]
+    )
+
+
+def _group(group: Group) -> str:
+    parameters = f", {group.parameters!r}" if group.parameters else ""
+    return f"Group({group.name!r}, {_tuple(map(repr, group.steps))}{parameters})"
+
+
+def _step(step: Step) -> str:
+    parts = [repr(step.name), repr(step.function)]
+    if step.args:
+        parts.append(_tuple(_literal(value, step, f"argument {i}") for i, value in enumerate(step.args, 1)))
+    if step.kwargs:
+        pairs = (f"{key!r}: {_literal(value, step, f'argument {key!r}')}" for key, value in step.kwargs.items())
+        parts.append(f"kwargs={{{', '.join(pairs)}}}")
+    if step.resources:
+        parts.append(f"resources={sorted(step.resources)!r}")
+    for name, default in OPTION_DEFAULTS.items():
+        if (value := getattr(step, name)) != default:
+            parts.append(f"{name}={_literal(value, step, name) if name == 'on_error' else _option(value)}")
+    return f"Step({', '.join(parts)})"
+
+
+def _option(value: object) -> str:
+    return _number(value) if isinstance(value, float) else repr(value)
+
+
+def _literal(value: Any, step: Step, argument: str, depth: int = 0) -> str:
+    kind = type(value)
+    if value is None or kind in (bool, int, str, bytes):
+        return repr(value)
+    if kind is float:
+        return _number(value)
+    if (
+        kind is Ref
+        and value.run is None
+        and not (value.otherwise is not None and any(type(part) is Attr for part in value.path))
+    ):
+        return _ref(value)
+    if kind in (dict, list, tuple, set, frozenset) and depth <= MAX_DEPTH:
+        parts = [*value, *value.values()] if kind is dict else value
+        texts = [_literal(part, step, argument, depth + 1) for part in parts]
+        return _container(kind, texts)
+    what = "a circular reference" if depth > MAX_DEPTH else f"a value of type {kind.__name__}"
+    raise WorkflowError(
+        f"step {step.name!r}: {argument} of {step.function} contains {what}, for which Python has no literal. "
+        "Load the value in a separate step",
+        step=step.name,
+    )
+
+
+def _container(kind: type, items: list[str]) -> str:
+    if kind is tuple:
+        return _tuple(items)
+    if kind is dict:
+        half = len(items) // 2
+        return f"{{{', '.join(f'{key}: {item}' for key, item in zip(items[:half], items[half:], strict=True))}}}"
+    inside = ", ".join(items)
+    if kind is list:
+        return f"[{inside}]"
+    braces = f"{{{inside}}}" if items else ""
+    return braces or "set()" if kind is set else f"frozenset({braces})"
+
+
+def _number(value: float) -> str:
+    return repr(value) if math.isfinite(value) else f'float("{value}")'
+
+
+def _ref(ref: Ref) -> str:
+    if ref.otherwise is not None:
+        return f"Ref({ref.step!r}, {ref.path!r}, {ref.otherwise!r})"
+    return f"Ref({ref.step!r})" + "".join(f".attr({p.name!r})" if type(p) is Attr else f"[{p!r}]" for p in ref.path)
+
+
+def _tuple(items: Iterable[str]) -> str:
+    texts = list(items)
+    return f"({texts[0]},)" if len(texts) == 1 else f"({', '.join(texts)})"

@@ -1,0 +1,100 @@
+"""Whether a failed step is retried, and when: the kinds of its exception, and the delay that the exception asks for."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import UTC, timedelta
+from typing import Any
+
+from mpreg_lab import errors
+from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.steps.step_options import class_name
+
+QUIET_DELAY_S = 60.0
+"""If an exception asks for a longer delay, there is a warning."""
+LONGEST_DELAY_S = 86_400.0
+"""If it asks for more than this, its step is not retried. The header may be a time since 1970."""
+_MOST_CAUSES = 4
+_MOST_DOUBLINGS = 60
+_PLACES: tuple[Callable[[Any], Any], ...] = (
+    lambda error: error.retry_after,
+    lambda error: _header(error.headers),  # urllib, aiohttp
+    lambda error: _header(error.response.headers),  # requests, httpx, and clients that use them
+)
+
+
+def kinds_of(kind: type) -> tuple[str, ...]:
+    """Return the names of an exception class and of its bases."""
+    return tuple([class_name(base) for base in kind.__mro__[:-1]])
+
+
+def is_retried(step: Step, type_name: str, kinds: Sequence[str], asked_s: float | None = None) -> bool:
+    """Return whether `retry_on` and the delay allow a retry after an exception.
+
+    Args:
+        kinds: See `kinds_of`. Empty: it was not raised by the function, but is one of this package.
+        asked_s: The delay that the exception asks for.
+    """
+    if asked_s is not None and asked_s > LONGEST_DELAY_S:
+        return False
+    if step.retry_on is None:
+        return True
+    if not kinds and isinstance(ours := getattr(errors, type_name, None), type):
+        kinds = kinds_of(ours)
+    return not {type_name, *kinds, *[kind.rpartition(".")[2] for kind in kinds]}.isdisjoint(step.retry_on)
+
+
+def delay_s(step: Step, attempt: int, asked_s: float | None, chance: float) -> float:
+    """Return the time from a failed attempt to the next one. Jitter only makes it longer.
+
+    Args:
+        asked_s: The delay that the exception asks for.
+        chance: A random number from 0 to 1.
+    """
+    backoff_s = step.backoff_s * 2.0 ** min(attempt - 1, _MOST_DOUBLINGS)
+    return max(backoff_s, asked_s or 0.0) * (1 + step.jitter * chance)
+
+
+def notice_of_delay(step: Step, attempt: int, type_name: str, kinds: Sequence[str], asked_s: float | None) -> str:
+    """Return the warning about a long delay that an exception asks for. Empty if there is none, or no retry anyway."""
+    if asked_s is None or asked_s <= QUIET_DELAY_S or attempt > step.retries or not is_retried(step, type_name, kinds):
+        return ""
+    asks = f"step {step.name!r} has raised {type_name}, whose Retry-After asks for a delay of {asked_s:,.0f} s"
+    if asked_s > LONGEST_DELAY_S:
+        return f"{asks}. That is more than the maximum of one day, so the step is not retried. Run it again later"
+    return f"{asks}. Its retry waits that long. To go on at another time, cancel the run and run it again"
+
+
+def asked_delay_s(error: BaseException, now: float) -> float | None:
+    """Return the delay that an exception or its cause asks for, in `retry_after` or in the header Retry-After.
+
+    Args:
+        now: Seconds since 1970, as the header can be a date.
+    """
+    cause: Any = error
+    for _ in range(_MOST_CAUSES):
+        for find in _PLACES:
+            with suppress(Exception):  # attributes of a user's exception
+                if math.isfinite(found_s := _seconds(find(cause), now)):
+                    return max(0.0, found_s)
+        if (cause := cause.__cause__) is None:
+            break
+    return None
+
+
+def _header(headers: Any) -> Any:
+    return next(value for name, value in headers.items() if name.lower() == "retry-after")
+
+
+def _seconds(value: Any, now: float) -> float:
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    try:
+        return float(value)
+    except ValueError:
+        from email.utils import parsedate_to_datetime  # It takes milliseconds to import.
+
+        date = parsedate_to_datetime(value)
+        return (date if date.tzinfo else date.replace(tzinfo=UTC)).timestamp() - now

@@ -1,0 +1,1722 @@
+"""The scheduler of one run. It receives events, returns instructions, and writes the record of the run.
+
+It has no I/O and no clock. A step is ready when the results that it needs are available. It is sent to a node when the
+node has a free slot, so that no step waits behind a slow one while other nodes are idle. Short steps are also sent
+ahead, and handed back if they wait too long. If a result is lost with its node and another step needs it, its step runs
+again if it has retries left.
+
+A chain is a sequence of steps in which each one waits only for the one before, and is its only dependent. It is sent to
+a node as a whole (`Execute.then`), which runs it on one thread without further messages.
+
+A batch is a number of brief steps with the same demand, which a node receives together (`Execute.beside`). Each of them
+stays a step with an outcome of its own, but plain results arrive together, as ReturnedMany.
+
+The items of a loop wait, are sent, return and are handed back as ranges. Nothing here runs for each of them, unless
+it fails, prints, or takes long.
+
+A timeout counts from the start of an attempt. One that does not start in time expires too, because its message may have
+been lost: see `_deadline_s`.
+
+A step with a limit or a rate waits in its queue until `throttles.py` allows it, and is never part of a chain. If a step
+with `on_error` fails, its dependents go on with its fallback: see `fallbacks.py`.
+
+An open run begins without steps. `Added` appends rows, and the run ends when it is `Closed` and all rows have ended.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+import sys
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from itertools import chain, compress
+from operator import not_, sub
+from typing import Any, Protocol, cast
+
+import msgspec
+
+from mpreg_lab.errors import MpregError, NodeLostError, StepTimeoutError
+from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
+from mpreg_lab.workflow.columns import RepeatedStep, are_all, compact, fill, keys_where, read, write
+from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse, reusable
+from mpreg_lab.workflow.ranges import Column, RangeValues, Same, ranges_of, within
+from mpreg_lab.workflow.record import (
+    LEFT_OUT,
+    Attempt,
+    Failure,
+    Fallback,
+    FaultNote,
+    Progress,
+    RunRecord,
+    RunStatus,
+    StepStatus,
+    StepTable,
+    Usage,
+)
+from mpreg_lab.workflow.steps.step_options import RAISE
+
+from .batch_sizes import are_alike, can_be_batched
+from .fallbacks import OUR_FAULT, Batches, LeftOutError
+from .job_limit import JobLimit
+from .ready import KEY_MASK, Queue, ReadySteps
+from .ready import Demand as Demand
+from .results import Results
+from .retries import delay_s, is_retried
+from .rows import GrowingRows, Rows
+from .throttles import RunPermits, Throttle, Throttles, throttle_of
+
+CHAIN_LIMIT = 1000
+"""The maximum number of steps that are sent as one chain. It limits the size of frames."""
+
+_MANY = 8
+"""So many steps that become ready together may form a batch. A result with more dependents is a list of items."""
+_ITEM_BYTES = 16 * 1024
+_MOST_IDLE_CRASHES = 3
+"""If nodes crash more often without starting a step of a run, the steps that they receive may be the cause."""
+_BEHIND_OTHERS_S = 1.0
+"""How long a step may wait on a node that is at work before its timeout begins. By then, the node hands it back."""
+_RESTART_S = 10.0
+"""The time that it may take to restart a node whose step cannot be interrupted after its timeout."""
+_EARLY_S = 1e-6
+"""Event loops call timers slightly early, by up to the resolution of their clock."""
+BYTES_PER_S = 1e9
+"""The assumed speed at which results move between nodes."""
+LOOK_AGAIN_S = 0.05
+"""The interval between attempts to place a step for which no suitable node exists yet."""
+# In Python 3.11, reading a member of an enum takes as long as calling a function.
+_WAITING, _QUEUED, _RETRYING, _DONE = StepStatus.WAITING, StepStatus.QUEUED, StepStatus.RETRYING, StepStatus.DONE
+_READY = (_QUEUED, _RETRYING)
+_WITHOUT_RESULT = frozenset((StepStatus.FAILED, StepStatus.SKIPPED, StepStatus.CANCELLED))
+_MAY_STILL_RUN = frozenset((NodeLostError.__name__, StepTimeoutError.__name__))
+
+
+class Placer(Protocol):
+    """Chooses nodes for steps. It is notified when steps begin and end, so that it can balance the load."""
+
+    def choose(self, step: Step, near: Mapping[NodeName, int], avoid: Collection[NodeName]) -> NodeName | None:
+        """Return the node that runs the step, or None if all suitable nodes are busy.
+
+        Args:
+            step: The step.
+            near: Nodes that hold results that the step needs, and how many bytes other nodes would have to fetch.
+            avoid: Nodes on which the step has failed. They are used only if there is no other.
+
+        Raises:
+            RoutingError: If no node can run the step.
+        """
+
+    def pin(
+        self, step: Step, near: Mapping[NodeName, int], avoid: Collection[NodeName], is_full: Callable[[NodeName], bool]
+    ) -> NodeName | None:
+        """Like `choose`, for a step with a limit per node. `choose` is then asked for the step on this node only."""
+
+    def can_run(self, step: Step, node: NodeName) -> bool:
+        """Return whether the node has the function and all resources."""
+
+    def can_run_elsewhere(self, step: Step, nodes: Collection[NodeName]) -> bool:
+        """Return whether any node except these has the function and all resources, even if it is busy."""
+
+    def began(self, node: NodeName, step: Step) -> None:
+        """Note that the step occupies a slot of the node."""
+
+    def ended(self, node: NodeName, step: Step, ran_s: float | None) -> None:
+        """Note that the step has released its slot.
+
+        Args:
+            node: The node.
+            step: The step.
+            ran_s: How long the step ran, in seconds, plus the time to transfer its result. None: unknown.
+        """
+
+    def overtaxed(self, node: NodeName) -> None:
+        """Note that the node has handed steps back. It receives no further steps until one has ended there."""
+
+
+class BatchPlacer(Protocol):
+    """What a Placer needs in addition if its nodes accept batches."""
+
+    def batch_size(self, step: Step, node: NodeName | None, waiting: int, *, in_chain: bool, given: int) -> int:
+        """Return how many of the waiting steps like this one a node should receive. None: any suitable node.
+
+        Args:
+            in_chain: Whether they would otherwise be sent together with their dependents.
+            given: The size that the user has chosen. 0: none.
+        """
+
+    def began_many(self, node: NodeName, step: Step, keys: Sequence[int]) -> None:
+        """Same as `Placer.began`, for steps like this one."""
+
+    def ended_many(self, node: NodeName, step: Step, keys: Sequence[int], total_s: float | None) -> None:
+        """Same as `Placer.ended`, for steps like this one."""
+
+    def slowed(self, step: Step) -> None:
+        """Note that a batch of steps like this one has not ended as expected. Their durations are measured anew."""
+
+
+# --- events -------------------------------------------------------------------------------------------------------
+
+
+class _Event(msgspec.Struct, frozen=True):
+    now_s: float
+
+
+class Began(_Event, frozen=True):
+    """A node called the function."""
+
+    key: int
+    attempt: int
+    started_s: float
+    worker: NodeName | None = None
+    """The worker that the POOL has chosen for this step and the rest of its chain."""
+
+
+class Waiting(_Event, frozen=True):
+    """A function has released its slot while it waits for other steps, or has resumed."""
+
+    key: int
+    attempt: int
+    waiting: bool
+
+
+class Reported(_Event, frozen=True):
+    """A running function has printed text or reported its progress."""
+
+    key: int
+    attempt: int
+    printed: str
+    """Everything that it has printed so far."""
+    progress: Progress | None
+
+
+class HandedBack(_Event, frozen=True):
+    """A node returns a step that it has not started, because an earlier step takes longer than expected."""
+
+    key: int
+    attempt: int
+
+
+class HandedBackMany(_Event, frozen=True):
+    """A node returns first attempts of a batch that it has not started."""
+
+    keys: range
+    is_overtaxed: bool
+    """Whether they have waited for a slot. Otherwise, they are the rest of a batch that has become slow."""
+
+
+class Returned(_Event, frozen=True):
+    """A function returned. `value` represents the result; the scheduler only stores it."""
+
+    key: int
+    attempt: int
+    started_s: float
+    ended_s: float
+    value: Any
+    printed: str = ""
+    known_s: float | None = None
+    """When the result would have arrived if it had not been batched with others. None: `now_s`."""
+    cached: bool = False
+    """Whether the result comes from the cache. The function was not called then."""
+    usage: Usage | None = None
+    report_s: float = 0.0
+    """The time that the placer adds to the duration of the step for a result that was sent with its outcome."""
+
+
+class ReturnedMany(_Event, frozen=True):
+    """The first attempts of steps in a batch have returned small results, and printed nothing."""
+
+    keys: Sequence[int]
+    started_s: Sequence[float]
+    ended_s: Sequence[float]
+    values: list[Any]
+    total_s: float
+    load: Callable[[Any], Any]
+    """Converts one of the values to the `value` of a Returned event."""
+    worker: NodeName | None = None
+    """Where they ran, if they were given to the POOL."""
+    cached: Sequence[int] = ()
+    """Those of the keys whose results come from the cache."""
+
+
+class Raised(_Event, frozen=True):
+    """An attempt failed."""
+
+    key: int
+    attempt: int
+    started_s: float | None
+    ended_s: float
+    error: Any
+    """Represents the exception; the scheduler only stores it."""
+    failure: Failure
+    printed: str = ""
+    usage: Usage | None = None
+    kinds: Sequence[str] = ()
+    """The names of the class of the exception and of its bases. Empty: the function has not raised it."""
+    retry_after_s: float | None = None
+    """The delay that the exception asks for."""
+
+
+class Lost(_Event, frozen=True):
+    """A node was lost, with all its steps."""
+
+    node: NodeName
+    unsent: frozenset[int] = frozenset()
+    """Steps that never reached the node. They have not started, so another node can run them."""
+    results: frozenset[int] = frozenset()
+    """Steps that have ended, and whose results no other node has."""
+    reason: str = ""
+    """Why the node was lost, if this is known."""
+    unstarted: frozenset[int] | None = None
+    """If the process of the node has crashed: the steps that it had not started. None: unknown."""
+
+
+class Tick(_Event, frozen=True):
+    """The time given by `RunScheduler.due_s` has been reached."""
+
+
+class Freed(_Event, frozen=True):
+    """Nodes may have free slots again for waiting steps with this demand. Steps that come before them go first."""
+
+    demand: Demand
+    most: int = sys.maxsize
+    """The maximum number of steps to place, if steps of other runs are waiting too."""
+
+
+class Cancel(_Event, frozen=True):
+    """The run is cancelled."""
+
+
+class Added(_Event, frozen=True):
+    """Steps are appended to an open run. They can need earlier rows, and each other."""
+
+    steps: Sequence[Step]
+    needs: Sequence[tuple[int, ...]]
+    chains: bool = True
+    """Whether the steps can be sent in chains, and therefore long before they start."""
+    reuse: Reuse | None = None
+    """Results of earlier runs. A reused step without a result runs when another step needs it, or if it is `needed`."""
+    needed: Collection[int] = ()
+    awaited: Collection[int] = ()
+    """Rows that do not run, but represent steps of other runs that have not ended. See Supplied."""
+    failed: Mapping[int, Exception] = {}
+    """Rows that cannot run, and the reasons."""
+    refused: Exception | None = None
+    """Why none of the steps may run. They are cancelled, and it becomes the error of the first one."""
+    batch_size: int = 0
+    """The size of the batches of these steps. 0: it follows from their durations."""
+    most_in_batch: int = sys.maxsize
+    """A limit for that size, because the arguments of items are large."""
+    n_jobs: int = 0
+    """How many steps or batches of the run may be on nodes at once. 0: any number."""
+
+
+class Supplied(_Event, frozen=True):
+    """The step that an awaited row represents has ended."""
+
+    key: int
+    result: Earlier | None = None
+    """None: it has failed, or its result is not available."""
+    error: Any = None
+    failure: Failure | None = None
+    """None: it has not failed."""
+    fallback: Fallback | None = None
+    """What takes the place of its result, if it has failed with `on_error`."""
+
+
+class Dropped(_Event, frozen=True):
+    """Steps are cancelled, with all that depend on them. The run continues."""
+
+    keys: Collection[int]
+    unless_started: bool = False
+    """Whether steps that are on a node continue. They are cancelled if the node hands them back."""
+
+
+class Closed(_Event, frozen=True):
+    """No more steps are added."""
+
+
+Event = (
+    Began
+    | Waiting
+    | Reported
+    | HandedBack
+    | HandedBackMany
+    | Returned
+    | ReturnedMany
+    | Raised
+    | Lost
+    | Tick
+    | Freed
+    | Cancel
+    | Added
+    | Supplied
+    | Dropped
+    | Closed
+)
+
+
+# --- instructions -------------------------------------------------------------------------------------------------
+
+
+class Execute(msgspec.Struct, frozen=True):
+    """Run one attempt of a step on a node."""
+
+    step: Step
+    key: int
+    node: NodeName
+    attempt: int = 1
+    then: tuple[Execute, ...] = ()
+    """The rest of the chain: steps that run afterwards on the same node, one after the other, until one fails."""
+    beside: Sequence[int] = ()
+    """The rest of the batch: the keys of steps with the same demand, whose first attempts are sent with this one."""
+
+
+class Abort(msgspec.Struct, frozen=True, gc=False):
+    """Stop this attempt if possible. Its outcome will be discarded."""
+
+    key: int
+    node: NodeName
+    attempt: int
+    beside: Sequence[int] = ()
+    """Further steps on this node, whose first attempts are stopped too."""
+
+
+ReadJournal = Callable[[], Sequence[Event]]
+"""Returns what a node has not reported, from its journal: the outcomes of calls, and Began for those that run."""
+
+
+class RunScheduler:
+    """The scheduler of one run. `start` and `handle` return the next instructions.
+
+    Args:
+        plan: The validated workflow.
+        placer: Chooses nodes for steps.
+        reuse: Results of an earlier run. None: all steps run.
+        nodes: The nodes of the cluster, for the record.
+        record: The record to write: that of the client, if it is in this process. None: a new one.
+        values: The dict for `values`. None: a new one.
+        is_open: Whether steps are added later. The plan must then have none, and the columns of `record` be lists.
+        permits: Counts the attempts with limits and rates, together with those of other runs. None: on their own.
+        random: Returns a random number from 0 to 1, for jitter.
+        batcher: The placer, if its nodes accept batches.
+        journal_of: Returns the way to read the journal of a node. None: it cannot be read now.
+
+    Attributes:
+        rows: The steps and their dependencies.
+        is_open: Whether more steps can be added.
+        ended: In a run that began open, the keys of the steps that have ended, and in a table with ranges, ranges of
+            those that have returned. The owner removes those it has seen.
+        record: See RunRecord.
+        results: Knows where the results are, and who needs them.
+        values: For each step that succeeded, by key, the `value` of its Returned event, until it is discarded.
+        placed: The number of times that a step was taken from those that wait for a slot.
+        errors: For each step that failed, by key, the `error` of its Raised event.
+        late: The number of outcomes that were discarded, as duplicates or because their attempt had been given up.
+    """
+
+    def __init__(
+        self,
+        plan: Plan,
+        placer: Placer,
+        reuse: Reuse | None = None,
+        nodes: Sequence[NodeName] = (),
+        record: RunRecord | None = None,
+        values: dict[int, Any] | None = None,
+        *,
+        is_open: bool = False,
+        permits: RunPermits | None = None,
+        random: Callable[[], float] = lambda: 0.5,
+        batcher: BatchPlacer | None = None,
+        journal_of: Callable[[NodeName], ReadJournal | None] = lambda _: None,
+    ) -> None:
+        count = len(plan.needs)
+        self.plan = plan
+        if record is None:
+            record = RunRecord(StepTable.growing()) if is_open else plan.record()
+        self.rows = GrowingRows(record.table.new_column) if is_open else Rows(plan)
+        self.is_open = is_open
+        self.ended: list[int | range] | None = [] if is_open else None
+        self.record = record
+        self.record.nodes = tuple(nodes)
+        self.results = Results(self.rows, record.table.status, values)
+        self.values = self.results.values
+        self.placed = 0
+        self.errors: dict[int, Any] = {}
+        self.late = 0
+        self.permits = permits or RunPermits(Throttles())
+        self._random = random
+        self._batches: Batches | None = None
+        self._reuse = reuse
+        self._placer = placer
+        self._batcher = batcher
+        self._journal_of = journal_of
+        self._given_sizes: list[tuple[range, int]] = []
+        self._most_in_batch = sys.maxsize
+        self._jobs: JobLimit | None = None
+        self._large: set[FunctionName] = set()  # functions that have returned a large result
+        self._slowed_s = -math.inf  # when a batch was last handed back, because its steps had become slower
+        self._room = 0  # how many steps can join the one that was just placed
+        self._suspects: set[int] = set()  # steps that were running together when their node crashed
+        self._idle_crashes = 0
+        self._steps = self.rows.steps
+        self._table = self.record.table
+        self._missing: list[int] = self._table.new_column()
+        self._left = count
+        self._is_sent: list[bool] = self._table.new_column()  # whether a node has the step
+        # For a step in a chain, these are set early: its record shows it as waiting until the step before has ended.
+        self._attempt: list[int] = self._table.new_column()
+        self._node: list[NodeName | None] = self._table.new_column()
+        self._next: list[int] = self._table.new_column()  # the step that follows in the same chain
+        self._extend(list(map(len, plan.needs)))
+        self._begun_s: dict[int, float] = {}  # steps of a chain that began before the previous outcome was received
+        self._patience: dict[tuple[int, int], float] = {}  # when (key, attempt) stops waiting for a suitable node
+        self._newly_ready: list[int] = []  # steps that are placed when all events of a call have been handled
+        self._ready_steps = ReadySteps(self.rows, self._table.status, self.results)  # steps that wait for a free slot
+        self._lent: set[int] = set()  # running steps that have released their slot
+        self._waiters: dict[int, list[int]] = {}  # steps that wait for a lost result, by its step
+        self._awaited: set[int] = set()  # rows that wait for a Supplied event
+        self._unchained: set[int] = set()  # rows that cannot follow another in a chain
+        self._unwanted: set[int] = set()  # steps that are cancelled if their node hands them back
+        self._failed_on: dict[int, set[NodeName]] = {}
+        self._tried: dict[int, tuple[Any, Failure]] = {}  # the last failure of a step that is retried
+        self._timers: list[tuple[float, int, int, bool]] = []  # a heap of (due_s, key, attempt, is a timeout)
+        self._batch_timers: list[tuple[float, int, Sequence[int]]] = []  # a heap of (due_s, a number, keys)
+        self._heard_s: dict[NodeName, float] = {}  # when a step last began or ended on a node, if there are timers
+        self._last_batch_s = -math.inf  # when a batch of steps with a timeout was last sent
+        self._blocked_until_s: dict[NodeName, float] = {}  # for nodes that a step with a timeout may keep from working
+        self._todo: list[Execute | Abort] = []
+
+    @property
+    def status(self) -> RunStatus:
+        """The status of the run."""
+        return self.record.status
+
+    @property
+    def done(self) -> bool:
+        """Whether every step has ended, and no more are added."""
+        return not self._left and not self.is_open
+
+    @property
+    def demands(self) -> Mapping[Demand, Iterable[int]]:
+        """The steps that wait for a free slot, by their demand."""
+        return self._ready_steps.queues
+
+    @property
+    def has_all_jobs(self) -> bool:
+        """Whether `n_jobs` allows no further step now."""
+        return self._jobs is not None and self._jobs.is_reached()
+
+    @property
+    def due_s(self) -> float | None:
+        """When the next Tick is due: for a retry, a timeout, or another attempt to place a step. None: never."""
+        while self._timers and not self._is_relevant(self._timers[0]):
+            heapq.heappop(self._timers)
+        due_s = self._timers[0][0] if self._timers else None
+        if self._batch_timers and (due_s is None or self._batch_timers[0][0] < due_s):
+            return self._batch_timers[0][0]
+        return due_s
+
+    def runs_on(self, node: NodeName) -> bool:
+        """Return whether the node has any step of this run."""
+        return any(self._node[key] == node for key in keys_where(self._is_sent, bool))
+
+    def sent_to(self, node: NodeName) -> list[int]:
+        """Return the steps that a node has, in topological order."""
+        sent = [key for key in keys_where(self._is_sent, bool) if self._node[key] == node]
+        if not any(map(self._missing.__getitem__, sent)):
+            return sent  # None of them follows another in a chain.
+        return list(filter(set(sent).__contains__, self.rows.order))
+
+    def attempt_of(self, key: int) -> int:
+        """Return the number of the latest attempt of a step. 0: it was not sent."""
+        return self._attempt[key]
+
+    def node_of(self, key: int) -> NodeName | None:
+        """Return the node that has the step or has computed its result. None if it was not sent to a node."""
+        return self._node[key]
+
+    def is_current(self, key: int, attempt: int) -> bool:
+        """Return whether the outcome of this attempt is still expected."""
+        return self._is_sent[key] and self._attempt[key] == attempt
+
+    def can_repeat(self, key: int) -> bool:
+        """Return whether a step that has ended is sent again if its result is lost and needed."""
+        return self._attempt[key] <= self._steps[key].retries and self._table.status[key].succeeded
+
+    def can_compute_again(self, key: int) -> bool:
+        """Return whether a step may run again if its result is lost."""
+        step = self._steps[key]
+        return self._attempt[key] <= step.retries and step.function != EARLIER_RESULT
+
+    def start(self, now_s: float = 0.0) -> list[Execute | Abort]:
+        """Begin the run with all steps that do not depend on others, or only on reused results."""
+        if self._reuse is not None:
+            self._reuse_results(self._reuse, now_s)
+            self._reuse = None  # It would keep results that are discarded.
+        status = self._table.status
+        self._ready_steps.add_graph(range(len(self._missing)))
+        for key, missing in enumerate(self._missing):
+            if not missing and status[key] is _WAITING:
+                self._ready(key, now_s)
+        return self._take_todo(now_s)
+
+    def handle(self, *events: Event) -> list[Execute | Abort]:
+        """Process events. Those that are outdated, or arrive after the end of the run, have no effect.
+
+        Raises:
+            WorkflowError: If steps that are added are invalid. The event has no effect.
+        """
+        now_s = 0.0
+        for event in events:
+            now_s = event.now_s
+            if self._left or self.is_open:
+                _HANDLE[type(event)](self, event)
+            else:
+                self.late += len(event.keys) if type(event) is ReturnedMany else isinstance(event, (Returned, Raised))
+        return self._take_todo(now_s)
+
+    def note(self, fault: FaultNote) -> None:
+        """Record a fault of the cluster, unless the run has ended."""
+        if not self.done:
+            self.record.add_fault(fault)
+
+    # --- handlers of events ---
+
+    def _began(self, event: Began) -> None:
+        key = event.key
+        if not self.is_current(key, event.attempt):
+            return
+        if event.worker is not None and self._node[key] == POOL:
+            self._taken_from_pool(key, event.worker, event.started_s)
+        if self.permits.held and (node := self._node[key]) is not None:
+            self.permits.began(key, node, event.now_s)
+        self._hear(key, event.now_s)
+        if self._missing[key]:
+            self._begun_s[key] = event.started_s
+            return
+        self._table.started_s[key] = event.started_s
+        self._table.status[key] = StepStatus.RUNNING
+        self.record.changed(key, event.now_s)
+
+    def _taken_from_pool(self, key: int, worker: NodeName, now_s: float) -> None:
+        """Note where a chain runs. Its timeout begins now, because a pool queues any number of steps."""
+        if (timeout_s := self._steps[key].timeout_s) is not None:
+            heapq.heappush(self._timers, (now_s + timeout_s, key, self._attempt[key], True))
+        self._release_slot(key)
+        self._placer.began(worker, self._steps[key])
+        self._table.node[key] = worker
+        while key >= 0 and self._is_sent[key]:
+            self._node[key], key = worker, self._next[key]
+
+    def _batch_taken_from_pool(self, keys: Sequence[int], worker: NodeName) -> None:
+        """Note where steps of a batch have run."""
+        taken = [key for key in keys if self._node[key] == POOL and self.is_current(key, 1) and key not in self._lent]
+        if taken and self._batcher is not None:
+            rows, step = compact(taken), self._steps[taken[0]]
+            self._batcher.ended_many(POOL, step, rows, 0.0)
+            self._batcher.began_many(worker, step, rows)
+            fill(self._node, rows, worker)
+            fill(self._table.node, rows, worker)
+
+    def _waiting(self, event: Waiting) -> None:
+        key, node = event.key, self._node[event.key]
+        if node is None or not self.is_current(key, event.attempt) or event.waiting is (key in self._lent):
+            return
+        if event.waiting:
+            self._release_slot(key)
+            self._lent.add(key)
+        else:
+            self._lent.discard(key)
+            if not self._missing[key]:  # Otherwise, it gets the slot of the step before it in its chain.
+                self._placer.began(node, self._steps[key])
+
+    def _reported(self, event: Reported) -> None:
+        key, table = event.key, self._table
+        if self.is_current(key, event.attempt) and not self._missing[key]:
+            if event.printed:
+                table.printed[key] = event.printed
+            if event.progress is not None:
+                table.progress[key] = event.progress
+            self.record.changed(key, event.now_s)
+
+    def _handed_back(self, event: HandedBack) -> None:
+        key, node = event.key, self._node[event.key]
+        if node is not None and self.is_current(key, event.attempt):
+            self._take_back(key, event.now_s)
+            self._placer.overtaxed(node)
+
+    def _handed_back_many(self, event: HandedBackMany) -> None:
+        keys, now_s = event.keys, event.now_s
+        node, step = self._node[keys[0]], self._steps[keys[0]]
+        if node is None or self._batcher is None:
+            return
+        if not event.is_overtaxed:
+            self._batcher.slowed(step)
+            self._slowed_s = now_s
+            # Otherwise, one node would get all of them again.
+            self._given_sizes = [given for given in self._given_sizes if keys[0] not in given[0]]
+        if self.rows.common_step(keys) is not None and self._are_first_attempts_on(node, keys) and not self._unwanted:
+            self._take_items_back(keys, node, now_s)
+        else:
+            for key in keys:
+                if self.is_current(key, 1):
+                    self._take_back(key, now_s)
+        if event.is_overtaxed:
+            self._placer.overtaxed(node)
+
+    def _are_first_attempts_on(self, node: NodeName, keys: Sequence[int]) -> bool:
+        return (
+            are_all(self._is_sent, keys, True) and are_all(self._attempt, keys, 1) and are_all(self._node, keys, node)
+        )
+
+    def _take_items_back(self, keys: range, node: NodeName, now_s: float) -> None:
+        """Same as `_take_back`, for a range."""
+        assert self._batcher is not None
+        step = self._steps[keys[0]]
+        self._batcher.ended_many(node, step, keys, None)
+        self._mark_sent(keys, None, None)
+        if self._batches is not None and (cause := self._batches.stopped_by(keys[0])) is not None:
+            self._skip_unsent(keys, cause, now_s)
+        else:
+            self._queue_items(keys, step, now_s)
+
+    def _mark_sent(self, keys: Sequence[int], node: NodeName | None, now_s: float | None) -> None:
+        """Note that a node has the first attempts of steps. None: they are no longer on one."""
+        table = self._table
+        attempt = 0 if node is None else 1
+        fill(self._is_sent, keys, node is not None)
+        fill(self._attempt, keys, attempt)
+        fill(self._node, keys, node)
+        fill(table.attempts, keys, attempt)
+        fill(table.node, keys, node)
+        fill(table.sent_s, keys, now_s)
+
+    def _take_back(self, key: int, now_s: float) -> None:
+        """Let a step that has not started wait for a slot again. That is no attempt."""
+        self._withdraw(key)
+        if key in self._unwanted:
+            self._drop((key,), now_s)
+        elif self._batches is not None and (cause := self._batches.stopped_by(key)) is not None:
+            self._skip_unsent((key,), cause, now_s)
+        else:
+            self._ready(key, now_s)
+
+    def _withdraw(self, key: int) -> None:
+        """Reset a step that has not started, and the rest of its chain, as if they had not been sent."""
+        self._release_slot(key)
+        self.permits.release(key, self.record.now_s, None)
+        self._unchain(key)
+        self._unsend(key)
+        table = self._table
+        table.status[key], table.node[key], table.sent_s[key] = _WAITING, None, None
+        table.attempts[key] = self._attempt[key]
+
+    def _unsend(self, key: int) -> None:
+        self._is_sent[key] = False
+        self._node[key] = None
+        self._attempt[key] -= 1
+
+    def _returned(self, event: Returned) -> None:
+        key = event.key
+        if not self._is_sent[key] or self._attempt[key] != event.attempt:
+            self.late += 1
+            return
+        node, table, now_s = self._node[key], self._table, event.now_s
+        assert node is not None
+        self._hear(key, now_s)
+        self.values[key] = event.value
+        known_s = now_s if event.known_s is None else event.known_s
+        table.known_s[key] = known_s
+        if event.printed:
+            table.printed[key] = event.printed  # Before the status, because `map` prints it when the step is done.
+        if event.cached:
+            table.status[key], table.node[key] = StepStatus.CACHED, node
+            table.attempts[key] = len(table.earlier.get(key, ()))
+            table.sent_s[key] = table.started_s[key] = table.ended_s[key] = None
+        else:
+            if self._missing[key]:
+                # The step is in a chain, and the outcome of the step before has not arrived yet.
+                table.node[key], table.attempts[key] = node, event.attempt
+                table.ready_s[key] = table.sent_s[key] = event.started_s
+            table.started_s[key], table.ended_s[key], table.status[key] = event.started_s, event.ended_s, _DONE
+        if event.usage is not None:
+            table.usage[key] = event.usage
+        self.record.changed(key, known_s)
+        self._left -= 1
+        if self.ended is not None:
+            self.ended.append(key)
+        missing = self._missing
+        follower = self._next[key]
+        ran_s, results = event.ended_s - event.started_s, self.results
+        if self.permits.held:
+            self.permits.release(key, now_s, None if event.cached else ran_s)
+        if results.counts:
+            # Otherwise, many quick steps with large results would be sent ahead of those that consume them.
+            if size_bytes := results.size_bytes(key):
+                ran_s += size_bytes / BYTES_PER_S
+                self._large.add(self._steps[key].function)
+            results.ended(key, can_repeat=event.attempt <= self._steps[key].retries)
+        self._release_slot(key, ran_s + event.report_s)
+        self._is_sent[key] = False
+        if follower >= 0 and self._is_sent[follower] and follower not in self._lent:
+            self._placer.began(node, self._steps[follower])
+        dependents: Sequence[int] = self.rows.dependents[key]
+        if results.lost:
+            results.recovered(key)
+            # If the result was lost and computed again, only the steps that wait for it still need it.
+            dependents = self._waiters.pop(key, dependents)
+        for dependent in dependents:
+            missing[dependent] -= 1
+            if dependent == follower:
+                # Otherwise, its own outcome has arrived before this one.
+                if self._is_sent[dependent]:
+                    self._follow(dependent, node, event.ended_s)
+            elif not missing[dependent] and table.status[dependent] is _WAITING:
+                self._ready(dependent, now_s)
+
+    def _returned_many(self, event: ReturnedMany) -> None:
+        keys, table, now_s = event.keys, self._table, event.now_s
+        if self._node[keys[-1]] == POOL and event.worker is not None:
+            self._batch_taken_from_pool(keys, event.worker)
+        node = self._node[keys[0]]
+        step = self._steps[keys[0]]
+        is_late = step.timeout_s is not None and max(map(sub, event.ended_s, event.started_s)) > step.timeout_s
+        if node is None or self._batcher is None or is_late or not self._can_end_together(node, keys):
+            self._return_singly(event)
+            return
+        self._hear(keys[0], now_s)
+        is_range = type(keys) is range and table.has_ranges
+        if is_range and isinstance(self.values, RangeValues):
+            self.values.add_range(keys[0], event.values)
+        else:
+            self.values.update(zip(keys, map(event.load, event.values), strict=True))
+        write(table.started_s, keys, event.started_s)
+        write(table.ended_s, keys, event.ended_s)
+        write(table.known_s, keys, event.ended_s)
+        fill(table.status, keys, _DONE)
+        for cached in ranges_of(event.cached):
+            fill(table.status, cached, StepStatus.CACHED)
+            fill(table.attempts, cached, 0)
+            for column in (table.sent_s, table.started_s, table.ended_s):
+                fill(column, cached, None)
+        fill(self._is_sent, keys, False)
+        self.record.changed_many(keys, event.ended_s[-1])
+        self._left -= len(keys)
+        if self.ended is not None:
+            self.ended += [cast("range", keys)] if is_range else keys
+        # Batches from before the steps became slower would hide that, because they have thousands of brief ones.
+        is_recent = (table.sent_s[keys[0]] or 0.0) >= self._slowed_s
+        self._batcher.ended_many(node, step, keys, event.total_s if is_recent else None)
+        if type(keys) is range and self.rows.common_step(keys) is not None:
+            self.results.items_ended(keys, can_repeat=step.retries > 0)
+        elif self.results.counts:
+            for key in keys:
+                self.results.ended(key, can_repeat=self._steps[key].retries > 0)
+        if not are_all(self.rows.dependents, keys, ()):
+            self._pass_on(keys, now_s)
+
+    def _can_end_together(self, node: NodeName, keys: Sequence[int]) -> bool:
+        """Whether the results of all these steps are expected from a node, and none of them needs more."""
+        if not self._are_first_attempts_on(node, keys):
+            return False
+        return not any(key in keys for key in chain(self.results.lost, self._lent, self._table.progress))
+
+    def _return_singly(self, event: ReturnedMany) -> None:
+        cached = set(event.cached)
+        for key, started_s, ended_s, value in zip(
+            event.keys, event.started_s, event.ended_s, event.values, strict=True
+        ):
+            timeout_s = self._steps[key].timeout_s
+            if timeout_s is not None and ended_s - started_s > timeout_s and self.is_current(key, 1):
+                # The start of a brief step is not reported. The outcome must not depend on that.
+                self._table.started_s[key] = started_s
+                self._time_out(key, event.now_s)
+            else:
+                result = event.load(value)
+                self._returned(Returned(event.now_s, key, 1, started_s, ended_s, result, "", ended_s, key in cached))
+
+    def _pass_on(self, keys: Sequence[int], now_s: float) -> None:
+        """Let the dependents of steps that have returned in a batch go on."""
+        missing, status = self._missing, self._table.status
+        for dependents in filter(None, read(self.rows.dependents, keys)):
+            for dependent in dependents:
+                missing[dependent] -= 1
+                if not missing[dependent] and status[dependent] is _WAITING:
+                    self._ready(dependent, now_s)
+
+    def _follow(self, key: int, node: NodeName, now_s: float) -> None:
+        """Record that the node continues with this step, as the one before it in its chain has ended."""
+        table = self._table
+        started_s = self._begun_s.pop(key, None)
+        table.status[key] = _QUEUED if started_s is None else StepStatus.RUNNING
+        table.node[key], table.attempts[key] = node, self._attempt[key]
+        table.ready_s[key] = table.sent_s[key] = now_s
+        table.started_s[key] = started_s
+        self.record.changed(key, now_s)
+
+    def _raised(self, event: Raised) -> None:
+        key = event.key
+        if not self.is_current(key, event.attempt):
+            self.late += 1
+            return
+        node, table = self._node[key], self._table
+        assert node is not None
+        ran_s = None if event.started_s is None else event.ended_s - event.started_s
+        if event.kinds:  # Otherwise, the node has not reported this.
+            self._hear(key, event.now_s)
+        is_left_out = event.failure.type_name == LeftOutError.__name__ and event.failure.message in self.rows.keys
+        self._release_slot(key, ran_s)
+        if event.failure.type_name in _MAY_STILL_RUN:
+            self.permits.abandon(key, event.now_s)
+        else:
+            self.permits.release(key, event.now_s, None if is_left_out else ran_s)
+        self._unchain(key)
+        self._is_sent[key] = False
+        self._failed_on.setdefault(key, set()).add(node)
+        step = self._steps[key]
+        table.node[key], table.attempts[key] = node, event.attempt
+        if self._missing[key]:
+            table.ready_s[key] = table.sent_s[key] = event.started_s or event.ended_s
+        if is_left_out:
+            self._leave_out(key, self.rows.keys[StepName(event.failure.message)], event.now_s)
+            return
+        if event.attempt <= step.retries and is_retried(
+            step, event.failure.type_name, event.kinds, event.retry_after_s
+        ):
+            self._tried[key] = event.error, event.failure
+            self._retry(key, event, node)
+            return
+        table.started_s[key], table.ended_s[key] = event.started_s, event.ended_s
+        if event.printed:
+            table.printed[key] = event.printed
+        if event.usage is not None:
+            table.usage[key] = event.usage
+        if OUR_FAULT in event.kinds:
+            self._fail_with(None, key, event.error, event.failure, event.now_s)
+        else:
+            self._fail(key, event.error, event.failure, event.now_s)
+
+    def _lost(self, event: Lost) -> None:
+        self.results.lost |= event.results
+        sent, unstarted, reason = self.sent_to(event.node), event.unstarted, event.reason
+        if unstarted is not None:
+            running = [key for key in sent if key not in unstarted and not self._missing[key]]
+            self._idle_crashes = 0 if running else self._idle_crashes + 1
+            if len(running) > 1:
+                self._suspects.update(running)
+                reason += f" while {len(running)} steps ran there or had results to send, any of which may be the cause"
+        # In the order of the plan, so that a failed step releases the rest of its chain before the loop reaches it.
+        for key in sent:
+            if self._is_sent[key] and self._node[key] == event.node:
+                if unstarted and key in unstarted and self._idle_crashes <= _MOST_IDLE_CRASHES:
+                    # If the node stays dead and no other one can run the step, this is the reason.
+                    error = never_reached(event.node, self._steps[key].name)
+                    self._tried.setdefault(key, (error, failure_of(error)))
+                    self._take_back(key, event.now_s)
+                    continue
+                step, attempt = self._steps[key], self._attempt[key]
+                if key not in event.unsent:
+                    error = lost_in_progress(event.node, step.name, attempt, reason)
+                elif self._redirect(key, event.node, event.now_s):
+                    continue
+                else:
+                    error = never_reached(event.node, step.name)
+                started_s = self._table.started_s[key]
+                self._raised(Raised(event.now_s, key, attempt, started_s, event.now_s, error, failure_of(error)))
+
+    def _redirect(self, key: int, node: NodeName, now_s: float) -> bool:
+        """Send a step that never reached its node to another one, or let it wait. Return False if it can do neither."""
+        failed_on = self._failed_on.setdefault(key, set())
+        again = node in failed_on  # Otherwise, a step could be sent to an unreachable node again and again.
+        failed_on.add(node)
+        step = self._steps[key]
+        elsewhere = not again and self._placer.can_run_elsewhere(step, failed_on)
+        if not elsewhere and step.wait_for_s is None:
+            return False
+        # If no node is available after all, this is the reason.
+        error = never_reached(node, step.name)
+        told = self._tried.setdefault(key, (error, failure_of(error)))
+        self._withdraw(key)
+        if elsewhere:
+            self._ready(key, now_s)
+        elif self._waits_for_node(key, now_s):
+            self.record.changed(key, now_s)
+        else:
+            self._fail(key, *told, now_s)
+        return True
+
+    def _tick(self, event: Tick) -> None:
+        while self._batch_timers and self._batch_timers[0][0] <= event.now_s:
+            due_s, _, keys = heapq.heappop(self._batch_timers)
+            # Only the steps that are still out get timers of their own. Usually, there are none.
+            for key in compress(keys, read(self._is_sent, keys)):
+                heapq.heappush(self._timers, (max(due_s, event.now_s), key, self._attempt[key], True))
+        looked_at: set[NodeName] = set()
+        while self._timers and self._timers[0][0] <= event.now_s:
+            timer = heapq.heappop(self._timers)
+            if not self._is_relevant(timer):
+                continue
+            _, key, _, out = timer
+            if out:
+                self._expire(key, event.now_s, looked_at)
+            else:
+                self._ready(key, event.now_s)
+
+    def _cancel(self, event: Cancel) -> None:
+        self.is_open = False
+        self._ready_steps.clear()
+        if self._table.has_ranges:
+            self._cancel_ranges(event.now_s)
+        count = len(self._steps)  # A client that shares the record may have added more rows.
+        unfinished = keys_where(self._table.status, lambda status: not status.ended)
+        self._drop([key for key in unfinished if key < count], event.now_s)
+        self.record.end(RunStatus.CANCELLED, event.now_s)
+
+    def _cancel_ranges(self, now_s: float) -> None:
+        """Cancel the ranges that wait here or on nodes. Their steps are not listed in `ended`, as the run ends."""
+        status, nodes = cast("Column[StepStatus]", self._table.status), cast("Column[NodeName | None]", self._node)
+        for queued, statuses in list(status.pieces(range(len(self._steps)))):
+            if len(queued) < 2 or type(statuses) is not Same or statuses.value is not _QUEUED:
+                continue
+            if within(queued, self._table.waits_for) or within(queued, self._lent):
+                continue  # These have more to undo.
+            for keys, same_node in list(nodes.pieces(queued)):
+                if (node := same_node[0]) is not None and self._batcher is not None:
+                    self._todo.append(Abort(keys[0], node, 1, keys[1:]))
+                    self._batcher.ended_many(node, self._steps[keys[0]], keys, None)
+                    fill(self._is_sent, keys, False)
+            fill(status, queued, StepStatus.CANCELLED)
+            self.record.changed_many(queued, now_s)
+            self._left -= len(queued)
+
+    def _added(self, event: Added) -> None:
+        rows, table, now_s, count = self.rows, self._table, event.now_s, len(event.steps)
+        if not self.is_open or not isinstance(rows, GrowingRows):
+            return
+        first = len(rows)
+        if isinstance(event.steps, RepeatedStep):
+            order: Sequence[int] = rows.add_items(event.steps)
+            if len(table) == first:  # Otherwise, a client that shares the record has added them.
+                table.add_items(event.steps.names, event.steps.step.function, event.steps.step.resources)
+        else:
+            order = rows.add(event.steps, event.needs)
+            for key in range(len(table), first + count):
+                table.append(rows.steps[key].name, rows.steps[key].function, rows.needs[key], rows.steps[key].resources)
+        self._left += count
+        self._extend(table.repeated(0, count))
+        self._awaited.update(event.awaited)
+        if event.n_jobs and self._jobs is None:
+            self._jobs = JobLimit(event.n_jobs, self._is_sent)
+        if event.batch_size:
+            self._given_sizes.append((range(first, first + count), event.batch_size))
+        self._most_in_batch = min(self._most_in_batch, event.most_in_batch)
+        if isinstance(event.steps, RepeatedStep) and count and not event.failed:
+            self._queue_items(range(first, first + count), event.steps.step, now_s)
+            return
+        if event.chains and count > 1:
+            self._ready_steps.add_graph(range(first, first + count))
+        doomed = []
+        for key, needs in enumerate(event.needs, first):
+            if needs:
+                self.results.began(key)
+                self.record.changed(key, now_s)
+                if not event.chains or min(needs) < first:
+                    self._unchained.add(key)
+                for need in needs:
+                    if need in table.fallback:
+                        continue
+                    if table.status[need] in _WITHOUT_RESULT:
+                        doomed.append((key, need))
+                    elif not table.status[need].succeeded and need not in self.results.lost:
+                        self._missing[key] += 1
+        if event.refused is not None and count:
+            self.errors[first] = event.refused
+            self._drop(order, now_s)
+        if event.reuse is not None:
+            self._reuse_added(event.reuse, order, event.needed, now_s)
+        for key, need in doomed:
+            self._share_fate(key, need, now_s)
+        for key, error in event.failed.items():
+            if not table.status[key].ended:
+                self._fail_with(None, key, error, failure_of(error), now_s)
+        status, missing = table.status, self._missing
+        for key in range(first, first + count):
+            if not missing[key] and status[key] is _WAITING and key not in self._awaited:
+                self._ready(key, now_s)
+
+    def _queue_items(self, keys: range, step: Step, now_s: float) -> None:
+        """Let items wait for slots."""
+        fill(self._table.ready_s, keys, now_s)
+        fill(self._table.status, keys, _QUEUED)
+        self.record.changed_many(keys, now_s)
+        throttle = throttle_of(step)
+        if throttle is not None:
+            self._table.waits_for.update(dict.fromkeys(keys, self._reason_for(throttle)))
+            for key in keys:
+                self.record.changed(key, now_s)
+        demand, ready = (step.function, step.resources, step.node, throttle), self._ready_steps
+        is_new = demand not in ready.queues
+        ready.queues.setdefault(demand, Queue(ready.waiting)).add_range(keys)
+        if is_new:  # Otherwise, they wait for a Freed event.
+            self._place_waiting({demand}, sys.maxsize, now_s)
+
+    def _supplied(self, event: Supplied) -> None:
+        key, now_s = event.key, event.now_s
+        if key not in self._awaited:
+            return
+        self._awaited.remove(key)
+        if event.failure is not None:
+            self._fail_with(event.fallback, key, event.error, event.failure, now_s)
+        elif event.result is None:
+            self._ready(key, now_s)  # Its function raises the exception that says so.
+        else:
+            self._reuse_result(key, event.result, now_s)
+            for dependent in self.rows.dependents[key]:
+                if not self._missing[dependent] and self._table.status[dependent] is _WAITING:
+                    self._ready(dependent, now_s)
+
+    def _dropped(self, event: Dropped) -> None:
+        keys = [key for key in event.keys if 0 <= key < len(self._steps)]
+        if event.unless_started:
+            self._unwanted.update(key for key in keys if self._is_sent[key])
+            keys = [key for key in keys if not self._is_sent[key]]
+        self._drop(keys, event.now_s)
+
+    def _closed(self, _: Closed) -> None:
+        self.is_open = False
+
+    # --- one step ---
+
+    def _reuse_results(self, reuse: Reuse, now_s: float) -> None:
+        reused = reusable(self.plan, reuse)
+        for key in sorted(reuse.steps):
+            if key in reused:
+                self._reuse_result(key, reuse.results.get(key), now_s)
+            else:
+                self._table.gone.add(key)
+                self.record.changed(key, now_s)
+
+    def _reuse_added(self, reuse: Reuse, order: Sequence[int], needed: Collection[int], now_s: float) -> None:
+        for key in order:
+            if key not in reuse.steps or self._table.status[key].ended:
+                continue
+            if key not in reuse.results and key in needed:
+                self._table.gone.add(key)
+                self.record.changed(key, now_s)
+                continue
+            self._reuse_result(key, reuse.results.get(key), now_s)
+            if key not in reuse.results:
+                self.results.lost.add(key)
+
+    def _reuse_result(self, key: int, earlier: Earlier | None, now_s: float) -> None:
+        if earlier is not None:
+            self.values[key], self._node[key] = earlier.value, earlier.node
+        self._table.node[key] = self._node[key]
+        self._end(key, StepStatus.REUSED, now_s)
+        for dependent in self.rows.dependents[key]:
+            self._missing[dependent] -= 1
+
+    def _share_fate(self, key: int, need: int, now_s: float) -> None:
+        """End a step whose input has ended without a result."""
+        table = self._table
+        if table.status[need] is StepStatus.CANCELLED:
+            self._drop((key,), now_s)
+        else:
+            self._skip((key,), need if need in self.errors else self.rows.keys[table.because[need]], now_s)
+
+    def _ready(self, key: int, now_s: float) -> None:
+        """Let a step be placed as soon as a node has a free slot, unless it still waits for a result."""
+        table = self._table
+        if self._missing[key]:
+            # The step will be retried, but the result of the one before it in its chain has not arrived yet.
+            for need in self.rows.needs[key]:
+                if self._next[need] == key:
+                    self._next[need] = -1
+            table.status[key] = _WAITING
+            self.record.changed(key, now_s)
+            for need in self.rows.needs[key]:
+                # That result was lost on its way.
+                if table.status[need] in _WITHOUT_RESULT and need not in table.fallback:
+                    self._share_fate(key, need, now_s)
+            return
+        if not self._patience or (key, self._attempt[key]) not in self._patience:
+            table.ready_s[key] = now_s
+        if table.status[key] is not _RETRYING:
+            table.status[key] = _QUEUED
+        self._newly_ready.append(key)
+
+    def _place(self, key: int, now_s: float) -> bool:
+        """Send a step and the rest of its chain to a node. Return False if all suitable nodes are busy."""
+        if self._jobs is not None and self._jobs.is_reached():
+            return False
+        if self.results.lost and self._compute_inputs_again(key, now_s):
+            return True
+        step = self._steps[key]
+        near = {}
+        for need in self.rows.needs[key]:
+            if (holder := self._node[need]) is not None:
+                near[holder] = 0
+        if near and self.results.counts:
+            self.results.near(key, near)
+        throttle = None if step.limit is None and step.rate is None else throttle_of(step)
+        try:
+            if throttle is not None:
+                return self._place_throttled(key, throttle, near, now_s)
+            if self._suspects and key in self._suspects:
+                # Apart from each other, so that the next crash shows which of them is the cause.
+                taken = {self._node[other] for other in self._suspects if self._is_sent[other]}
+                node = self._placer.pin(step, near, self._failed_on.get(key, ()), taken.__contains__)
+            else:
+                node = self._placer.choose(step, near, self._failed_on.get(key, ()))
+        except MpregError as error:
+            if self._waits_for_node(key, now_s):
+                if self._table.status[key] is _QUEUED:
+                    self._table.status[key] = _WAITING
+                self.record.changed(key, now_s)
+            else:
+                # If the step has failed before, that exception is more useful than the lack of a node for the retry.
+                cause, told = self._tried.get(key) or (error, failure_of(error))
+                self._table.node[key] = self._table.started_s[key] = None
+                self._fail(key, cause, told, now_s)
+            return True
+        if node is None:
+            return False
+        if key in self._ready_steps.waiting:
+            waiting = len(self._ready_steps.queues[step.function, step.resources, step.node, None])
+            self._room = self._batch_size(key, node, waiting) - 1
+        then = self._send_chain(key, node, now_s) if len(self.rows.dependents[key]) == 1 and not self._room else ()
+        self._todo.append(self._send(key, node, now_s, then))
+        self._record_sent(key, node, now_s)
+        return True
+
+    def _batch_size(self, key: int, node: NodeName | None, waiting: int) -> int:
+        """Return the size of a batch that begins with this step, if so many like it are waiting."""
+        if self._batcher is None or waiting < 2 or self.results.lost or not self._can_join_batch(key):
+            return 1
+        step = self._steps[key]
+        given = next((size for keys, size in reversed(self._given_sizes) if key in keys), 0)
+        if step.function in self._large and not given:
+            return 1
+        in_chain = len(self.rows.dependents[key]) == 1 and self._missing[self.rows.dependents[key][0]] == 1
+        size = self._batcher.batch_size(step, node, waiting, in_chain=in_chain, given=given)
+        return size if given else min(size, self._most_in_batch)
+
+    def _can_join_batch(self, key: int) -> bool:
+        if self._attempt[key] or key in self._failed_on or not can_be_batched(self._steps[key]):
+            return False
+        for need in self.rows.needs[key] if self.results.counts else ():
+            # A step belongs where its large input is.
+            if size_bytes := self.results.size_bytes(need):
+                users = len(self.rows.dependents[need])
+                if users < _MANY or size_bytes > _ITEM_BYTES * users:
+                    return False
+        return True
+
+    def _fill_batch(self, queue: Queue, now_s: float) -> None:
+        """Send the next steps of a queue together with the one that was just placed."""
+        first = self._todo[-1]
+        room, self._room = self._room, 0
+        assert isinstance(first, Execute)
+        assert self._batcher is not None
+        keys: Sequence[int] = ()
+        if self.rows.common_step((first.key, first.key + 1)) is not None:
+            keys = queue.take_range(first.key + 1, room)
+        keys = keys or self._take_alike(queue, first.step, room)
+        if not keys:
+            return
+        if self._jobs is not None:
+            self._jobs.extend(keys)
+        self._mark_sent(keys, first.node, now_s)
+        self.record.changed_many(keys, now_s)
+        self._batcher.began_many(first.node, first.step, keys)
+        self._todo[-1] = msgspec.structs.replace(first, beside=keys)
+        if first.step.timeout_s is not None:
+            self._last_batch_s = now_s
+            heapq.heappush(self._batch_timers, (now_s + first.step.timeout_s, self.placed, keys))
+
+    def _take_alike(self, queue: Queue, first: Step, most: int) -> Sequence[int]:
+        """Take steps from a queue that can be in one batch with this one."""
+        priorities = queue.take(most)
+        keys = priorities if min(priorities, default=0) >= 0 else [each & KEY_MASK for each in priorities]
+        joins = [self._can_join_batch(key) and are_alike(self._steps[key], first) for key in keys]
+        for priority in compress(priorities, map(not_, joins)):
+            queue.add(priority)
+        return compact(list(compress(keys, joins)))
+
+    def _place_throttled(self, key: int, throttle: Throttle, near: Mapping[NodeName, int], now_s: float) -> bool:
+        """Like `_place`, for a step with a limit or a rate."""
+        step, avoid, pinned = self._steps[key], self._failed_on.get(key, ()), None
+        if not self.permits.allows(throttle, now_s):
+            return False
+        if throttle.per_node:
+            pinned = self._placer.pin(step, near, avoid, self.permits.throttles.full_nodes(throttle))
+            if pinned is None:
+                return False
+            step = step if pinned == POOL else msgspec.structs.replace(step, node=pinned)
+        if (node := self._placer.choose(step, near, avoid)) is None:
+            return False
+        self.permits.take(key, pinned or node, throttle, now_s)
+        self._todo.append(msgspec.structs.replace(self._send(key, node, now_s), step=step))
+        self._record_sent(key, node, now_s)
+        return True
+
+    def _record_sent(self, key: int, node: NodeName, now_s: float) -> None:
+        table = self._table
+        if table.waits_for:
+            table.waits_for.pop(key, None)
+        table.status[key], table.node[key], table.attempts[key] = _QUEUED, node, self._attempt[key]
+        table.sent_s[key], table.started_s[key], table.ended_s[key] = now_s, None, None
+        self.record.changed(key, now_s)
+        self._placer.began(node, self._steps[key])
+
+    def _compute_inputs_again(self, key: int, now_s: float) -> bool:
+        """Compute the lost results that a step needs again. Return False if there are none, and the step can run."""
+        lost = [need for need in self.rows.needs[key] if need in self.results.lost]
+        if not lost:
+            return False
+        self._table.status[key] = _WAITING
+        for need in lost:
+            if self._table.status[need] in _WITHOUT_RESULT:  # It could not be computed again.
+                self._share_fate(key, need, now_s)
+                return True
+            if need not in self._waiters and self._attempt[need] > self._steps[need].retries:
+                step, name, node = self._steps[key].name, self._steps[need].name, self._node[need]
+                fate = f"was lost with node {node!r}"
+                if need in self.results.released and need not in self.values:
+                    fate = "was discarded when no step needed it"
+                error = NodeLostError(
+                    f"step {step!r} cannot run, because the result of step {name!r} {fate}. {retry_advice(repr(name))}",
+                    step=step,
+                )
+                self._fail(key, error, failure_of(error), now_s)
+                return True
+        self._missing[key] = len(lost)
+        self.record.changed(key, now_s)
+        again = [need for need in lost if need not in self._waiters]
+        for need in lost:
+            self._waiters.setdefault(need, []).append(key)
+        for need in again:
+            self._compute_again(need, now_s)
+        return True
+
+    def _compute_again(self, key: int, now_s: float) -> None:
+        """Run a step again whose result was lost."""
+        table, name, node = self._table, self._steps[key].name, self._node[key]
+        if table.status[key] is _DONE:
+            fate = f"was lost with node {node!r}" if key in self.values else "was discarded, and is needed again"
+            error = NodeLostError(f"the result of step {name!r} {fate}", step=name)
+            sent_s, ended_s = table.sent_s[key] or 0.0, table.ended_s[key] or now_s
+            attempt = Attempt(node, sent_s, table.started_s[key], ended_s, failure_of(error))
+            table.earlier[key] = (*table.earlier.get(key, ()), attempt)
+        else:
+            table.gone.add(key)  # The result was reused or cached.
+        table.status[key] = _RETRYING
+        table.usage.pop(key, None)
+        self.record.changed(key, now_s)
+        self.values.pop(key, None)
+        self._next[key] = -1
+        self._left += 1
+        self.results.began(key)
+        self._ready(key, now_s)
+
+    def _freed(self, event: Freed) -> None:
+        if event.demand in self._ready_steps.queues:
+            self._place_waiting({event.demand}, event.most, event.now_s)
+
+    def _place_new(self, now_s: float) -> None:
+        """Place the steps that have become ready, or let them wait for a slot."""
+        keys, self._newly_ready = self._newly_ready, []
+        status, steps, queues = self._table.status, self._steps, self._ready_steps.queues
+        if len(keys) == 1 and not queues and (status[keys[0]] not in _READY or self._place(keys[0], now_s)):
+            return
+        new_demands = set()
+        # Batches are taken from a queue.
+        are_many = len(keys) >= (2 if self._given_sizes else _MANY) and self._batch_size(keys[0], None, len(keys)) > 1
+        for priority in self._ready_steps.priorities(keys):
+            key = priority & KEY_MASK
+            if status[key] not in _READY or (not queues and not are_many and self._place(key, now_s)):
+                continue  # A later event has cancelled it, or it was placed.
+            step = steps[key]
+            throttle = None if step.limit is None and step.rate is None else throttle_of(step)
+            if throttle is not None:
+                self._table.waits_for[key] = self._reason_for(throttle)
+            demand = step.function, step.resources, step.node, throttle
+            if (queue := queues.get(demand)) is None:
+                if queues or are_many:  # Otherwise, the placer has just refused it.
+                    new_demands.add(demand)
+                queue = queues[demand] = Queue(self._ready_steps.waiting)
+            queue.add(priority)
+            self.record.changed(key, now_s)
+        if new_demands:  # The others wait for a Freed event.
+            self._place_waiting(new_demands, sys.maxsize, now_s)
+
+    def _place_waiting(self, demands: set[Demand], most: int, now_s: float) -> None:
+        """Place at most so many waiting steps in order, until none with these demands can be placed."""
+        ready, dependents = self._ready_steps, self.rows.dependents
+        queues, waiting = ready.queues, ready.waiting
+        if len(queues) == 1 and (ordered := (only := next(iter(queues.values()))).in_order) is not None:
+            while ordered and most and only.in_order is not None:  # A shortcut for the steps of a fan-out.
+                key = (priority := ordered[0]) & KEY_MASK
+                if waiting.get(key) != priority or self.results.lost or (priority >= 0 and dependents[key]):
+                    break
+                if not self._place(key, now_s):
+                    return
+                ordered.popleft()
+                del waiting[key]
+                if self._room:
+                    self._fill_batch(only, now_s)
+                self.placed += 1
+                most -= 1
+        firsts = ready.firsts(queues)
+        if not firsts:
+            queues.clear()
+        while demands and most and firsts:
+            priority, demand = heapq.heappop(firsts)
+            key, queue = priority & KEY_MASK, queues.get(demand)
+            if queue is not None and key in waiting:  # Otherwise, placing another step has cancelled it.
+                if priority >= 0 and dependents[key] and ready.rank_dependents(key):
+                    firsts = ready.firsts([demand, *(other for _, other in firsts if other in queues)])
+                    continue
+                if not self._place(key, now_s):
+                    demands.discard(demand)
+                    continue
+                waiting.pop(key, None)
+                if self._room:
+                    self._fill_batch(queue, now_s)
+                self.placed += 1
+                most -= 1
+            if queue is not None and (following := queue.first()) is not None:
+                heapq.heappush(firsts, (following, demand))
+            else:
+                queues.pop(demand, None)
+                demands.discard(demand)
+
+    def _reason_for(self, throttle: Throttle) -> str:
+        """Return the text for the steps that wait for a throttle. Estimates of the time left need its rate."""
+        text = str(throttle)
+        if throttle.rate:
+            self._table.spacings_s[text] = throttle.per_s / throttle.rate
+        return text
+
+    def _waits_for_node(self, key: int, now_s: float) -> bool:
+        """Return whether the step may wait for a suitable node. If so, schedule another attempt to place it."""
+        wait_for_s = self._steps[key].wait_for_s
+        if wait_for_s is None:
+            return False
+        until_s = self._patience.setdefault((key, self._attempt[key]), now_s + wait_for_s)
+        if until_s - now_s < _EARLY_S:
+            return False
+        again_s = min(until_s, now_s + LOOK_AGAIN_S)
+        heapq.heappush(self._timers, (again_s, key, self._attempt[key], False))
+        return True
+
+    def _send_chain(self, last: int, node: NodeName, now_s: float) -> tuple[Execute, ...]:
+        """Send the steps that can follow this one in a chain."""
+        followers: list[Execute] = []
+        step = self._steps[last]
+        # A chain ends at a step with retries or a timeout. When such an attempt is given up, its node may already
+        # have continued with the chain, and a retry would run the following steps twice. So would a fallback.
+        if step.on_error != RAISE:
+            return ()
+        while len(followers) < CHAIN_LIMIT - 1 and not step.retries and step.timeout_s is None:
+            dependents = self.rows.dependents[last]
+            if len(dependents) != 1 or self._missing[follower := dependents[0]] != 1:
+                break
+            step = self._steps[follower]
+            if self._table.status[follower] is not _WAITING or step.timeout_s is not None or step.on_error != RAISE:
+                break
+            if follower in self._unchained or step.limit is not None or step.rate is not None:
+                break
+            if not self._placer.can_run(step, node):
+                break
+            if self.results.lost and self.results.lost.intersection(self.rows.needs[follower]) - {last}:
+                break
+            self._next[last] = follower
+            followers.append(self._send(follower, node, now_s))
+            last = follower
+        return tuple(followers)
+
+    def _send(self, key: int, node: NodeName, now_s: float, then: tuple[Execute, ...] = ()) -> Execute:
+        if self._jobs is not None:
+            self._jobs.begin(key)
+        self._attempt[key] += 1
+        self._node[key] = node
+        self._is_sent[key] = True
+        step = self._steps[key]
+        if step.timeout_s is not None and node != POOL:
+            heapq.heappush(self._timers, (now_s + step.timeout_s, key, self._attempt[key], True))
+        return Execute(step, key, node, self._attempt[key], then)
+
+    def _unchain(self, key: int) -> None:
+        """Reset the steps that follow in the chain, as if they had not been sent."""
+        follower, self._next[key] = self._next[key], -1
+        # If the outcome of a follower has arrived, the steps after it may have started.
+        while follower >= 0 and not self._table.status[follower].succeeded:
+            if self._is_sent[follower]:
+                self._unsend(follower)
+                self._begun_s.pop(follower, None)
+                self._lent.discard(follower)
+            # Two statements, as a single assignment would evaluate its second target with the new follower.
+            after, self._next[follower] = self._next[follower], -1
+            follower = after
+
+    def _retry(self, key: int, event: Raised, node: NodeName) -> None:
+        step = self._steps[key]
+        pause_s = delay_s(step, event.attempt, event.retry_after_s, self._random() if step.jitter else 0.0)
+        due_s, table = event.now_s + pause_s, self._table
+        if event.retry_after_s:
+            table.waits_for[key] = f"a delay of {pause_s:,.1f} s that its exception asks for"
+        attempt = Attempt(node, table.sent_s[key] or 0.0, event.started_s, event.now_s, event.failure)
+        table.earlier[key] = (*table.earlier.get(key, ()), attempt)
+        table.status[key] = _RETRYING
+        table.printed.pop(key, None)
+        self.record.changed(key, event.now_s)
+        # After a timeout, the step still occupies its node until the Abort has been carried out. Retry it afterwards.
+        if due_s <= event.now_s and not isinstance(event.error, StepTimeoutError):
+            self._ready(key, event.now_s)
+        else:
+            heapq.heappush(self._timers, (due_s, key, event.attempt, False))
+
+    def _hear(self, key: int, now_s: float) -> None:
+        """Note that the node of a step is at work."""
+        if (self._timers or self._batch_timers) and (node := self._node[key]) is not None:
+            self._heard_s[node] = now_s
+
+    def _deadline_s(self, key: int) -> float:
+        """Return when the attempt that a node has times out."""
+        timeout_s, node = self._steps[key].timeout_s, self._node[key]
+        assert timeout_s is not None
+        assert node is not None
+        if (started_s := self._table.started_s[key]) is not None:
+            return started_s + timeout_s
+        # It may wait behind other steps. Or it was lost, or has blocked its node before that could report its start.
+        sent_s = self._table.sent_s[key] or 0.0
+        since_s = min(max(sent_s, self._heard_s.get(node, sent_s)), sent_s + _BEHIND_OTHERS_S)
+        if self._last_batch_s >= sent_s - _BEHIND_OTHERS_S:
+            since_s = sent_s + _BEHIND_OTHERS_S  # A node reports nothing while a batch advances.
+        return max(since_s + timeout_s, self._blocked_until_s.get(node, 0.0))
+
+    def _expire(self, key: int, now_s: float, looked_at: set[NodeName]) -> None:
+        """Let an attempt time out, unless its deadline has moved. The journal of each node is read at most once."""
+        node, attempt = self._node[key], self._attempt[key]
+        assert node is not None
+        has_started = self._table.started_s[key] is not None
+        if node == POOL and not has_started:
+            return  # The timer is that of an earlier stay in the pool.
+        if node not in looked_at and self._deadline_s(key) <= now_s + _EARLY_S:
+            looked_at.add(node)
+            self._look_at(node)
+            if not self.is_current(key, attempt):
+                return
+        if (deadline_s := self._deadline_s(key)) > now_s + _EARLY_S:
+            heapq.heappush(self._timers, (deadline_s, key, attempt, True))
+        else:
+            self._time_out(key, now_s)
+
+    def _look_at(self, node: NodeName) -> None:
+        """Find out what a silent node does. A function that holds the GIL keeps it from reporting anything."""
+        read_journal = self._journal_of(node)
+        for event in () if read_journal is None else read_journal():
+            if type(event) is not Began:
+                _HANDLE[type(event)](self, event)
+            elif (timeout_s := self._steps[event.key].timeout_s) is not None:
+                self._began(event)
+                self._blocked_until_s[node] = event.started_s + timeout_s + _RESTART_S
+                heapq.heappush(self._timers, (event.started_s + timeout_s, event.key, event.attempt, True))
+
+    def _time_out(self, key: int, now_s: float) -> None:
+        step, node, attempt = self._steps[key], self._node[key], self._attempt[key]
+        assert node is not None
+        started_s = self._table.started_s[key]
+        state = "it was running" if started_s is not None else "it was waiting for a free slot or had just started"
+        error = StepTimeoutError(
+            f"step {step.name!r} ({step.function}) on node {node!r} took longer than {step.timeout_s:g} s; {state}",
+            step=step.name,
+        )
+        self._todo.append(Abort(key, node, attempt))
+        if started_s is not None and self._journal_of(node) is not None:
+            # If it cannot be interrupted, its node is restarted. The steps behind it are not to blame.
+            self._blocked_until_s[node] = now_s + _RESTART_S
+            self._idle_crashes = 0
+        self._raised(Raised(now_s, key, attempt, started_s, now_s, error, failure_of(error)))
+
+    def _fail(self, key: int, error: object, failure: Failure, now_s: float) -> None:
+        """Record the final failure of a step. If too many steps of its batch have failed, skip the rest."""
+        self._batches = self._batches or Batches(self.rows, self._table)
+        fallback, batch = self._batches.failed(key, is_open=self.is_open)
+        self._fail_with(fallback, key, error, failure, now_s)
+        self._skip_unsent(batch, key, now_s)
+
+    def _skip_unsent(self, keys: Iterable[int], key: int, now_s: float) -> None:
+        """Skip those of these steps that no node has, because the failure of another was one too many."""
+        status = self._table.status
+        unsent = [other for other in keys if not status[other].ended and not self._is_sent[other]]
+        for other in unsent:
+            status[other] = _WAITING
+            self._waiters.pop(other, None)
+        self._ready_steps.remove(unsent)
+        self._skip(unsent, key, now_s)
+
+    def _fail_with(self, fallback: Fallback | None, key: int, error: object, failure: Failure, now_s: float) -> None:
+        """Let a step fail. Without a fallback, skip all steps that depend on it."""
+        self.errors[key] = error
+        table = self._table
+        table.failure[key], table.known_s[key] = failure, now_s
+        if fallback is not None:
+            self._end_with(fallback, key, StepStatus.FAILED, now_s)
+            return
+        self._waiters.pop(key, None)
+        self._end(key, StepStatus.FAILED, now_s)
+        self._skip(self.rows.dependents[key], key, now_s)
+
+    def _leave_out(self, key: int, need: int, now_s: float) -> None:
+        """End a step that its node has not called, because one of its arguments was left out."""
+        table = self._table
+        table.because[key] = table.because.get(need, table.names[need])
+        table.node[key] = table.sent_s[key] = table.started_s[key] = None
+        table.attempts[key] = 0
+        self._end_with(LEFT_OUT, key, StepStatus.SKIPPED, now_s)
+
+    def _end_with(self, fallback: Fallback, key: int, status: StepStatus, now_s: float) -> None:
+        """End a step without a result, and let its dependents go on."""
+        self._table.fallback[key] = fallback
+        self._end(key, status, now_s)
+        self.results.recovered(key)
+        for dependent in self._waiters.pop(key, self.rows.dependents[key]):
+            self._missing[dependent] -= 1
+            if not self._missing[dependent] and self._table.status[dependent] is _WAITING:
+                self._ready(dependent, now_s)
+
+    def _skip(self, steps: Iterable[int], failed: int, now_s: float) -> None:
+        """Skip steps and all that depend on them, because a step has failed."""
+        table, below = self._table, list(steps)
+        for key in below:  # The loop extends this list.
+            # A step of a chain can fail before the outcome of the previous one is known.
+            waits = table.status[key] is _WAITING or (table.status[key] is _RETRYING and self._missing[key])
+            if waits and not self._is_sent[key]:
+                table.because[key] = table.names[failed]
+                self._end(key, StepStatus.SKIPPED, now_s)
+                below.extend(self.rows.dependents[key])
+
+    def _drop(self, keys: Iterable[int], now_s: float) -> None:
+        """Cancel steps and all that depend on them."""
+        table, below = self._table, list(keys)
+        for key in below:  # The loop extends this list.
+            if table.status[key].ended:
+                continue
+            node = self._node[key]
+            if self._is_sent[key] and node is not None:
+                self._todo.append(Abort(key, node, self._attempt[key]))
+                self._release_slot(key)
+                self.permits.abandon(key, now_s)
+                self._is_sent[key] = False
+            if table.started_s[key] is not None:
+                table.ended_s[key] = table.known_s[key] = now_s
+            self._waiters.pop(key, None)
+            self._awaited.discard(key)
+            self._end(key, StepStatus.CANCELLED, now_s)
+            below.extend(self.rows.dependents[key])
+        self._ready_steps.remove(below)
+
+    def _end(self, key: int, status: StepStatus, now_s: float) -> None:
+        """Give a step its final status. The rest of its row must have been written."""
+        self._table.waits_for.pop(key, None)
+        self._table.status[key] = status
+        self.record.changed(key, now_s)
+        self._left -= 1
+        if self.ended is not None:
+            self.ended.append(key)
+        if self.results.counts:
+            self.results.ended(key, can_repeat=self.can_repeat(key))
+
+    # --- helpers ---
+
+    def _extend(self, missing: Sequence[int]) -> None:
+        """Add rows to the columns of the scheduler. `missing` has the number of results that each waits for."""
+        count, repeated = len(missing), self._table.repeated
+        self._is_sent.extend(repeated(False, count))
+        self._attempt.extend(repeated(0, count))
+        self._node.extend(repeated(None, count))
+        self._next.extend(repeated(-1, count))
+        self._missing.extend(missing)
+
+    def _release_slot(self, key: int, ran_s: float | None = None) -> None:
+        """Release the slot of a step. A step that waits in a chain does not have one yet."""
+        if self._table.progress:
+            self._table.progress.pop(key, None)
+        node = self._node[key]
+        if key in self._lent:
+            self._lent.discard(key)
+        elif node is not None and not self._missing[key]:
+            self._placer.ended(node, self._steps[key], ran_s)
+
+    def _is_relevant(self, timer: tuple[float, int, int, bool]) -> bool:
+        """Whether a timer is still relevant: a timeout while its attempt is on a node, others while it is not."""
+        _, key, attempt, out = timer
+        return self._attempt[key] == attempt and self._is_sent[key] is out and not self._table.status[key].ended
+
+    def _take_todo(self, now_s: float) -> list[Execute | Abort]:
+        if self._jobs is not None and self._ready_steps.queues and not self._jobs.is_reached():
+            # No Freed event comes for them, because no node has refused them.
+            self._place_waiting(set(self._ready_steps.queues), sys.maxsize, now_s)
+        while self._newly_ready:
+            self._place_new(now_s)
+        if not self._left and not self.is_open and self.record.duration_s is None:
+            # The owner of an open run can do other work between its last step and `Closed`.
+            ended_s = now_s if self.ended is None else self.record.now_s
+            has_failed = not self.errors.keys() <= self._table.fallback.keys()
+            self.record.end(RunStatus.FAILED if has_failed else RunStatus.DONE, ended_s)
+            self._tried.clear()
+        todo, self._todo = self._todo, []
+        return todo
+
+
+_HANDLE: dict[type, Callable[[RunScheduler, Any], None]] = {
+    Began: RunScheduler._began,
+    Waiting: RunScheduler._waiting,
+    Reported: RunScheduler._reported,
+    HandedBack: RunScheduler._handed_back,
+    HandedBackMany: RunScheduler._handed_back_many,
+    Returned: RunScheduler._returned,
+    ReturnedMany: RunScheduler._returned_many,
+    Raised: RunScheduler._raised,
+    Lost: RunScheduler._lost,
+    Tick: RunScheduler._tick,
+    Freed: RunScheduler._freed,
+    Cancel: RunScheduler._cancel,
+    Added: RunScheduler._added,
+    Supplied: RunScheduler._supplied,
+    Dropped: RunScheduler._dropped,
+    Closed: RunScheduler._closed,
+}
+
+
+def retry_advice(step: str = "it") -> str:
+    """Return what to do if an outcome or a result was lost. Single calls and joblib cannot allow retries."""
+    return (
+        f"If it is safe to run {step} again, do so, or allow retries: retries(n) in a workflow, "
+        "Step(..., retries=n), parallel_map(..., retries=n), or cluster.options(retries=n) for submit, map and apply"
+    )
+
+
+def lost_in_progress(node: NodeName, step: StepName, attempt: int, reason: str) -> NodeLostError:
+    """Return the error of a step whose node was lost before it reported the outcome."""
+    return NodeLostError(
+        f"node {node!r} was lost with step {step!r} in progress (attempt {attempt}): {reason and reason + '; '}the "
+        f"step may or may not have run. {retry_advice()}",
+        step=step,
+    )
+
+
+def never_reached(node: NodeName, step: StepName) -> NodeLostError:
+    """Return the error of a step that could not be sent to its node, if there is no other one."""
+    return NodeLostError(
+        f"node {node!r} was lost before step {step!r} reached it, and no other node could run the step. If the node "
+        f"has ended, restart it: cluster.restart({node!r}). Otherwise, run the step again when the node can be reached",
+        step=step,
+    )
+
+
+def failure_of(error: BaseException, traceback: str = "") -> Failure:
+    """Convert an exception to text."""
+    return Failure(type(error).__name__, str(error), traceback)
