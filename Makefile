@@ -45,7 +45,7 @@ SLOW := $(ORDERED) -n 2 --durations=40 -m "slow or hypothesis" --hypothesis-prof
 # Together, these take six minutes, which CI does not have for each change.
 LONG_TESTS := $(addprefix tests/,test_environments.py::test_clusters_work_with_each_python oracle/test_programs.py \
 	browser/test_site.py browser/test_marimo.py docs/test_exercises.py docs/test_comparison.py conformance examples \
-	cluster/test_load.py cluster/test_torch_and_pint.py benchmarks)
+	cluster/faults/test_load.py cluster/copies/test_torch_and_pint.py benchmarks)
 
 check-slow: $(READY) $(NODE_READY) notebooks other-ways
 	$(SLOW) $(addprefix --deselect=,$(LONG_TESTS)) tests/test_environments.py tests
@@ -134,8 +134,8 @@ lock: $(READY)
 # Tests the newest releases of libraries, as far as constraints.txt has older ones, with the parts of the package that use
 # libraries.
 USE_LIBRARIES := $(addprefix tests/,protocol transport view engine notebook testing \
-	cluster/dask_pool/test_dask.py cluster/dask_pool/test_dask_data.py cluster/dask_pool/test_dask_elsewhere.py cluster/test_joblib.py \
-	cluster/test_libraries.py)
+	cluster/dask_pool/test_dask.py cluster/dask_pool/test_dask_data.py cluster/dask_pool/test_dask_elsewhere.py cluster/loops/test_joblib.py \
+	cluster/futures/test_libraries.py)
 newest: $(READY)
 	rm -rf build/newest && mkdir -p build/newest
 	$(LOCK) build/newest/all.txt
@@ -149,10 +149,10 @@ newest: $(READY)
 # import path, and hide those of the environment. `make oldest PARTS=quick` only tests what depends most on pandas and NumPy.
 OLDEST := build/oldest
 OLDEST_QUICK := $(addprefix tests/,values oracle/test_apply.py client/loop/test_apply.py \
-	view/test_preview.py view/test_frames.py \
-	cluster/test_one_line.py cluster/test_values.py cluster/test_copies.py cluster/test_caller_context.py)
+	view/formats/test_preview.py view/summaries/test_frames.py \
+	cluster/loops/test_one_line.py cluster/copies/test_values.py cluster/copies/test_copies.py cluster/copies/test_caller_context.py)
 OLDEST_ALL := $(filter-out tests/view/%,$(OLDEST_QUICK)) $(addprefix tests/,view notebook/widgets protocol transport \
-	engine/test_tracking.py cluster/test_file_inputs.py cluster/test_large_values.py cluster/test_joblib.py cluster/dask_pool)
+	engine/tracking/test_tracking.py cluster/cache/test_file_inputs.py cluster/memory/test_large_values.py cluster/loops/test_joblib.py cluster/dask_pool)
 # Old libraries use what newer ones have deprecated.
 OLDEST_WARNINGS := -W ignore::pyparsing.PyparsingDeprecationWarning -W "ignore:Deprecated in traitlets 4.1"
 oldest: $(OLDEST)/installed

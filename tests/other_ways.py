@@ -17,16 +17,16 @@ __all__ = ["mark_other_ways"]
 
 _ABOUT_PROCESSES = (
     "tests/cluster/sending/",
-    "tests/cluster/test_copies.py",
-    "tests/cluster/test_like_the_notebook.py",
+    "tests/cluster/copies/test_copies.py",
+    "tests/cluster/processes/test_like_the_notebook.py",
     "tests/promises/",
 )
 """Here, the variants on processes are the subject, so they stay in `make check`."""
 
 _START_PROGRAMS = (
-    "tests/cluster/test_file_inputs.py::test_a_process_without_cached_steps",
-    "tests/cluster/test_large_values.py::test_a_step_fails_if_its_node_has_no_memory_for_an_input",
-    "tests/cluster/test_standalone.py",
+    "tests/cluster/cache/test_file_inputs.py::test_a_process_without_cached_steps",
+    "tests/cluster/memory/test_large_values.py::test_a_step_fails_if_its_node_has_no_memory_for_an_input",
+    "tests/cluster/processes/test_standalone.py",
     "tests/engine/test_separate_steps.py",
     "tests/examples/",
     "tests/oracle/test_programs.py",

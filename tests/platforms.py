@@ -17,12 +17,12 @@ KILLED = signal.SIGTERM if sys.platform == "win32" else -signal.SIGKILL
 """The return code of a process after `mpreg_lab.system.processes.kill`."""
 
 FILES = (
-    "cluster/test_processes.py",
-    "cluster/test_futures.py",
-    "cluster/test_executor.py",
-    "cluster/test_store.py",
-    "cluster/test_memory_limit.py",
-    "cluster/test_standalone.py",
+    "cluster/processes/test_processes.py",
+    "cluster/futures/test_futures.py",
+    "cluster/futures/test_executor.py",
+    "cluster/runs/test_store.py",
+    "cluster/memory/test_memory_limit.py",
+    "cluster/processes/test_standalone.py",
     "stored",
     "system",
     "transport/test_websocket.py",
@@ -32,15 +32,15 @@ FILES = (
 
 QUICK = (
     "system",
-    "cluster/test_processes.py::test_a_lost_step_names_its_node_and_a_retry_runs_on_another_one",
-    "cluster/test_processes.py::test_when_the_parent_ends_no_node_is_left[SIGKILL-True]",
+    "cluster/processes/test_processes.py::test_a_lost_step_names_its_node_and_a_retry_runs_on_another_one",
+    "cluster/processes/test_processes.py::test_when_the_parent_ends_no_node_is_left[SIGKILL-True]",
     "stored/test_formats.py",
 )
 """The part that CI runs with Wine."""
 
 _GLIBC = (
-    "cluster/test_processes.py::test_nodes_return_free_memory_to_the_system",
-    "cluster/test_processes.py::"
+    "cluster/processes/test_processes.py::test_nodes_return_free_memory_to_the_system",
+    "cluster/processes/test_processes.py::"
     "test_a_step_that_holds_the_gil_delays_neither_new_functions_nor_the_restart_of_other_nodes",
 )
 _TEMPLATE = ("system/test_forks.py::test_the_first_parallel_map_starts_the_template_before_it_imports_the_cluster",)
@@ -49,30 +49,32 @@ EXCLUDED: Mapping[str, Mapping[str, tuple[str, ...]]] = {
     "Windows": {
         "It has no pseudo-terminals": ("test_cli.py::test_a_terminal_shows_the_progress_of_each_node_until_the_end",),
         "It has no forks": (
-            "cluster/test_processes.py::test_a_forked_child_ends_with_its_function",
-            "cluster/test_processes.py::test_nodes_exit_with_their_parent_even_if_a_fork_of_it_survives",
+            "cluster/processes/test_processes.py::test_a_forked_child_ends_with_its_function",
+            "cluster/processes/test_processes.py::test_nodes_exit_with_their_parent_even_if_a_fork_of_it_survives",
         ),
-        "It has no sessions": ("cluster/test_processes.py::test_an_interrupt_from_the_terminal_does_not_reach_nodes",),
+        "It has no sessions": (
+            "cluster/processes/test_processes.py::test_an_interrupt_from_the_terminal_does_not_reach_nodes",
+        ),
         "It has no glibc": _GLIBC,
         "Its nodes start without a template": _TEMPLATE,
     },
     "Wine": {
         "It does not report that a process is suspended": (
-            "cluster/test_processes.py::test_a_paused_node_continues_after_resume",
+            "cluster/processes/test_processes.py::test_a_paused_node_continues_after_resume",
         ),
         "Its file operations are slow, so they take minutes": (
             "stored/test_several_programs.py::test_many_programs_write_read_and_die_at_the_same_time",
             "stored/test_several_programs.py::test_many_large_results_are_saved_and_loaded_with_few_open_files",
         ),
         "It reports the processor time of the caller for every process, so a paused node seems to be busy": (
-            "cluster/test_processes.py::test_a_node_that_was_lost_during_a_pause_can_be_used_as_soon_as_it_is_resumed",
+            "cluster/processes/test_processes.py::test_a_node_that_was_lost_during_a_pause_can_be_used_as_soon_as_it_is_resumed",
         ),
     },
     "macOS": {
         "It has no glibc": _GLIBC,
         "Its nodes start without a template": _TEMPLATE,
         "It has no shared memory for values": (
-            "cluster/test_processes.py::test_a_node_keeps_a_received_result_only_if_several_steps_need_it",
+            "cluster/processes/test_processes.py::test_a_node_keeps_a_received_result_only_if_several_steps_need_it",
             "system/test_sections.py::test_shared_memory_outlives_its_writer_and_is_copied_only_on_write",
             "system/test_sections.py::test_a_large_result_reaches_another_node_and_the_client_in_shared_memory",
         ),

@@ -86,7 +86,8 @@ def test_the_package_is_found_at_all():
         (
             "notebook/widgets/run_view.py",
             "from mpreg_lab.client.sync import Client",
-            "notebook.widgets knows only notebook.widgets, browser, system, view, workflow.record, workflow.steps.text, "
+            "notebook.widgets knows only notebook.widgets, browser, system, view, "
+            "workflow.record, workflow.steps.text, "
             "workflow.model, types; not client.sync",
         ),
         ("client/aio.py", "import websockets", "websockets may be imported by transport.websocket; not by client.aio"),

@@ -1,4 +1,4 @@
-"""Expressions with results are steps, and fan-outs over results grow: see also tests/client/test_growing_run.py."""
+"""Expressions with results are steps, and fan-outs over results grow: see also client/calls/test_growing_run.py."""
 
 from __future__ import annotations
 

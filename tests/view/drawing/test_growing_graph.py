@@ -12,8 +12,8 @@ from mpreg_lab.view.drawing.layout import extended, layout
 from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import StepPlan
+from tests.view.drawing.test_graph_layout import apart
 from tests.view.runs import plan
-from tests.view.test_graph_layout import apart
 
 LOOP = [
     step

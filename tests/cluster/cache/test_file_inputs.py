@@ -1,4 +1,4 @@
-"""Cached steps and their files, on real clusters. tests/engine/test_tracking.py has the kinds of access."""
+"""Cached steps and their files, on real clusters. tests/engine/tracking/test_tracking.py has the kinds of access."""
 
 import asyncio
 import subprocess

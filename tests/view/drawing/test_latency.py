@@ -5,8 +5,7 @@ import pytest
 
 from mpreg_lab.view.drawing.charts import latency
 from mpreg_lab.workflow.record import RunRecord, Usage
-
-from . import runs
+from tests.view import runs
 
 
 def test_percentiles_are_those_of_numpy():

@@ -184,7 +184,7 @@ def test_digests_do_not_depend_on_the_hash_seed():
         "words = set('a an the of in on to at'.split())\n"
         "print(fingerprint([words, {'stop': [frozenset(words)]}, {(word, 1) for word in words}]).digest.hex())"
     )
-    root = Path(__file__).parents[2]
+    root = Path(__file__).parents[3]
     printed = {
         subprocess.check_output([sys.executable, "-c", script], env={"PYTHONHASHSEED": seed}, cwd=root)
         for seed in ("1", "2")
@@ -283,4 +283,4 @@ def test_values_are_compared_without_xxhash_too():
         "print(len({fingerprint(value).digest for value in ([1], [1], [2], {1: bytearray(9)})}))"
     )
 
-    assert subprocess.check_output([sys.executable, "-c", script], cwd=Path(__file__).parents[2], text=True) == "3\n"
+    assert subprocess.check_output([sys.executable, "-c", script], cwd=Path(__file__).parents[3], text=True) == "3\n"

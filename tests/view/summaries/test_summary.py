@@ -11,8 +11,7 @@ from mpreg_lab.workflow.events import Ended, Failed, Finished, Opened, happen, r
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepPlan, Usage
-
-from . import runs
+from tests.view import runs
 
 
 @pytest.mark.parametrize(

@@ -21,8 +21,7 @@ from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepPlan
 from tests.each import each
 from tests.events import write
 from tests.hostile import HOSTILE
-
-from . import runs
+from tests.view import runs
 
 TIMING = re.compile(r'<img class="mpreg-timing" alt="[^"]*" src="[^"]*">|<span class="mpreg-timing">[^<]*</span>')
 

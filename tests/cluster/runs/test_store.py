@@ -128,7 +128,7 @@ def cluster_with(store: Path | Store, functions: Functions, **options: object) -
 
 def killed(store: Store, here: Functions, *arguments: str) -> None:
     """Call `main` in another program, and kill it when two results are saved and a model is being trained."""
-    program = f"from tests.cluster.test_store import *; main({str(store.folder.parent)!r}, {', '.join(arguments)})"
+    program = f"from tests.cluster.runs.test_store import *; main({str(store.folder.parent)!r}, {', '.join(arguments)})"
     with subprocess.Popen([sys.executable, "-c", program]) as process:
         wait_until(lambda: here.ledger.exists() and "train" in here.calls)
         wait_until(lambda: sum(run.size_bytes for run in store.runs) > 2 * 8 * ROWS)

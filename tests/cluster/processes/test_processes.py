@@ -72,7 +72,7 @@ def count_rows(*_: object) -> int:
 
 
 GONE_S = 30.0  # The longest time that a test waits. Usually it takes milliseconds.
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 WINDOWS = sys.platform == "win32"
 
 

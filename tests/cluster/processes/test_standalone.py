@@ -27,7 +27,7 @@ from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, Secret
 from tests.platforms import open_to_all
 from tests.ports import free_port
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 FUNCTIONS = """
 def double(x):
     return 2 * x

@@ -20,8 +20,7 @@ from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import Failure, RunRecord, StepPlan, Usage
 from tests.each import each
 from tests.hostile import HOSTILE
-
-from . import runs
+from tests.view import runs
 
 untyped: Any = preview
 

@@ -9,8 +9,7 @@ from mpreg_lab.view.drawing.charts import critical_path, ticks, timeline, timeli
 from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 from tests.events import write
-
-from . import runs
+from tests.view import runs
 
 
 def test_each_node_has_a_lane_in_the_order_of_the_cluster():

@@ -22,7 +22,7 @@ from mpreg_lab.workflow.scheduling.scheduler import (
     Supplied,
     failure_of,
 )
-from tests.workflow.test_scheduler import BROKEN, Nodes
+from tests.workflow.scheduling.test_scheduler import BROKEN, Nodes
 
 
 class Open:

@@ -4,8 +4,7 @@ import pytest
 
 from mpreg_lab.view.summaries.tables import frame
 from mpreg_lab.workflow.record import RunRecord, Usage
-
-from . import runs
+from tests.view import runs
 
 COLUMNS = [
     *("function", "node", "resources", "status", "attempts", "queued_s", "ran_s", "travel_s"),

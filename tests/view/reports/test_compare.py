@@ -15,8 +15,8 @@ from mpreg_lab.workflow.record import RunRecord
 from tests.each import each
 from tests.events import write
 from tests.hostile import HOSTILE
+from tests.view import runs
 
-from . import runs
 from .test_exports import hostile_run
 
 
