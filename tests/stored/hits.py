@@ -1,0 +1,67 @@
+"""Run cached_work.py. As a script, let a commit of the package write the fixture of test_hits.py for this Python.
+
+Usage: python tests/stored/hits.py COMMIT
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import zipfile
+from pathlib import Path
+
+HERE = Path(__file__).parent
+FOLDER = HERE / "fixtures" / "hits"
+WAYS = ("threads", "processes")
+# Keys contain the build of Python and the versions of libraries. These must not decide the test, also on the nodes.
+_SITE = """
+import importlib.metadata
+import sys
+
+sys.modules["pyarrow"] = None
+sys.version = "{}.{}.0 (main, Jan  1 2026, 00:00:00) [GCC]".format(*sys.version_info)
+version = importlib.metadata.version
+importlib.metadata.version = lambda name: "1" if name in ("numpy", "pandas", "joblib") else version(name)
+"""
+
+
+def fixture_of(release: str) -> Path:
+    """Return the place of the fixture that a release writes with this Python."""
+    return FOLDER / "{}-python{}.{}.zip".format(release, *sys.version_info)
+
+
+def answers_in(folder: Path, way: str) -> dict[str, list[str]]:
+    """Return the results of the last run in a folder, by the name of the case."""
+    return dict(json.loads((folder / f"{way}.json").read_bytes()))
+
+
+def run_in(folder: Path, way: str) -> None:
+    """Run the program with the store of a folder, and with its copy of the package if it has one."""
+    shutil.copy(HERE / "cached_work.py", folder)
+    (folder / "sitecustomize.py").write_text(_SITE)
+    path = os.pathsep.join([str(folder), *filter(None, [os.environ.get("PYTHONPATH")])])
+    environment = {**os.environ, "PYTHONPATH": path, "IPYTHONDIR": str(folder / "ipython")}
+    subprocess.run(
+        [sys.executable, "cached_work.py", way], cwd=folder, env=environment, check=True, stdout=subprocess.DEVNULL
+    )
+
+
+def main(commit: str) -> None:
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        archive = ["git", "archive", "--output", f"{folder}/package.zip", commit, "mpreg_lab"]
+        subprocess.run(archive, cwd=HERE.parents[1], check=True)
+        shutil.unpack_archive(folder / "package.zip", folder)
+        for way in WAYS:
+            run_in(folder, way)
+        with zipfile.ZipFile(fixture_of(commit), "x", zipfile.ZIP_DEFLATED) as fixture:
+            for path in sorted([*folder.glob("*.json"), *folder.glob("store/cache/*")]):
+                fixture.write(path, path.relative_to(folder))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,37 @@
+"""What a release has cached is not computed again after an upgrade. See cached_work.py."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from tests.stored.hits import FOLDER, WAYS, answers_in, fixture_of, run_in
+
+RELEASES = ["66c23634"]
+
+
+def without_stamps(results):
+    return [result.rpartition("#")[0] for result in results]
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_cached_results_of_a_release_are_hits(release, way, tmp_path):
+    has_fixture = fixture_of(release).exists()
+    shutil.unpack_archive(fixture_of(release) if has_fixture else FOLDER / f"{release}-python3.11.zip", tmp_path)
+    (tmp_path / "store").chmod(0o700)
+    cached = answers_in(tmp_path, way)
+    if not has_fixture:
+        # Another Python has other keys. It must compute the same values in that store, and then find them.
+        run_in(tmp_path, way)
+        computed = answers_in(tmp_path, way)
+        for case, results in cached.items():
+            assert without_stamps(computed[case]) == without_stamps(results), case
+        cached = computed
+
+    run_in(tmp_path, way)
+
+    found = answers_in(tmp_path, way)
+    missed = [case for case, results in cached.items() if found.get(case) != results]
+    assert not missed, f"the cache keys have changed for: {', '.join(missed)}"
