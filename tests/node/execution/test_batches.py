@@ -1,0 +1,168 @@
+"""An item late in a batch is guarded like a single call, although the thread is prepared only once."""
+
+import decimal
+import os
+import random
+import textwrap
+import threading
+import warnings
+
+import pytest
+
+from mpreg_lab import LocalCluster, current_step
+
+COUNT = 12
+LATE = COUNT - 1
+"""The last item. It is neither the first of its batch, nor the 2nd, 4th or 8th call of its function."""
+WAIT_S = 60
+
+
+@pytest.fixture(scope="module")
+def process():
+    with LocalCluster(1, processes=True, slots=1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def shown(capsys):
+    """Return a function that returns the output and the warnings so far."""
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        yield lambda: "".join([*capsys.readouterr(), *[str(each.message) for each in caught]])
+
+
+@pytest.fixture
+def define(request):
+    """Return a function that runs a cell of a new notebook, and returns its `work`."""
+
+    def define(source, **names):
+        names |= {"__name__": "__main__", "LATE": LATE}
+        exec(compile(textwrap.dedent(source), f"<{request.node.name}>", "exec"), names)
+        return names["work"]
+
+    return define
+
+
+def in_one_batch(cluster, function, items=range(COUNT), **options):
+    return list(cluster.options(**options).map(function, items, chunksize=len(items)))
+
+
+def call_during_late_item(define, line, **names):
+    """Call a function with this line on one thread, while the late item of its batch runs on another."""
+    arrived, may_end = threading.Event(), threading.Event()
+    source = f"""
+        def work(item):
+            {line}
+            if item == LATE:
+                arrived.set()
+                may_end.wait({WAIT_S})
+    """
+    work = define(source, arrived=arrived, may_end=may_end, **names)
+    with LocalCluster(1, slots=2 * COUNT) as cluster:
+        results = cluster.map(work, range(COUNT), chunksize=COUNT)
+        assert arrived.wait(WAIT_S)
+        list(cluster.map(work, [0]))
+        may_end.set()
+        list(results)
+
+
+def test_a_file_that_a_late_item_shares_with_another_thread_is_named(define, shown, tmp_path):
+    with (tmp_path / "log").open("w") as log:
+        call_during_late_item(define, "log.write('a')", log=log)
+
+    assert "open file 'log'" in shown()
+
+
+def test_a_batch_that_has_ended_uses_neither_its_file_nor_a_generator(define, shown, tmp_path):
+    with (tmp_path / "log").open("w") as log, LocalCluster(1, slots=1) as cluster:
+        work = define("def work(item): log.write('a'); random.seed(item)", log=log, random=random)
+        in_one_batch(cluster, work)
+        in_one_batch(cluster, work)
+
+    assert shown() == ""
+
+
+def test_a_generator_that_a_late_item_and_another_thread_seed_is_named(define, shown):
+    call_during_late_item(define, "random.seed(item)", random=random)
+
+    assert "seed the global generator of random" in shown()
+
+
+def test_a_late_draw_from_the_copy_of_a_generator_is_named(process, define, shown):
+    work = define("def work(item): return item == LATE and dice[0].random()", dice=(random.Random(0),))
+
+    in_one_batch(process, work)
+
+    assert "random generator in 'dice'" in shown()
+
+
+def test_late_items_that_draw_the_same_numbers_from_their_arguments_are_named(process, define, shown):
+    work = define("def work(item): return item[0] >= LATE - 1 and item[1].random()")
+
+    draws = in_one_batch(process, work, [(number, random.Random(0)) for number in range(COUNT)])
+
+    assert draws[-1] == draws[-2]
+    assert "the same random numbers" in shown()
+
+
+if hasattr(os, "fork"):
+
+    def test_the_fork_of_a_late_item_ends_with_its_function(process, define, tmp_path):
+        source = """
+            def work(item):
+                with path.open("a") as file:
+                    file.write(f"{item} ")
+                if item == LATE - 2 and (child := os.fork()):
+                    return os.waitpid(child, 0)[1]
+                if item == LATE and os.getpid() != node:
+                    os._exit(1)
+                return 0
+        """
+        path = tmp_path / "starts"
+        work = define(source, os=os, path=path, node=process.submit(os.getpid).result())
+
+        assert in_one_batch(process, work) == [0] * COUNT
+        assert sorted(map(int, path.read_text().split())) == list(range(COUNT))
+
+
+def test_what_a_late_item_changes_in_the_process_or_its_context_does_not_reach_the_next(process, define):
+    source = """
+        def work(item):
+            found = os.environ.get("SET_LATE"), decimal.getcontext().prec
+            decimal.getcontext().prec = 3
+            if item == LATE - 2:
+                os.environ["SET_LATE"] = "yes"
+            return found
+    """
+
+    assert set(in_one_batch(process, define(source, os=os, decimal=decimal))) == {(None, 28)}
+
+
+def test_each_item_has_its_own_name_and_output(process, define, shown):
+    work = define("def work(item): item % 3 and print(item); return step().step", step=current_step)
+
+    names = in_one_batch(process, work)
+
+    assert names == [f"work[{item}]" for item in range(COUNT)]
+    printed = [f"{item}\n" if item % 3 else "" for item in range(COUNT)]
+    assert [process.runs[-1].record.steps[name].printed for name in names] == printed
+    assert shown() == "".join(printed)
+
+
+def test_each_item_draws_what_it_would_with_its_seed_as_a_single_call(process, define):
+    work = define("import random, numpy\ndef work(item): return random.gauss(0, 1), numpy.random.normal()")
+
+    singly = list(process.options(seed=5, limit=1).map(work, range(COUNT)))
+
+    assert in_one_batch(process, work, seed=5) == singly
+
+
+def test_each_item_has_its_own_copy_of_the_object_of_a_method(process, define):
+    source = """
+        class Counter:
+            def __init__(self): self.seen = self.same = list(range(100))
+            def add(self, item): self.seen.append(item); return len(self.same)
+        work = Counter().add
+    """
+
+    assert set(in_one_batch(process, define(source))) == {101}
