@@ -66,7 +66,8 @@ class Parts(NamedTuple):
 
     def arguments(self) -> FlatArguments:
         """Return the arguments of all calls."""
-        items = (part[position] for part in self.blocks for position in range(len(part)))
+        # A reader for each, because a reader fills the same row again for its next item.
+        items = (copy.copy(part)[position] for part in self.blocks for position in range(len(part)))
         return FlatArguments(list(chain.from_iterable(items)), self.width)
 
 
