@@ -14,8 +14,7 @@ def through_parallel_map(cluster, function, items, options):
 
 
 def through_map(cluster, function, items, options):
-    # Items then travel together from the start. `parallel_map` covers the sizes that the package chooses.
-    return list(_executor(cluster, options).map(function, items, chunksize=16))
+    return list(_executor(cluster, options).map(function, items))
 
 
 def through_submit(cluster, function, items, options):

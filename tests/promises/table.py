@@ -12,6 +12,7 @@ import pytest
 from tests.promises.entrances import ENTRANCES
 from tests.promises.failing import FAILING
 from tests.promises.on_nodes import PATIENCE_S, Starts
+from tests.promises.ways import WAYS, forced
 
 FORMS = {
     "function": "def form(function): return function",
@@ -26,7 +27,7 @@ FORMS = {
 }
 """Code for `Loop.define`, because nodes treat the code of a notebook differently from that of a module."""
 CLUSTERS = ("processes", "threads", "dask", "websockets")
-COLUMNS = (ENTRANCES, FORMS, CLUSTERS)
+COLUMNS = (ENTRANCES, FORMS, CLUSTERS, WAYS)
 PROMISES = {}
 """The cells of each promise, by its name."""
 _numbers = itertools.count()
@@ -36,19 +37,22 @@ class Cell(NamedTuple):
     entrance: str
     form: str
     cluster: str
+    way: str
 
 
 def cells(without, clusters):
     """Yield a cell for each entrance and form, and whether it repeats a pair of an entrance and a cluster.
 
-    The clusters take turns, and each entrance begins with another form. So each pair occurs.
+    The clusters take turns, and each entrance begins with another form. The ways take turns too, with another shift.
+    So each pair occurs, and the ways need no further cells.
     """
     for row, entrance in enumerate(ENTRANCES):
         if entrance in without:
             continue
         for column, form in enumerate(FORMS):
             turn = (row + column) % len(FORMS)
-            yield Cell(entrance, form, clusters[turn % len(clusters)]), turn >= len(clusters)
+            way = WAYS[(turn + row + row // len(WAYS)) % len(WAYS)]
+            yield Cell(entrance, form, clusters[turn % len(clusters)], way), turn >= len(clusters)
 
 
 def covers(where, cell):
@@ -131,7 +135,7 @@ def promise(*, without=(), clusters=CLUSTERS, slow=False):
         def test(cell, cluster_of_kind, tmp_path, capsys):
             is_listed = any(covers(where, cell) for where in FAILING.get(name, ()))
             loop = Loop(cell, cluster_of_kind(cell.cluster), tmp_path, capsys, is_listed=is_listed)
-            with warnings.catch_warnings(record=True) as loop.warnings:
+            with forced(cell.way), warnings.catch_warnings(record=True) as loop.warnings:
                 warnings.simplefilter("always")
                 if is_listed:
                     _expect_failure(check, loop)

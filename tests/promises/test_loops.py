@@ -28,6 +28,7 @@ from tests.promises.entrances import ENTRANCES
 from tests.promises.failing import FAILING
 from tests.promises.on_nodes import value, wait_for
 from tests.promises.table import CLUSTERS, FORMS, PROMISES, covers, promise
+from tests.promises.ways import WAYS
 
 ITEMS = range(70_100, 70_164)
 """Enough for items to travel together. No position, line number or process id in a message looks like one of them."""
@@ -590,7 +591,12 @@ def test_each_pair_occurs_for_each_promise():
         for first, second in itertools.combinations(zip(*cells, strict=True), 2):
             assert set(zip(first, second, strict=True)) == set(itertools.product(first, second)), name
     cells = PROMISES["results_are_in_order_and_each_item_runs_once_on_a_node"]
-    assert [set(column) for column in zip(*cells, strict=True)] == [set(ENTRANCES), set(FORMS), set(CLUSTERS)]
+    assert [set(column) for column in zip(*cells, strict=True)] == [
+        set(ENTRANCES),
+        set(FORMS),
+        set(CLUSTERS),
+        set(WAYS),
+    ]
 
 
 def test_each_word_in_the_list_of_failing_cells_stands_for_a_cell():
