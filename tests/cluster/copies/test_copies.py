@@ -99,7 +99,7 @@ def test_steps_that_draw_the_same_random_numbers_cause_a_warning(cluster, make):
 GENERATORS = """
 import functools, random, types
 import numpy as np
-from tests.cluster import test_copies
+from tests.cluster.copies import test_copies
 
 model = types.SimpleNamespace(parts={"noise": np.random.default_rng(1)}, rate=2)
 sources = [random.Random(seed) for seed in range(40)]

@@ -112,7 +112,7 @@ def test_an_exception_of_a_library_is_debugged_at_the_call_of_the_library(run: R
     said = debug(lambda: run.debug("text"), "p stripped", "down", "q")
 
     first, second = re.findall(r"> .+[\\/](\w+[\\/]\w+\.py)\(\d+\)(\w+)\(\)", said)
-    assert first == ("cluster/runs/test_debug.py", "parse")
+    assert first == ("runs/test_debug.py", "parse")
     assert second == ("json/__init__.py", "loads")
     assert "'no json'" in said
 
