@@ -36,9 +36,9 @@ from mpreg_lab.types import FunctionName, RunId, StepName
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.record import RunRecord, in_doubt
 
-from .runs.row_queue import Row
 from .runs.rows import RowRun
 from .runs.run import Run
+from .runs.step_queue import SubmittedStep
 from .weak import release_unused
 
 FIRST_PAUSE_S = 0.05
@@ -86,7 +86,7 @@ class _KnownRun(weakref.ref[Run]):
     """The steps whose results are no longer needed. Forget has no reply, so it is repeated on a new connection."""
 
 
-class _KnownRow(weakref.ref[Row]):
+class _KnownRow(weakref.ref[SubmittedStep]):
     """The same for a single call."""
 
     __slots__ = ("name", "run")
@@ -181,7 +181,7 @@ class Session:
         self._runs: dict[RunId, _KnownRun] = {}
         self._deleted: deque[weakref.ref[Run]] = deque()
         self._rows: set[_KnownRow] = set()
-        self._deleted_rows: deque[weakref.ref[Row]] = deque()
+        self._deleted_rows: deque[weakref.ref[SubmittedStep]] = deque()
         self._forgetting: asyncio.TimerHandle | None = None
         self._reconnecting: asyncio.Task[None] | None = None
         self._pauses = pauses()
@@ -462,7 +462,7 @@ class Session:
                 active.appends[each.number] = each, []
                 contact.peer.post(each)
 
-    def release_with(self, row: Row) -> None:
+    def release_with(self, row: SubmittedStep) -> None:
         """Let the nodes discard the result of a row when it is deleted. Can be called from any thread."""
         known = _KnownRow(row, self._deleted_rows.append)
         known.run, known.name = row.run.id, row.name

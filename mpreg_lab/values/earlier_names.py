@@ -24,7 +24,7 @@ _MOVES = {
     ("engine", "engine.settings"): "assignments caller_context pools process_settings seeds unfinished_imports",
     ("engine", "engine.set_ups"): "definitions per_node_values set_up_arguments",
     ("engine", "engine.calling"): "generators interrupt invoke shared_connections usage workers",
-    ("client", "client.runs"): "code_versions failed_items reuse row_queue rows run saved_run",
+    ("client", "client.runs"): "code_versions failed_items reuse rows run saved_run",
     ("client.loop", "client.runs"): "items map_run",
     ("client", "client.calls"): """
         advice call_runs futures growing_run kept_arguments open_run progress shutdown starter submitter

@@ -13,9 +13,9 @@ from typing import Any, NoReturn, cast
 
 from msgspec.structs import replace
 
-from mpreg_lab.client.runs.row_queue import Row, RowQueue
 from mpreg_lab.client.runs.rows import RowOwner, RowRun
 from mpreg_lab.client.runs.run import Run, origins_of, refusal
+from mpreg_lab.client.runs.step_queue import StepQueue, SubmittedStep
 from mpreg_lab.client.session import for_one_call
 from mpreg_lab.errors import (
     ConnectionLostError,
@@ -46,18 +46,18 @@ _REMEDY = (
 _TIMES = ("ready_s", "sent_s", "started_s", "ended_s", "known_s")
 
 
-class _QueueOfCalls(RowQueue):
+class _QueueOfCalls(StepQueue):
     def _added_row(self) -> None:
         """Leave the numbering to the thread that sends the rows, which handles many at once."""
 
-    def _keep_steps(self, rows: Sequence[Row]) -> None:
+    def _keep_steps(self, rows: Sequence[SubmittedStep]) -> None:
         """Leave the arguments to the rows. See KeptCall."""
         for row in rows if self.sends_bytes else ():  # An entry node in this process has the same object.
             if row.arguments is not None and row.arguments.packed_bytes >= COPY_BYTES:
                 row.arguments = None
 
 
-class CallsRun(RowRun):
+class FuturesRun(RowRun):
     """The calls that a client submits outside of open runs. It ends when it is full, or when it has become idle.
 
     Nodes give a notice once in a run. So it also ends with a loop that has had one, and the next loop has its own.
@@ -68,14 +68,14 @@ class CallsRun(RowRun):
     _queue_type = _QueueOfCalls
     is_listed = False
 
-    def __init__(self, owner: RowOwner, release_with: Callable[[Row], object]) -> None:
+    def __init__(self, owner: RowOwner, release_with: Callable[[SubmittedStep], object]) -> None:
         super().__init__(owner, "calls")
         self._release_with = release_with
         self._outside = weakref.WeakValueDictionary()
-        self._calls = weakref.WeakKeyDictionary[Row, KeptCall]()
+        self._calls = weakref.WeakKeyDictionary[SubmittedStep, KeptCall]()
         """For a row that represents a call of another run, it is that call."""
         self._labels: dict[int, StepName] = {}
-        self._failed = weakref.WeakValueDictionary[int, Row]()
+        self._failed = weakref.WeakValueDictionary[int, SubmittedStep]()
         self._count_at_tick = -1
         self._has_notice = False
         self._last_taken = (-1, -1)
@@ -95,18 +95,18 @@ class CallsRun(RowRun):
     def cancel(self) -> None:
         """Do nothing. The calls are unrelated, and the step that has submitted the first one may be cancelled."""
 
-    def call_of(self, row: Row) -> KeptCall:
+    def call_of(self, row: SubmittedStep) -> KeptCall:
         """Return what is needed to compute the result of a row again."""
         return self._calls.get(row) or self._calls.setdefault(row, KeptCall(row))
 
-    def step_of(self, row: Row) -> Step:
+    def step_of(self, row: SubmittedStep) -> Step:
         return _step_of(self.call_of(row))
 
-    def input_for(self, source: Row) -> Row | None:
+    def input_for(self, source: SubmittedStep) -> SubmittedStep | None:
         row, other = super().input_for(source), source.run
-        is_call = isinstance(other, CallsRun) and source.step.function != EARLIER_RESULT
+        is_call = isinstance(other, FuturesRun) and source.step.function != EARLIER_RESULT
         if row is not None and row is not source and is_call and self._owner.has_run(other):
-            self._calls[row] = cast("CallsRun", other).call_of(source)
+            self._calls[row] = cast("FuturesRun", other).call_of(source)
         return row
 
     def tick(self) -> None:
@@ -121,7 +121,7 @@ class CallsRun(RowRun):
             self._record.can_grow = False
             return True
 
-    def _keep(self, key: int, row: Row | None, payload: Payload | None) -> None:
+    def _keep(self, key: int, row: SubmittedStep | None, payload: Payload | None) -> None:
         if row is None:
             return
         row.payload = row.payload or payload
@@ -136,10 +136,10 @@ class CallsRun(RowRun):
         if payload is None or not _is_tiny(payload):
             self._release_with(row)
 
-    def holds_result(self, row: Row) -> bool:
+    def holds_result(self, row: SubmittedStep) -> bool:
         return row.payload is not None
 
-    def result_of(self, row: Row) -> Any:
+    def result_of(self, row: SubmittedStep) -> Any:
         count, key = self._last_taken
         if count == len(self.queue.keys) and key != row.key:
             self._count_at_loop_end = count
@@ -221,7 +221,7 @@ def _step_of(call: KeptCall) -> Step:
 
 
 def _with_inputs(
-    first: Step, inputs: Mapping[StepName, KeptCall | None], again: Collection[StepName], held: list[Row]
+    first: Step, inputs: Mapping[StepName, KeptCall | None], again: Collection[StepName], held: list[SubmittedStep]
 ) -> Plan:
     """Return the plan of a call, with the calls of its inputs. They only run if their results were released.
 
@@ -284,7 +284,7 @@ class RunOfRows(Run):
         keys: Sequence[int],
         own: Sequence[int],
         *,
-        row: Row | None = None,
+        row: SubmittedStep | None = None,
         timeout: float | None = None,
     ) -> None:
         self._whole, self._keys, self._own_keys, self._row = whole, keys, own, row
@@ -413,12 +413,12 @@ class RunOfRows(Run):
 
     def _rerun(self, keep: tuple[StepName, ...], from_step: str | None, timeout: float | None) -> Future[Run]:
         whole, row = self._whole, self._row
-        if row is None or not isinstance(whole, CallsRun) or len(self._keys) == 1:
+        if row is None or not isinstance(whole, FuturesRun) or len(self._keys) == 1:
             return super()._rerun(keep, from_step, timeout)
         first, *others = self.workflow.steps
         calls = {each.name: whole.call_of(each) for each in row.inputs} or whole.call_of(row).inputs
         inputs = {step.name: calls.get(self._name_on_nodes(step.name)) for step in others}
-        held: list[Row] = []
+        held: list[SubmittedStep] = []
         plan = _with_inputs(first, inputs, inputs.keys() - {*keep}, held)
         earlier = {**{step: (self, step) for step in keep}, **plan.earlier}
         plan = replace(plan, earlier=earlier, fresh=self._fresh(from_step))

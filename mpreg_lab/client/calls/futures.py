@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.client.blocking import hide_internal_frames
-from mpreg_lab.client.runs.row_queue import Row, when_ended
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.client.runs.step_queue import SubmittedStep, when_ended
 from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.errors import RemoteError, StepNotFinishedError, UnserialisableRunError
 from mpreg_lab.loop_thread import uninterrupted
@@ -48,7 +48,7 @@ class CallFuture(Future[Result]):
         thread: The id of the thread that submitted the call.
     """
 
-    row: Row | None = None
+    row: SubmittedStep | None = None
     """None: the call could not be submitted."""
     _run: Run | None = None
     _done: runtime.Event | None = None
@@ -209,7 +209,7 @@ class CallFuture(Future[Result]):
 
     # --- for the client ---
 
-    def follow(self, row: Row) -> None:
+    def follow(self, row: SubmittedStep) -> None:
         """End when a row ends. Must be called before the row is added."""
         self.row = row
         row.on_end.append(self._row_ended)
@@ -236,7 +236,7 @@ class CallFuture(Future[Result]):
         except Exception as error:  # noqa: BLE001  # `result` raises it
             self._fetch_error = error.with_traceback(None)
 
-    def _row_ended(self, row: Row) -> None:
+    def _row_ended(self, row: SubmittedStep) -> None:
         run = _run_of(row)
         if printed := run.table.printed.get(row.key):
             self.output = [terminal.without_repeats(printed, _notes.setdefault(run, set()))]
@@ -348,7 +348,7 @@ def print_output(output: list[str]) -> None:
         terminal.write(warn_again(output.pop()))
 
 
-def _run_of(row: Row) -> RowRun:
+def _run_of(row: SubmittedStep) -> RowRun:
     run: RowRun = row.run  # type: ignore[assignment]  # Only inputs are rows of other runs.
     return run
 

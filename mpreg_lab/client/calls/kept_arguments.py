@@ -16,8 +16,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
-from mpreg_lab.client.runs.row_queue import Row
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.client.runs.step_queue import SubmittedStep
 from mpreg_lab.client.weak import Watched, Weak, release_unused, weak_reference
 from mpreg_lab.types import StepName
 from mpreg_lab.values.copies.sizes import SCALARS, estimated_bytes
@@ -48,14 +48,14 @@ class KeptCall:
 
     __slots__ = ("__weakref__", "_copies", "_spares", "_step", "inputs", "name", "row", "run")
 
-    def __init__(self, row: Row) -> None:
+    def __init__(self, row: SubmittedStep) -> None:
         self.run: Run = row.run
         self.name, self.row, self._step = row.name, weakref.ref(row), row.step
         self.inputs: Mapping[StepName, KeptCall] = {}
         self._spares: Payload | None = None
         self._copies: tuple[Any, ...] | None = None
 
-    def release(self, row: Row, inputs: Mapping[StepName, KeptCall], *, were_pickled: bool) -> None:
+    def release(self, row: SubmittedStep, inputs: Mapping[StepName, KeptCall], *, were_pickled: bool) -> None:
         """Let the row of this call, which has succeeded, stop keeping its arguments alive.
 
         Args:

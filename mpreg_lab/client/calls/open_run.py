@@ -12,9 +12,9 @@ from typing import Any, Self
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.blocking import hide_internal_frames
 from mpreg_lab.client.frontend import frontend
-from mpreg_lab.client.runs.row_queue import Row
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.run import Run, note_functions
+from mpreg_lab.client.runs.step_queue import SubmittedStep
 from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.errors import RunCancelledError, RunFailedError, RunNotFinishedError
 from mpreg_lab.types import StepName
@@ -118,7 +118,7 @@ class OpenRun(RowRun):
             self._counts[group] += count
             return ItemNames(group, range(self._counts[group] - count, self._counts[group]))
 
-    def add_row(self, row: Row) -> bool:
+    def add_row(self, row: SubmittedStep) -> bool:
         with self.queue.lock:
             note_functions(self, (row.step,))
             is_added = super().add_row(row)
@@ -145,7 +145,7 @@ class OpenRun(RowRun):
 
     # --- deprecated ---
 
-    def add_call(self, step: Step, needs: Sequence[CallFuture], future: CallFuture) -> Row | None:
+    def add_call(self, step: Step, needs: Sequence[CallFuture], future: CallFuture) -> SubmittedStep | None:
         """Deprecated: submit the call in the block, or in `collecting`. Adds a step that has its outcome."""
         warn_deprecated("OpenRun.add_call", instead="`with run.collecting(): cluster.submit(...)`")
         return None if future.row is None else self.input_for(future.row)
@@ -155,12 +155,12 @@ class OpenRun(RowRun):
         warn_deprecated("OpenRun.add_run", instead="`with run.collecting(): cluster.submit(workflow)`")
         self._add_results(run)
 
-    def started(self, part: Row | None, run: Run) -> None:
+    def started(self, part: SubmittedStep | None, run: Run) -> None:
         """Deprecated: see `add_run`."""
         warn_deprecated("OpenRun.started", instead="`with run.collecting(): cluster.submit(...)`")
         self._add_results(run)
 
-    def steps_of(self, part: Row | None) -> dict[int, Step]:
+    def steps_of(self, part: SubmittedStep | None) -> dict[int, Step]:
         """Deprecated: use `workflow.steps`."""
         warn_deprecated("OpenRun.steps_of", instead="run.workflow.steps")
         return {} if part is None else {part.key: self.queue.steps[part.key]}

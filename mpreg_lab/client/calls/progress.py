@@ -21,7 +21,7 @@ from mpreg_lab.step_context import is_in_step
 from mpreg_lab.view.summaries.progress import Counts, ProgressLine, progress_bar, progress_line
 from mpreg_lab.workflow.record import StepStatus
 
-from .call_runs import CallsRun
+from .call_runs import FuturesRun
 
 if TYPE_CHECKING:
     from mpreg_lab.client.runs.rows import RowRun
@@ -97,7 +97,7 @@ class Progress:
     def cancel(self) -> None:
         """Cancel the calls that have not ended. Can be called from any thread."""
         for run in self._state[0]:
-            if isinstance(run, CallsRun):
+            if isinstance(run, FuturesRun):
                 run.queue.drop(run.queue.unfinished.copy())
             else:
                 run.cancel()
@@ -193,7 +193,7 @@ _of_calls = weakref.WeakKeyDictionary[Any, Progress]()
 
 def progress_of_calls(runs: Iterable[RowRun]) -> Progress:
     """Return the progress of the futures in these runs. Open runs are left out, because they have a live view."""
-    shown = [run for run in runs if isinstance(run, CallsRun)]
+    shown = [run for run in runs if isinstance(run, FuturesRun)]
     progress = next(filter(None, map(_of_calls.get, shown)), None) or Progress()
     for run in shown:
         if run not in _of_calls:

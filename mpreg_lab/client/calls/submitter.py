@@ -17,9 +17,9 @@ from mpreg_lab import runtime
 from mpreg_lab.client.aio import OTHER_CLUSTER, AsyncClient, RunOwner, with_saved_results
 from mpreg_lab.client.arguments import are_plain, check_arguments, check_wholly, have_plain_arguments, shared_arguments
 from mpreg_lab.client.runs.items import Items
-from mpreg_lab.client.runs.row_queue import NO_ARGUMENTS, Row
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.run import Run, note_functions, place_on_nodes
+from mpreg_lab.client.runs.step_queue import NO_ARGUMENTS, SubmittedStep
 from mpreg_lab.client.session import call_soon
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.seeds import warn_of_inner_call
@@ -44,7 +44,7 @@ from mpreg_lab.workflow.model import Group, Ref, Step, Workflow, references, wit
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, named_groups, validate, with_sent_functions
 from mpreg_lab.workflow.steps.wrappers import contents_of, name_of
 
-from .call_runs import CallsRun
+from .call_runs import FuturesRun
 from .futures import CallFuture, futures_in
 from .inputs import snapshot_of
 
@@ -89,7 +89,7 @@ class Submitter:
         """The submitted calls that have not ended, or whose callbacks run. A run contains those of `map`."""
         self.caches = False
         """Whether all steps and calls use the cache, except those with `always_run`."""
-        self._calls_run: Callable[[], CallsRun | None] = lambda: None
+        self._calls_run: Callable[[], FuturesRun | None] = lambda: None
         self._choosing = runtime.Lock()
         self.is_shut_down = False
         self.needs_rows: Callable[[set[type]], bool] | None = None
@@ -122,7 +122,7 @@ class Submitter:
         with self._choosing:
             if (full := self._calls_run()) is not None and full.has_room:
                 return full
-            run = CallsRun(RunOwner(self.aio), self.aio._session.release_with)
+            run = FuturesRun(RunOwner(self.aio), self.aio._session.release_with)
             self.keep_cluster_for(run)
             self._calls_run = weakref.ref(run)  # The session keeps it until it has ended.
         if full is not None:
@@ -200,7 +200,9 @@ class Submitter:
             if None in inputs.values():
                 continue  # The run has just ended.
             own = with_references(step, partial(_local, inputs)) if refs else step
-            row = Row(run, run.name_of_call(step.name), own, tuple(dict.fromkeys(filter(None, inputs.values()))))
+            row = SubmittedStep(
+                run, run.name_of_call(step.name), own, tuple(dict.fromkeys(filter(None, inputs.values())))
+            )
             arguments = own.args, own.kwargs
             if not is_plain and not aio._share_values and (waits or not aio._session.sends_bytes):
                 arguments = copied_arguments(own.args, own.kwargs, SubmittedMemo())
@@ -261,15 +263,15 @@ class Submitter:
             return None
         return SENT_FUNCTION, Payload(((kept, *arguments[0]), arguments[1]))
 
-    def row_of(self, ref: Ref) -> Row:
+    def row_of(self, ref: Ref) -> SubmittedStep:
         """Return the row that a reference to a future or to a step of an earlier run refers to."""
-        if isinstance(ref.run, Row):
+        if isinstance(ref.run, SubmittedStep):
             return ref.run
         run, name, key = place_on_nodes(ref.run, ref.step)
         if not self.aio.has_run(run):
             raise WorkflowError(OTHER_CLUSTER)
         # It refers to `ref.run`, which keeps the result of a single call.
-        row = Row(run, name, Step(ref.step, EARLIER_RESULT, (ref.run,)))
+        row = SubmittedStep(run, name, Step(ref.step, EARLIER_RESULT, (ref.run,)))
         row.key, row.ended = key, True
         return row
 
@@ -312,7 +314,7 @@ class Submitter:
         names = run.queue.reserve(
             [*(name for name in plan.keys if name not in inputs), *(each.name for each in groups)]
         )
-        rows: dict[StepName, Row] = {}
+        rows: dict[StepName, SubmittedStep] = {}
         for name, source in inputs.items():
             if (row := run.input_for(source)) is None:
                 return None
@@ -413,7 +415,7 @@ class Submitter:
     def add_items(
         self, run: RowRun, items: Items, context: CallerContext, batch_size: int, n_jobs: int = 0
     ) -> range | None:
-        """Add a step for each item. See `RowQueue.add_items`."""
+        """Add a step for each item. See `StepQueue.add_items`."""
         step = items.step
         objects = self._prepare((step,), uses_earlier=False, doing="map()")
         sent = with_sent_functions(_unchecked_plan(step), objects).workflow.steps[0] if objects else step

@@ -34,8 +34,8 @@ from mpreg_lab.workflow.scheduling.rows import NO_STEPS
 from mpreg_lab.workflow.scheduling.scheduler import failure_of
 
 from .failed_items import debug_note, item_note, set_note
-from .row_queue import Row, RowQueue, when_ended
 from .run import Owner, Run, note_functions
+from .step_queue import StepQueue, SubmittedStep, when_ended
 
 
 class RowOwner(Owner, Protocol):
@@ -56,7 +56,7 @@ class RowRun(Run):
     """
 
     _owner: RowOwner
-    _queue_type = RowQueue
+    _queue_type = StepQueue
     _has_ranges = False
     is_listed = True
     """Whether the history and the store can have the run."""
@@ -64,7 +64,7 @@ class RowRun(Run):
     """See `Submit.continues`."""
 
     def __init__(self, owner: RowOwner, name: str, *, timeout: float | None = None) -> None:
-        self._outside: MutableMapping[tuple[RunId, StepName], Row] = {}
+        self._outside: MutableMapping[tuple[RunId, StepName], SubmittedStep] = {}
         """The rows that represent steps of other runs."""
         self._error_payloads: dict[int, Payload] = {}
         self._refusals: dict[int, Exception] = {}
@@ -90,7 +90,7 @@ class RowRun(Run):
 
     @property
     def on_steps(self) -> Callable[[dict[int, Step]], object] | None:
-        """See RowQueue."""
+        """See StepQueue."""
         return self.queue.on_steps
 
     @on_steps.setter
@@ -164,15 +164,15 @@ class RowRun(Run):
 
     # --- adding steps. Return False or None if the run accepts no more ---
 
-    def add_row(self, row: Row) -> bool:
-        """Add a single call whose name was reserved. See `RowQueue.add`."""
+    def add_row(self, row: SubmittedStep) -> bool:
+        """Add a single call whose name was reserved. See `StepQueue.add`."""
         return self.queue.add(row)
 
     def name_of_call(self, function: str) -> StepName:
         """Reserve the name of a single call."""
         return self.queue.unique(function)
 
-    def input_for(self, source: Row) -> Row | None:
+    def input_for(self, source: SubmittedStep) -> SubmittedStep | None:
         """Return the row that has the outcome of another row in this run. Add one if that row is in another run."""
         if source.run is self:
             return source
@@ -180,16 +180,16 @@ class RowRun(Run):
             if (row := self._outside.get((source.run.id, source.name))) is not None:
                 return row
             label = source.step.name
-            row = Row(self, self.queue.unique(label), Step(label, EARLIER_RESULT, (label,)))
+            row = SubmittedStep(self, self.queue.unique(label), Step(label, EARLIER_RESULT, (label,)))
             if not self.queue.add(row):
                 return None
             self._outside[source.run.id, source.name] = row
         when_ended(source, partial(self._supply, row))
         return row
 
-    def add_failed(self, step: Step, error: Exception) -> Row | None:
+    def add_failed(self, step: Step, error: Exception) -> SubmittedStep | None:
         """Add a row for a call that could not be submitted."""
-        row = Row(self, self.name_of_call(step.name), step)
+        row = SubmittedStep(self, self.name_of_call(step.name), step)
         if not self.add_row(row):
             return None
         self._supply_error(row, error)
@@ -219,7 +219,7 @@ class RowRun(Run):
 
     # --- results of other runs ---
 
-    def _supply(self, row: Row, source: Row) -> None:
+    def _supply(self, row: SubmittedStep, source: SubmittedStep) -> None:
         """Tell the entry node the outcome of the step that a row represents."""
         run = source.run
         error = run.error_of(source.key) if isinstance(run, RowRun) and source.key >= 0 else None
@@ -232,7 +232,7 @@ class RowRun(Run):
         else:
             runtime.Thread(target=self._supply_value, args=(row, source), name="mpreg-supply", daemon=True).start()
 
-    def _supply_value(self, row: Row, source: Row) -> None:
+    def _supply_value(self, row: SubmittedStep, source: SubmittedStep) -> None:
         """Fetch a result from another cluster, and send it to this one."""
         try:
             payload = source.payload or source.run._owner.fetch(source.run.id, source.name).result()
@@ -243,7 +243,7 @@ class RowRun(Run):
         else:
             self.queue.supply(row, Supply(0, None, payload))
 
-    def _supply_error(self, row: Row, error: Exception, fallback: Fallback | None = None) -> None:
+    def _supply_error(self, row: SubmittedStep, error: Exception, fallback: Fallback | None = None) -> None:
         """Let a row fail. The exception stays in this process, and the entry node receives its text."""
         self._loaded_errors[row.name] = error
         self._frames[id(error)] = error.__traceback__
@@ -326,7 +326,7 @@ class RowRun(Run):
         """The settings of the steps. See `contexts`."""
         return self.queue.contexts
 
-    def _keep(self, key: int, row: Row | None, payload: Payload | None) -> None:
+    def _keep(self, key: int, row: SubmittedStep | None, payload: Payload | None) -> None:
         """Store the result of a step that has succeeded. None: it must be fetched."""
         if payload is not None:
             self._payloads.setdefault(self._record.table.names[key], payload)
@@ -382,20 +382,20 @@ class RowRun(Run):
 
     # --- results and exceptions of single steps that have ended ---
 
-    def result_of(self, row: Row) -> Any:
+    def result_of(self, row: SubmittedStep) -> Any:
         """Return the result of a row that has succeeded."""
         self.taken[row.name] = b""  # It counts as modified: the digests of many results would take too long.
         return self._result(row.name)
 
-    def step_of(self, row: Row) -> Step:
+    def step_of(self, row: SubmittedStep) -> Step:
         """Return the call of a row, with its arguments."""
         return row.step
 
-    def holds_result(self, row: Row) -> bool:
+    def holds_result(self, row: SubmittedStep) -> bool:
         """Whether the result of a row is in this process."""
         return row.name in self._payloads
 
-    def fetch_result(self, row: Row) -> None:
+    def fetch_result(self, row: SubmittedStep) -> None:
         """Bring the result of a row into this process."""
         if not self.holds_result(row):
             self._keep(row.key, row, self._fetch(row.name))

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from mpreg_lab import Client, LocalCluster, Step, Workflow, parse_workflow, terminal
-from mpreg_lab.client.calls.call_runs import CallsRun
+from mpreg_lab.client.calls.call_runs import FuturesRun
 from mpreg_lab.engine.output import LIMIT, capture, install, uninstall
 from mpreg_lab.protocol.codec import encode
 from mpreg_lab.protocol.messages import CallReturned
@@ -82,7 +82,7 @@ def test_each_run_has_the_notice_once_at_the_function_of_the_user():
 
 @pytest.mark.slow
 def test_each_loop_of_submit_has_the_notice_and_calls_that_wait_do_not_repeat_it(capsys, monkeypatch):
-    monkeypatch.setattr(CallsRun, "tick", lambda _: None)  # A pause also ends a loop.
+    monkeypatch.setattr(FuturesRun, "tick", lambda _: None)  # A pause also ends a loop.
     notebook = {"__name__": "__main__"}
     exec(compile(CELL, "<cell>", "exec"), notebook)
     with LocalCluster(1, processes=True, slots=1) as cluster:

@@ -41,7 +41,7 @@ Late = Callable[[], tuple[FunctionName, Payload] | None]
 """See `NewSteps.late`."""
 
 
-class Row:
+class SubmittedStep:
     """A single call, or a result that a run takes from outside.
 
     Attributes:
@@ -59,7 +59,7 @@ class Row:
         *("name", "on_end", "payload", "run", "step"),
     )
 
-    def __init__(self, run: Run, name: StepName, step: Step, inputs: tuple[Row, ...] = ()) -> None:
+    def __init__(self, run: Run, name: StepName, step: Step, inputs: tuple[SubmittedStep, ...] = ()) -> None:
         self.run, self.name, self.step, self.inputs = run, name, step, inputs
         self.key = -1
         self.ended = False
@@ -67,7 +67,7 @@ class Row:
         self.context: CallerContext | None = None
         self.late: Late | None = None
         self.payload: Payload | None = None
-        self.on_end: list[Callable[[Row], object]] = []
+        self.on_end: list[Callable[[SubmittedStep], object]] = []
 
 
 class Route(Protocol):
@@ -90,7 +90,7 @@ class Route(Protocol):
         """Same as `send_soon`, after some time."""
 
 
-class RowQueue:
+class StepQueue:
     """Adds, supplies and drops the rows of a run, and closes it. Can be used from any thread.
 
     `add` only appends to a queue, so that an interrupt cannot leave the table half written. Methods that add return
@@ -126,10 +126,10 @@ class RowQueue:
         self._item_functions: set[FunctionName] = set()
         self._ending = runtime.Lock()
         """Held while `_items` changes. Outcomes arrive on a thread that must not wait for `lock`."""
-        self.rows: dict[int, Row] = {}
+        self.rows: dict[int, SubmittedStep] = {}
         """The rows that have not ended. Steps of workflows have none."""
         self._numbers: dict[str, int] = {}
-        self._new: deque[Row] = deque()
+        self._new: deque[SubmittedStep] = deque()
         """Rows that have no key yet."""
         self._listeners: dict[int, Callable[[int], object]] = {}
         self._members: dict[StepName, dict[StepName, Mapping[str, ParameterValue]]] = {}
@@ -137,8 +137,8 @@ class RowQueue:
         self._grown: set[StepName] = set()
         """The fan-outs that have steps which are not in the record yet."""
         self._added: list[NewSteps] = []
-        self._supplied: list[tuple[Row, Supply]] = []
-        self._dropped: list[tuple[Row | int, bool]] = []
+        self._supplied: list[tuple[SubmittedStep, Supply]] = []
+        self._dropped: list[tuple[SubmittedStep | int, bool]] = []
         self._released: list[int] = []
         self._held: list[object] = []
         """Rows and runs whose results must exist until the entry node has received the next message."""
@@ -221,7 +221,7 @@ class RowQueue:
                 return dict(zip(names, names, strict=True))
             return {name: self.unique(name) for name in names}
 
-    def add(self, row: Row) -> bool:
+    def add(self, row: SubmittedStep) -> bool:
         """Add a row whose name was reserved.
 
         Raises:
@@ -356,7 +356,7 @@ class RowQueue:
     def number(self) -> None:
         """Give the new rows their keys, and add them to the table."""
         with self.lock:
-            batch: list[Row] = []
+            batch: list[SubmittedStep] = []
             size_bytes, settings = 0, ""
             while self._new:
                 row = self._new.popleft()
@@ -370,7 +370,7 @@ class RowQueue:
             if batch:
                 self._number_batch(batch, settings)
 
-    def _number_batch(self, rows: Sequence[Row], settings: str) -> None:
+    def _number_batch(self, rows: Sequence[SubmittedStep], settings: str) -> None:
         table, first = self.record.table, len(self.record.table)
         steps, needs, arguments, shapes, awaited, late = [], [], [], [], [], {}
         for key, row in enumerate(rows, first):
@@ -411,7 +411,7 @@ class RowQueue:
         if self.cancelled:
             self._dropped += [(key, False) for key in keys]
 
-    def _keep_steps(self, rows: Sequence[Row]) -> None:
+    def _keep_steps(self, rows: Sequence[SubmittedStep]) -> None:
         steps = {row.key: replace(row.step, name=row.name) for row in rows}
         self.steps.extend([*steps.values()])
         for row in rows:
@@ -421,14 +421,14 @@ class RowQueue:
 
     # --- supplying, dropping and closing ---
 
-    def supply(self, row: Row, outcome: Supply, *held: object) -> None:
+    def supply(self, row: SubmittedStep, outcome: Supply, *held: object) -> None:
         """Give a row that does not run its outcome. `held` must exist until the entry node has received it."""
         with self.lock:
             self._supplied.append((row, outcome))
             self._held += held
         self.flush()
 
-    def drop(self, steps: Iterable[Row | int], *, unless_started: bool = False) -> None:
+    def drop(self, steps: Iterable[SubmittedStep | int], *, unless_started: bool = False) -> None:
         """Cancel rows or the steps with these keys, and all that depend on them."""
         with self.lock:
             self._dropped += [(step, unless_started) for step in steps]
@@ -525,14 +525,14 @@ class RowQueue:
         return replace(message, added=tuple(added), supplied=tuple(supplied))
 
 
-def when_ended(row: Row, callback: Callable[[Row], object]) -> None:
+def when_ended(row: SubmittedStep, callback: Callable[[SubmittedStep], object]) -> None:
     """Call `callback(row)` when a row has ended, on any thread, or now if it has."""
     row.on_end.append(callback)
     if row.ended:
         _notify(row)
 
 
-def _notify(row: Row) -> None:
+def _notify(row: SubmittedStep) -> None:
     while row.on_end:
         try:
             callback = row.on_end.pop(0)
