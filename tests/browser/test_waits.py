@@ -20,7 +20,7 @@ def fit(i, gate="never"):
 UNTIL_SHOWN = """
 import sys
 import mpreg_lab.notebook.progress_display
-from mpreg_lab.client import progress
+from mpreg_lab.client.calls import progress
 progress.MOMENT_S = 0
 
 def slow(i):

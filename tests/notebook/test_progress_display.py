@@ -43,7 +43,7 @@ def test_the_waits_of_a_cell_share_one_line_and_an_error_leads_with_the_own_cell
 def test_loops_with_other_names_keep_their_counts_up_to_a_number():
     shown: list[dict[str, Any]] = []
     cell = """
-from mpreg_lab.client import progress
+from mpreg_lab.client.calls import progress
 progress.MOMENT_S = 0
 def until_shown(name):
     while not any(line._progress.name == name for line in progress_display._current):
