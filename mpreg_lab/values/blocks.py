@@ -17,10 +17,12 @@ from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
+from mpreg_lab.types import StepName
+from mpreg_lab.workflow.model import Ref
+
 from .comparing.fingerprint import is_plain
-from .items import BRIEF_TYPES, FlatArguments, Item, ToCopy, arguments_in, as_payload
+from .items import BRIEF_TYPES, FlatArguments, Item, ToCopy, as_payload
 from .payload import CannotTravelError, Payload, check_serialisable
-from .unpickling import loads
 
 MOST_ITEMS = 4096
 BLOCK_BYTES = 128 << 10
@@ -50,6 +52,24 @@ class Block(msgspec.Struct, frozen=True, array_like=True):
     count: Annotated[int, msgspec.Meta(ge=1, le=1 << 17)]
     value: Payload
     kind: BlockKind = BlockKind.PLAIN
+
+
+class InBlock(msgspec.Struct, frozen=True, array_like=True):
+    """The arguments of one call, which only its node may unpickle.
+
+    Attributes:
+        position: That of its item in the block.
+        shared: The shared argument that precedes those of the item. None: there is none.
+    """
+
+    block: Block
+    position: Annotated[int, msgspec.Meta(ge=0)]
+    shared: StepName | None
+
+    @property
+    def packed_bytes(self) -> int:
+        """The size of what is sent."""
+        return self.block.value.packed_bytes
 
 
 class Parts(NamedTuple):
@@ -91,40 +111,43 @@ class Blocks:
 
     def __getitem__(self, position: int) -> Item:
         """Return an item that nothing else has."""
-        items, offset = self._loaded_at(position)
-        return (items if type(items) is list else copy.copy(items))[offset]
-
-    def _loaded_at(self, position: int) -> tuple[Sequence[Item], int]:
         index = bisect(self._starts, position) - 1
         last = self._last
         if last[0] != index:
             last = self._last = index, items_in(self.blocks[index])
-        return last[1], position - self._starts[index]
+        return item_at(last[1], position - self._starts[index])
 
-    def items(self, positions: range) -> Sequence[Item]:
-        """Load the blocks, and return these items."""
-        if any(block.kind is BlockKind.PARTS for block in self.blocks):
-            return _Reader(self, positions)
-        return list(chain.from_iterable(map(items_in, self.blocks)))[positions.start : positions.stop]
-
-    def arguments(self, position: int, first: tuple[Any, ...], *, may_load: bool) -> Payload:
-        """Return the arguments of one call, after the given ones. No code of the user is unpickled here.
+    def items(self, positions: range, load: Callable[[Block, int], Sequence[Item]]) -> Sequence[Item]:
+        """Load the blocks, and return these items.
 
         Args:
+            load: Same as `items_in`. It also receives the position of the first item of the block.
+        """
+        loaded = list(map(load, self.blocks, self._starts))
+        if any(block.kind is BlockKind.PARTS for block in self.blocks):
+            return _Reader(loaded, self._starts, positions)
+        return list(chain.from_iterable(loaded))[positions.start : positions.stop]
+
+    def arguments(self, position: int, shared: StepName | None, *, may_load: bool) -> Payload | InBlock:
+        """Return the arguments of one call. No code of the user is unpickled here.
+
+        Args:
+            shared: See InBlock.
             may_load: Whether plain data may be unpickled.
         """
         (block,), offset = self.covering(range(position, position + 1))
         if block.value.is_loaded or (may_load and block.kind is BlockKind.PLAIN):
             with suppress(Exception):  # pandas may refuse to create a row. The call then tries again, and fails.
-                return as_payload(self[position], *first)
-        return Payload.packed(*Payload(_InBlock(block, offset, first)).pack())
+                return arguments_of(self[position], shared)
+        return InBlock(block, offset, shared)
 
 
 class _Reader(Sequence[Item]):
     """Some items of blocks, for one thread. Each is created when it is read, and is valid until the next one is."""
 
-    def __init__(self, blocks: Blocks, positions: range) -> None:
-        self._blocks = blocks
+    def __init__(self, loaded: list[Sequence[Item]], starts: list[int], positions: range) -> None:
+        self._loaded = loaded
+        self._starts = starts
         self._positions = positions
         self._part: Sequence[Item] = ()
         self._in_part = range(0)
@@ -135,9 +158,10 @@ class _Reader(Sequence[Item]):
 
     def __getitem__(self, position: Any) -> Any:
         if position not in self._in_part:
-            part, offset = self._blocks._loaded_at(self._positions[position])
-            self._part = copy.copy(part)
-            self._in_part = range(position - offset, position - offset + len(part))
+            index = bisect(self._starts, self._positions[position]) - 1
+            start = self._starts[index] - self._positions.start
+            self._part = copy.copy(self._loaded[index])
+            self._in_part = range(start, start + len(self._part))
         return self._part[position - self._in_part.start]
 
 
@@ -149,19 +173,25 @@ def items_in(block: Block) -> Sequence[Item]:
     return list(map(ToCopy, items)) if block.kind is BlockKind.OBJECTS else items
 
 
-class _InBlock:
-    """Is unpickled as the arguments of one item."""
-
-    def __init__(self, block: Block, position: int, first: tuple[Any, ...]) -> None:
-        head, buffers = block.value.pack()
-        self._given = bytes(head), tuple(map(pickle.PickleBuffer, buffers)), position, first
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return _arguments_in_block, self._given
+def item_at(items: Sequence[Item], position: int) -> Item:
+    """Return an item of a loaded block, which other threads may read too."""
+    if type(items) is not list:
+        items = copy.copy(items)
+    return items[position]
 
 
-def _arguments_in_block(head: bytes, buffers: tuple[Any, ...], position: int, first: tuple[Any, ...]) -> Any:
-    return arguments_in(loads((head, buffers))[position], *first)
+def arguments_of(item: Item, shared: StepName | None) -> Payload:
+    """Return the arguments of the call for an item. See InBlock."""
+    if shared is None:
+        return as_payload(item)
+    return as_payload(item, Ref(shared))
+
+
+def for_call(arguments: Payload | InBlock) -> tuple[Payload, InBlock | None]:
+    """Return `Call.arguments` and `Call.item`."""
+    if isinstance(arguments, InBlock):
+        return Payload.packed(pickle.dumps(None)), arguments
+    return arguments, None
 
 
 # --- packing --------------------------------------------------------------------------------------------------------

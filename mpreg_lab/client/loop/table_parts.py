@@ -19,6 +19,8 @@ from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.items import Item, ToCopy
 
 _MOST_ITEMS = 8192
+_MOST_TABLES = 64
+"""So many groups that cannot be joined fill a block, because the pickle of even a tiny table has a kilobyte or two."""
 _REWRITES_MISSING = pd.__version__.startswith("2.")
 """Whether `concat` can turn one kind of missing value into another."""
 
@@ -128,14 +130,11 @@ class Rows(Sequence[Item]):
 class Pieces(Sequence[Item]):
     """Consecutive groups or columns. The arguments of each are the piece and its label."""
 
-    def __init__(self, pieces: list[Any], labels: list[Hashable]) -> None:
+    def __init__(self, tables: list[Any], labels: list[Hashable], starts: Sequence[int] = ()) -> None:
         self._labels = labels
-        self._starts: list[int] = []
+        self._starts = starts
         """Where each piece begins in the only table. Empty: each is a table of its own."""
-        if len(pieces) > 1 and (joined := _joined(pieces)) is not None:
-            self._starts = [0, *accumulate(map(len, pieces))]
-            pieces = [joined]
-        self._tables = list(map(_WithNans, pieces))
+        self._tables = list(map(_WithNans, tables))
 
     def __len__(self) -> int:
         return len(self._labels)
@@ -188,10 +187,17 @@ def parts_of_groups(groups: list[Any], labels: list[Hashable]) -> list[Sequence[
     for position, group in enumerate(groups):
         rows += len(group)
         if position > start and (rows > most_rows or position - start == _MOST_ITEMS):
-            parts.append(Pieces(groups[start:position], labels[start:position]))
+            parts += _as_pieces(groups[start:position], labels[start:position])
             start = position
             rows = len(group)
-    return [*parts, Pieces(groups[start:], labels[start:])]
+    return [*parts, *_as_pieces(groups[start:], labels[start:])]
+
+
+def _as_pieces(groups: list[Any], labels: list[Hashable]) -> list[Pieces]:
+    if len(groups) > 1 and (joined := _joined(groups)) is not None:
+        return [Pieces([joined], labels, [0, *accumulate(map(len, groups))])]
+    parts = [slice(start, start + _MOST_TABLES) for start in range(0, len(groups), _MOST_TABLES)]
+    return [Pieces(groups[part], labels[part]) for part in parts]
 
 
 def parts_of_pieces(pieces: list[Any], labels: list[Hashable]) -> list[Sequence[Item]]:

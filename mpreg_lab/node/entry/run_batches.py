@@ -9,7 +9,7 @@ from typing import Any
 from mpreg_lab.node.execution.journal import RESULT_BYTES_PER_S
 from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, Each, keys_in, spans_of
 from mpreg_lab.types import NodeName, StepName
-from mpreg_lab.values.blocks import Blocks, size_of
+from mpreg_lab.values.blocks import Blocks, InBlock, size_of
 from mpreg_lab.values.items import BRIEF_TYPES, Item, item_of, payload_of, plain_pickle
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref
@@ -34,9 +34,8 @@ class ItemArguments:
         self._shared = shared
         self._is_local = is_local
 
-    def __call__(self, position: int) -> Payload:
-        first = () if self._shared is None else (Ref(self._shared),)
-        return self._blocks.arguments(position, first, may_load=self._is_local)
+    def __call__(self, position: int) -> Payload | InBlock:
+        return self._blocks.arguments(position, self._shared, may_load=self._is_local)
 
     def batch(self, keys: range, position: int, first: Call) -> CallBatch:
         """Return the batch for the items from this position on, which have these keys."""
@@ -61,7 +60,7 @@ def most_in_batch(each: Each) -> int:
 
 
 def item_for(
-    arguments: Payload, needs: Sequence[int], result_of: Callable[[StepName], Any], shared: StepName | None
+    arguments: Payload | InBlock, needs: Sequence[int], result_of: Callable[[StepName], Any], shared: StepName | None
 ) -> Item | None:
     """Return the arguments of a step as an item, with its inputs in place. None if they are not small, plain data.
 
@@ -69,6 +68,8 @@ def item_for(
         result_of: Returns the result of a step, or its location.
         shared: A shared argument that must be the first one, and is left out. None: the step has none.
     """
+    if isinstance(arguments, InBlock):
+        return None
     if not needs and shared is None and arguments.packed_bytes:
         return plain_pickle(arguments)
     if not arguments.is_loaded:

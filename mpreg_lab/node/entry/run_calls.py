@@ -37,7 +37,7 @@ from mpreg_lab.protocol.messages import (
     spans_of,
 )
 from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
-from mpreg_lab.values.blocks import block_of
+from mpreg_lab.values.blocks import InBlock, block_of, for_call
 from mpreg_lab.values.items import Item
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.columns import LazyColumn, are_all, compact, fill, read
@@ -99,7 +99,7 @@ class RunCalls:
         """None: no step has used the cache."""
         self._is_local = is_local
         self._is_open, self._continues = submit.open, submit.continues
-        self._arguments = LazyColumn(submit.arguments)
+        self._arguments: LazyColumn[Payload | InBlock] = LazyColumn(submit.arguments)
         self._late: dict[int, Callable[[], tuple[FunctionName, Payload] | None]] = {}
         """See `NewSteps.late`."""
         self._fresh = set(submit.fresh)
@@ -319,11 +319,12 @@ class RunCalls:
 
     def _call(self, piece: Execute, fetches: tuple[StepName, ...] = (), is_temporary: bool = False) -> Call:
         key, step = piece.key, piece.step
+        arguments, item = for_call(self._arguments[key])
         return Call(
             key,
             step.name,
             step.function,
-            self._arguments[key],
+            arguments,
             piece.attempt,
             bool(self._rows.needs[key] or self._results.shared_with(key)),
             self._caching(key, step) if step.cache or step.always_run else None,
@@ -334,6 +335,7 @@ class RunCalls:
             self._shortened_before(key) if self._fallbacks else (),
             is_temporary,
             _seed_of(step),
+            item,
         )
 
     def _shortened_before(self, key: int) -> Shortened:
@@ -410,7 +412,9 @@ class RunCalls:
         used: dict[StepName, list[Any]] = {}
         if self._is_local:
             # The copy of the arguments, because the caller may have modified those in the workflow.
-            for ref in references(Step(self._name(key), "function", *self._arguments[key].value())):
+            arguments = self._arguments[key]
+            assert isinstance(arguments, Payload)  # Items need no results.
+            for ref in references(Step(self._name(key), "function", *arguments.value())):
                 used.setdefault(ref.step, []).append(ref.path[0] if ref.path else None)
         return used
 

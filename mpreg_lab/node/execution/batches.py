@@ -29,7 +29,8 @@ from mpreg_lab.node.functions import Function
 from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, CallFailed, CallReturned, Chain, spans_of
 from mpreg_lab.step_context import set_step
 from mpreg_lab.system import after_fork
-from mpreg_lab.values.blocks import BlockKind, Blocks
+from mpreg_lab.types import RunId
+from mpreg_lab.values.blocks import Block, BlockKind, Blocks, InBlock, arguments_of, for_call, items_in
 from mpreg_lab.values.copies.copying import (
     Memo,
     are_immutable,
@@ -39,15 +40,15 @@ from mpreg_lab.values.copies.copying import (
     is_handle_class,
 )
 from mpreg_lab.values.copies.differences import check_arguments, received
-from mpreg_lab.values.items import Brief, Item, ToCopy, arguments_in, as_payload, brief_of, may_have_objects
+from mpreg_lab.values.items import Brief, Item, ToCopy, arguments_in, brief_of, may_have_objects
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.ranges import pack_offsets
 
 from .caller import Caller
 from .copied_generators import watch_draws
 from .jobs import Job
 from .journal import Journal, tag_of
+from .loading import LoadedBlocks
 from .look_ahead import LookAhead
 
 _NO_ARGUMENTS = Payload(((), {}))
@@ -66,7 +67,7 @@ class BatchCalls(Sequence[Call]):
         done: The key, start, end and result of each call that has not been reported.
         of_cache: The outcomes of those among them that have used the cache, by their keys.
         items: The arguments of the calls. None until `load` has succeeded.
-        began_s: When a thread began with the batch. Infinite until then.
+        began_s: When a thread began with its calls. Infinite until then, and while its blocks are loaded.
         needs_copies: Whether the function that is sent has turned out to be an object, of which each call has a copy.
     """
 
@@ -86,6 +87,7 @@ class BatchCalls(Sequence[Call]):
         self._first = first
         self._thread: object = None
         self._blocks = Blocks(batch.blocks)
+        self._is_of_loop = not batch.names  # Otherwise, its block was made for this batch alone.
         self._calls = dict(batch.calls)
 
     def __len__(self) -> int:
@@ -110,18 +112,19 @@ class BatchCalls(Sequence[Call]):
         call = self._calls[position] = self._new_call(position, _NO_ARGUMENTS)
         return call
 
-    def _arguments_at(self, position: int) -> Payload:
-        first = () if self.batch.shared is None else (Ref(self.batch.shared),)
+    def _arguments_at(self, position: int) -> Payload | InBlock:
+        shared = self.batch.shared
         if type(self.items) is list:
-            return as_payload(self.items[position], *first)
+            return arguments_of(self.items[position], shared)
         if self.items is not None and runtime.current_thread() is self._thread:
             with suppress(Exception):  # See below.
                 # The row of a table is only valid until the next one is read, and a call is kept for longer.
-                return as_payload(copied(tuple(self.items[position])), *first)
+                return arguments_of(copied(tuple(self.items[position])), shared)
         # The event loop asks for calls too, and must not create rows. The call loads its item, and reports errors.
-        return self._blocks.arguments(self.batch.skipped + position, first, may_load=True)
+        return self._blocks.arguments(self.batch.skipped + position, shared, may_load=not self._is_of_loop)
 
-    def _new_call(self, position: int, arguments: Payload) -> Call:
+    def _new_call(self, position: int, given: Payload | InBlock) -> Call:
+        arguments, item = for_call(given)
         refers = self.batch.shared is not None
         return Call(
             self.keys[position],
@@ -133,19 +136,28 @@ class BatchCalls(Sequence[Call]):
             fetches=self._first.fetches if refers else (),
             submitted=self._first.submitted,
             seed=self.seed,
+            item=item,
         )
 
-    def load(self) -> None:
+    def load(self, run: RunId, loaded: LoadedBlocks) -> None:
         """Take the blocks apart, on the thread of the batch. If that fails, each call fails with the reason."""
         start = self.batch.skipped
-        self._thread = runtime.current_thread()
-        with suppress(MpregError):
-            self.items = self._blocks.items(range(start, start + len(self)))
 
-    def following(self, job: Job, count: int) -> list[Call]:
+        def load_block(block: Block, position: int) -> Sequence[Item]:
+            if self._is_of_loop:
+                return loaded.items(run, self.keys[0] - start + position, block)
+            return items_in(block)
+
+        self._thread = runtime.current_thread()
+        self.began_s = math.inf  # Otherwise, the batch would seem slow, and be handed back.
+        with suppress(MpregError):
+            self.items = self._blocks.items(range(start, start + len(self)), load_block)
+        self.began_s = runtime.monotonic()
+
+    def following(self, job: Job, loaded: LoadedBlocks, count: int) -> list[Call]:
         """Return those of so many calls after the current one that are items, as far as they are safe to read."""
         if self.items is None and all(block.kind is BlockKind.PLAIN for block in self.batch.blocks):
-            self.load()
+            self.load(job.run, loaded)
         if self.items is None:
             return []
         positions = range(len(self))[job.position + 1 :][:count]
@@ -210,7 +222,7 @@ def make_batch(
     can_be_quick = function is not None and job.unfetched is None and not caller.shares_values
     if calls.caching is not None:
         can_be_quick = False
-        job.ahead = LookAhead(job.run, job.origin, calls.caching, partial(calls.following, job))
+        job.ahead = LookAhead(job.run, job.origin, calls.caching, partial(calls.following, job, caller.blocks))
     calls.began_s = runtime.monotonic()
     position: int | None = next(calls.todo, None)
     while position is not None:
@@ -222,7 +234,8 @@ def make_batch(
         make_call(job, call, function)
         job.handed = None
         if not position and calls.items is None:
-            calls.load()  # After the first call, which has imported what the items need as part of a step.
+            # After the first call, which has imported what the items need as part of a step.
+            calls.load(job.run, caller.blocks)
         position = next(calls.todo, None)
         is_set_up = can_be_quick and job.printed.place is not None  # A call that was dropped has set up nothing.
         if position is not None and position not in others and is_set_up and not caller.memory.is_tight:

@@ -59,6 +59,7 @@ from .cached_call import CachedCall
 from .changed_variables import ChangedVariables
 from .hand_over import Captured, capture
 from .jobs import Job
+from .loading import LoadedBlocks
 from .module_copies import modules
 from .process_state import ProcessState
 from .values import Inputs
@@ -122,6 +123,7 @@ class Caller:
         """Returns why an async call cannot have a seed at all. None: it can."""
         self._process = os.getpid()  # A function can fork it.
         self._changed_variables = ChangedVariables()
+        self.blocks = LoadedBlocks()
         self.node = node
         self._lock = lock
         self._was_alone = was_alone
@@ -142,6 +144,9 @@ class Caller:
                 raise _missing_function(call)
             enter_step(job.run, call.step, call.attempt, self.node, printed)
             variables = self.enter(job, call, printed)
+            if call.item is not None:
+                call, loading_s = self.blocks.with_item(job.run, call)
+                began_s += loading_s  # Otherwise, the items would seem slow, and go on travelling singly.
             if call.fallbacks or call.shortened:
                 function, call = _with_fallbacks(function, call, printed)
             cached = None if call.caching is None else self._cached_call(job, call, function)
@@ -186,6 +191,9 @@ class Caller:
             if call.seed is not None and self.seed_error is not None:
                 raise self.seed_error(call)
             variables = self.enter(job, call, printed)
+            if call.item is not None:
+                call, loading_s = self.blocks.with_item(job.run, call)
+                began_s += loading_s  # Otherwise, the items would seem slow, and go on travelling singly.
             if call.fallbacks or call.shortened:
                 function, call = _with_fallbacks(function, call, printed)
             cached = None if call.caching is None else self._cached_call(job, call, function)

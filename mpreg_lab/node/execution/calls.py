@@ -224,6 +224,7 @@ class NodeCalls:
             self.values.forget(run)
             self._origins.pop(run, None)
             self._received.pop(run, None)
+            self.executor.caller.blocks.forget(run)
             forget_run(run)
             self._return_memory_soon()
 
