@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from html import escape
 from queue import Empty, SimpleQueue
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, cast
 
 from IPython.core.getipython import get_ipython
@@ -20,6 +21,7 @@ from IPython.display import display
 from mpreg_lab import runtime
 from mpreg_lab.client.calls.open_run import OpenRun
 from mpreg_lab.client.calls.progress import MOMENT_S, is_wanted
+from mpreg_lab.client.runs.previews import early_results, final_results, step_at
 from mpreg_lab.client.runs.reuse import Reuse
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.runs.saved_run import DRAWING, OtherRun
@@ -101,6 +103,8 @@ class RunDisplay:
             debug=self._debug_command,
             rerun_failed=self._rerun_failed,
             rerun_outdated=self._rerun_outdated,
+            step_at=lambda row: step_at(self._run, row),
+            refresh=lambda: self._feed and self._feed.refresh(),
         )
         self._again = CellOutput()
         self._cell: int | None = None
@@ -119,7 +123,7 @@ class RunDisplay:
         """Show the progress of a run from now on. Has no effect if the view already does this."""
         if self._feed is None or run is not self._run:
             self._run = run
-            self._feed = RunFeed(run, self.view.update)
+            self._feed = RunFeed(run, self.view.update, partial(self.view.shows, "Results"))
 
     def switch_to(self, run: Run) -> None:
         """Show another run, if the one in the view has ended."""
@@ -275,16 +279,24 @@ class RunFeed:
     Args:
         show: Called with the record, and with the results at the end. If it returns True, it has put off some work,
             and is called again although the run has not changed.
+        wants_results: Returns whether `show` should receive the results so far before the end too.
     """
 
-    def __init__(self, run: AnyRun, show: Callable[[RunRecord, dict[str, object] | None], object]) -> None:
+    def __init__(
+        self,
+        run: AnyRun,
+        show: Callable[[RunRecord, dict[str, object] | None], object],
+        wants_results: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._wants_results = wants_results
         self._run = run
         self._show = show
         self._taken_s = 0.0
         self._copy_s = self._show_s = 0.0
         """The processor time of the last update, on the loop and on the feed's thread."""
         self._timer: asyncio.TimerHandle | None = None
-        self._snapshots: SimpleQueue[RunRecord | None] = SimpleQueue()  # None: the run has ended.
+        self._snapshots: SimpleQueue[RunRecord | EllipsisType | None] = SimpleQueue()
+        """None: the run has ended. Ellipsis: show the last record again."""
         self._over = threading.Event()
         # The context identifies the cell for the kernel. ipykernel 7.0 rejects updates without it.
         here = contextvars.copy_context().run
@@ -292,10 +304,11 @@ class RunFeed:
         self._thread.start()
         run.on_change(self._changed)
         # Read the current record, because earlier changes were not reported and the next one may take long.
-        first = None if run.done else run.record.copy()
-        if first is not None and first.began_at is not None and isinstance(run, Run):
-            first.now_s = max(first.now_s, runtime.time() - first.began_at)  # Its last change may be long ago.
-        self._snapshots.put(first)
+        self._snapshots.put(None if run.done else run.record.copy())
+
+    def refresh(self) -> None:
+        """Update the view soon, although the run may not have changed."""
+        self._snapshots.put(...)
 
     def wait(self, timeout_s: float) -> bool:
         """Wait until the view shows the end of the run. Return False if the timeout expires first."""
@@ -324,18 +337,29 @@ class RunFeed:
 
     def _show_all(self) -> None:
         snapshot = self._snapshots.get()
-        while snapshot is not None:
+        while isinstance(snapshot, RunRecord):
             is_behind = False
             # If a view is slow, skip to the latest record.
             if self._snapshots.empty():
                 began_s = runtime.thread_time()
-                is_behind = self._show(snapshot, None) is True
+                is_behind = self._show_running(snapshot)
                 self._show_s = runtime.thread_time() - began_s
             with contextlib.suppress(Empty):
-                snapshot = self._snapshots.get(timeout=_AGAIN_S if is_behind else None)
-        self._show(self._run.record, self._run.shown_results())
+                following = self._snapshots.get(timeout=_AGAIN_S if is_behind else None)
+                if following is not ...:
+                    snapshot = following
+        self._show(self._run.record, final_results(self._run))
         del self._run  # The run refers to this object, and would only be freed by the garbage collector.
         self._over.set()
+
+    def _show_running(self, record: RunRecord) -> bool:
+        results = None
+        if isinstance(self._run, Run):
+            if record.began_at is not None and record.status is RunStatus.RUNNING:
+                record.now_s = max(record.now_s, runtime.time() - record.began_at)  # Its last change may be long ago.
+            if self._wants_results():
+                results = early_results(self._run, record)
+        return self._show(record, results) is True
 
 
 class CellOutput:

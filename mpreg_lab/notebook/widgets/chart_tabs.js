@@ -2,7 +2,7 @@
 // The tabs with charts over time: the timeline of a run and the latencies of its functions.
 // Positions are percentages of the axis, so nothing is drawn again when the width changes.
 
-import { createButton, element, statusMark, svgElement } from "./dom.js";
+import { createButton, createTable, element, statusMark, svgElement } from "./dom.js";
 import { formatDuration } from "./text.js";
 
 /** @import { Bar, FaultBand, FunctionLatency, Lane, LoadLayer, Outage, Share, Span, Tick } from "./run_messages.d.ts" */
@@ -14,7 +14,9 @@ const LOAD_HEIGHT = 60;
 const FAULT_ROW_HEIGHT = 19;
 const LANE_NAME_WIDTH = 180; // With the margins.
 const CHARACTER_WIDTH = 6.2;
-const MAX_DOTS = 150;
+const ZOOM_FACTOR = 10;
+const SHORTEST_WINDOW_S = 1e-5;
+const DRAG_PX = 5;
 const SPAN_LAYERS = { waiting: 0, travelling: 1, running: 2 };
 const PHASES = /** @type {const} */ (["waiting", "travelling", "computing", "running"]);
 
@@ -66,18 +68,95 @@ export class TimelineTab {
     this.shown = undefined;
     /** @type {Set<string | null>} The nodes whose lanes the user has unfolded. */
     this.unfolded = new Set();
+    /** @type {{ window?: [number, number] }} The seconds that the user has zoomed into. Python draws them. */
+    this.wanted = {};
+    this.hint = element("span", { class: "mpreg-muted" });
+    this.zoomOut = createButton("mpreg-quiet", "−", () => this.zoom(1 / ZOOM_FACTOR), { "aria-label": "Zoom out" });
+    this.fit = createButton("mpreg-quiet", "Whole run", () => this.showWindow(0, Infinity));
+    const zoomIn = createButton("mpreg-quiet", "+", () => this.zoom(ZOOM_FACTOR), { "aria-label": "Zoom in" });
+    this.content = element("div", { onpointerdown: (event) => this.select(event) });
+    this.element.append(
+      element("div", { class: "mpreg-zoom" }, this.hint, this.zoomOut, this.fit, zoomIn),
+      this.content,
+    );
+  }
+
+  /**
+   * @param {number} start_s
+   * @param {number} end_s
+   */
+  showWindow(start_s, end_s) {
+    const isWhole = end_s - start_s >= (this.run.state.duration_s ?? this.run.now_s()) * 0.999;
+    this.wanted = isWhole ? {} : { window: [start_s, Math.max(end_s, start_s + SHORTEST_WINDOW_S)] };
+    const before = this.run.detail;
+    this.run.look();
+    if (!isWhole) this.run.expectResponse(() => this.run.detail !== before);
+  }
+
+  /**
+   * @param {number} factor
+   * @param {number} share The point of the axis that stays where it is, from 0 to 1.
+   */
+  zoom(factor, share = 0.5) {
+    if (!this.shown) return;
+    const { from_s, end_s } = this.shown;
+    const start_s = Math.max(0, from_s + share * end_s * (1 - 1 / factor));
+    this.showWindow(start_s, start_s + end_s / factor);
+  }
+
+  /**
+   * Where the pointer is on the axis, from 0 to 1.
+   *
+   * @param {MouseEvent} event
+   */
+  shareAt({ clientX }) {
+    const { left, width } = (this.content.querySelector(".mpreg-lines") ?? this.content).getBoundingClientRect();
+    return Math.min(1, Math.max(0, (clientX - left) / width));
+  }
+
+  /**
+   * Zooms into the time over which the pointer is dragged.
+   *
+   * @param {PointerEvent} down
+   */
+  select(down) {
+    if (down.button !== 0 || !this.shown) return;
+    const { from_s, end_s } = this.shown;
+    const band = element("b", { class: "mpreg-selection" });
+    const drag = new AbortController();
+    /** @type {number[]} */
+    let shares = [];
+    /** @param {PointerEvent} event */
+    const move = (event) => {
+      if (Math.abs(event.clientX - down.clientX) < DRAG_PX) return;
+      this.content.setPointerCapture(down.pointerId); // The bar below then receives no click.
+      shares = [down, event].map((end) => this.shareAt(end)).sort((a, b) => a - b);
+      band.style.cssText = `left:${percent(shares[0], 1)};width:${percent(shares[1] - shares[0], 1)}`;
+      this.content.querySelector(".mpreg-lines")?.append(band);
+    };
+    const stop = () => {
+      drag.abort();
+      band.remove();
+      if (shares[0] < shares[1]) this.showWindow(from_s + shares[0] * end_s, from_s + shares[1] * end_s);
+    };
+    addEventListener("pointermove", move, { signal: drag.signal });
+    for (const end of ["pointerup", "pointercancel"]) addEventListener(end, stop, { signal: drag.signal });
   }
 
   update() {
     const { timeline } = this.run.detail;
     if (this.shown === timeline) return;
     this.shown = timeline;
+    const isMerged = timeline?.lanes.some((lane) => lane.bars.some((bar) => bar.count > 1));
+    this.hint.textContent = isMerged ? "Narrow bars are merged. Click one, or drag, to zoom." : "";
+    this.zoomOut.disabled = this.fit.disabled = !this.wanted.window;
     if (!timeline) {
-      this.element.replaceChildren(this.run.createPending());
+      this.content.replaceChildren(this.run.createPending());
       return;
     }
     if (!timeline.lanes.length) {
-      this.element.replaceChildren(element("p", { class: "mpreg-muted" }, "No step has been sent yet."));
+      const text = this.wanted.window ? "No step ran in this time." : "No step has been sent yet.";
+      this.content.replaceChildren(element("p", { class: "mpreg-muted" }, text));
       return;
     }
     const { lines, labels } = createAxis(timeline.ticks, timeline.end_s);
@@ -87,7 +166,7 @@ export class TimelineTab {
     const axis = element("div", { class: "mpreg-axis" }, labels, this.createLegend(timeline));
     const { scrollTop } = this.element;
     const focused = this.foldButtons.findIndex((button) => button.matches(":focus"));
-    this.element.replaceChildren(chart, axis);
+    this.content.replaceChildren(chart, axis);
     this.element.scrollTop = scrollTop;
     this.foldButtons[focused]?.focus({ preventScroll: true });
   }
@@ -128,7 +207,7 @@ export class TimelineTab {
   createLoad(load, rows) {
     const paths = load.map(({ function: name, status, heights }) => {
       const outline = heights.map((height, i) => `V${rows - height}H${i + 1}`).join("");
-      const colour = name ? this.run.scene.steps.find((step) => step.function === name)?.colour : "var(--stroke)";
+      const colour = name ? this.run.coloursOf(name).colour : "var(--stroke)";
       const look = { class: `mpreg-${status}`, style: `fill:${colour}`, d: `M0 ${rows}${outline}V${rows}Z` };
       return svgElement("path", look, svgElement("title", {}, name || status));
     });
@@ -247,12 +326,11 @@ export class TimelineTab {
    */
   createSpan(bar, span, end_s) {
     const { scene, index } = this.run;
-    const stepIndex = index.stepOf.get(bar.step) ?? 0;
-    const step = scene.steps[stepIndex];
+    const { colour, ink } = this.run.coloursOf(bar.function);
     const duration_s = span.end_s - span.start_s;
     const style =
       `left:${percent(span.start_s, end_s)};width:${percent(duration_s, end_s)};` +
-      `top:${bar.row * BAR_ROW_HEIGHT + 4}px;--mpreg-colour:${step.colour};--mpreg-ink:${step.ink}`;
+      `top:${bar.row * BAR_ROW_HEIGHT + 4}px;--mpreg-colour:${colour};--mpreg-ink:${ink}`;
     if (span.kind !== "running")
       return element("div", {
         class: `mpreg-span mpreg-span-${span.kind}`,
@@ -261,14 +339,16 @@ export class TimelineTab {
 
     const hasMark = ["failed", "retrying", "cancelled"].includes(bar.status);
     const attempt = bar.attempt > 1 || bar.status === "retrying" ? `, attempt ${bar.attempt}` : "";
-    const title = `${step.name}${attempt}: ${bar.status}, ${formatDuration(duration_s)}`;
-    const label = step.label || step.name;
+    const step = bar.count === 1 ? index.plans[bar.key] : undefined;
+    const label = step ? step.label || step.name : `${bar.count.toLocaleString("en")} steps`;
+    const title = `${step ? step.name + attempt : label}: ${bar.status}, ${formatDuration(bar.ran_s)}`;
     const textWidth = this.widthOf(duration_s, end_s) - (hasMark ? 24 : 10);
     return element(
       "button",
       {
         class:
           "mpreg-span mpreg-bar" +
+          (step ? "" : " mpreg-merged") +
           (hasMark ? ` mpreg-with-mark mpreg-${bar.status}` : "") +
           (!hasMark && this.widthOf(duration_s, end_s) > 8 ? " mpreg-with-gap" : "") +
           (bar.critical ? " mpreg-critical" : ""),
@@ -277,7 +357,7 @@ export class TimelineTab {
         "aria-label": title,
         type: "button",
         tabindex: "-1",
-        onclick: () => this.run.openStep(stepIndex),
+        onclick: (event) => (step ? this.run.openStep(bar.key) : this.zoom(ZOOM_FACTOR, this.shareAt(event))),
       },
       hasMark ? statusMark(scene.marks, bar.status) : null,
       textWidth > label.length * CHARACTER_WIDTH ? element("span", {}, label) : null,
@@ -296,14 +376,14 @@ export class TimelineTab {
 
   /** @param {Timeline} timeline */
   createLegend(timeline) {
-    const colours = new Map(this.run.scene.steps.map((step) => [step.function, step.colour]));
+    const { colours } = this.run.scene;
     const layers = timeline.lanes.flatMap((lane) => (this.isFolded(lane) ? lane.load : []));
     const marked = new Set(layers.flatMap((layer) => (layer.function ? [] : [layer.status])));
     const hasBars = timeline.lanes.some((lane) => !this.isFolded(lane));
     return element(
       "div",
       { class: "mpreg-legend" },
-      ...[...colours].slice(0, 8).map(([name, colour]) => legendItem(name, "", `background:${colour}`)),
+      ...colours.slice(0, 8).map(([name, colour]) => legendItem(name, "", `background:${colour}`)),
       ...[...marked].map((status) => legendItem(status, `mpreg-${status}`, "background:var(--stroke)")),
       hasBars ? legendItem("waiting", "mpreg-key-waiting") : null,
       hasBars ? legendItem("travelling", "mpreg-key-travelling") : null,
@@ -327,8 +407,25 @@ export class LatencyTab {
     this.shown = latency;
     if (!latency) this.element.replaceChildren(this.run.createPending());
     else if (latency.functions.length)
-      this.element.replaceChildren(this.createCalls(latency), ...createShares(latency));
+      this.element.replaceChildren(this.createCalls(latency), ...createShares(latency), ...this.createSlowest());
     else this.element.replaceChildren(element("p", { class: "mpreg-muted" }, "No step has run yet."));
+  }
+
+  createSlowest() {
+    const rows = this.run.detail.slowest.map(({ row, name, value, ran_s }) =>
+      element(
+        "tr",
+        {},
+        element("td", {}, this.run.createStepLink(row, name)),
+        element("td", { class: "mpreg-number" }, formatDuration(ran_s)),
+        element("td", { title: value }, value),
+      ),
+    );
+    if (!rows.length) return [];
+    return [
+      element("div", { class: "mpreg-head mpreg-section" }, element("b", {}, "Slowest steps")),
+      createTable("mpreg-slowest", ["Step", "Ran", "Value"], [false, true, false], rows),
+    ];
   }
 
   /** @param {Latency} latency */
@@ -351,9 +448,7 @@ export class LatencyTab {
    */
   createCallRow(latency, max_s) {
     const hasSeveral = latency.count > 1;
-    const colour = this.run.scene.steps.find((step) => step.function === latency.function)?.colour;
-    const every = Math.max(1, Math.floor(latency.runs_s.length / MAX_DOTS));
-    const dots = latency.runs_s.filter((_, i) => i % every === 0);
+    const { colour } = this.run.coloursOf(latency.function);
     /** @param {number} at_s */
     const left = (at_s) => `left:${percent(at_s, max_s)}`;
     const track = element(
@@ -363,14 +458,14 @@ export class LatencyTab {
         class: "mpreg-stem",
         style: `width:${percent(latency.max_s, max_s)}`,
       }),
-      ...dots.map((run_s) => element("i", { class: "mpreg-dot", style: left(run_s) })),
+      ...latency.runs_s.map((run_s) => element("i", { class: "mpreg-dot", style: left(run_s) })),
       hasSeveral ? element("i", { class: "mpreg-median", style: left(latency.p50_s) }) : null,
     );
     const numbers = [latency.p50_s, latency.p90_s, latency.p99_s, latency.max_s];
     return element(
       "div",
       { class: "mpreg-lane mpreg-latency" },
-      laneName(hasSeveral ? `${latency.function} (${latency.count})` : latency.function),
+      laneName(hasSeveral ? `${latency.function} (${latency.count.toLocaleString("en")})` : latency.function),
       track,
       ...numbers.map((value_s) => element("span", { class: "mpreg-number" }, formatDuration(value_s))),
     );
@@ -378,7 +473,7 @@ export class LatencyTab {
 }
 
 /**
- * How much of the time of each function was waiting, travelling, computing and running without computing.
+ * How much of the time of the slots each function spent waiting, travelling, computing and running without computing.
  *
  * @param {Latency} latency
  */

@@ -3,8 +3,8 @@
 
 import { arrowHeads, createButton, element, onActivationKey, setText, statusMark, svgElement } from "./dom.js";
 import { edgesAlong, linksOf, nextBox, related, scrollInto } from "./graph_geometry.js";
-import { boxStatus, countStatuses, longest, SUCCEEDED, tileStatus } from "./steps.js";
-import { countsText, failureText, formatClock, formatDuration, formatKnownDuration } from "./text.js";
+import { boxStatus, longest, SUCCEEDED } from "./steps.js";
+import { countsText, failureText, formatClock, formatDuration } from "./text.js";
 
 /** @import { PictureEdge, PictureFold, PictureNode, RunDetail, StepStatus, Tiles } from "./run_messages.d.ts" */
 /** @import { RunView } from "./run_view.js" */
@@ -145,7 +145,7 @@ export class GraphTab {
     const clock = svgElement("text", { class: "mpreg-clock", x: x + width, y: y - 5 });
     const progress = svgElement("rect", { class: "mpreg-share", x: x + 8, y: y + height - 5, width: 0, height: 3 });
     const title = svgElement("title");
-    const squares = tiles ? this.createTiles(node.steps, tiles) : [];
+    const squares = tiles ? this.createTiles(node.count, tiles) : [];
     const unfold = () => this.run.toggleFold(index);
     const canUnfold = this.scene.folds.some((fold) => fold.closed && fold.steps[0] === node.steps[0]);
     const group = svgElement(
@@ -183,16 +183,17 @@ export class GraphTab {
   /**
    * The squares of a fan-out. Each stands for one step, or for several if there are thousands.
    *
-   * @param {number[]} steps
+   * @param {number} count
    * @param {Tiles} tiles
    */
-  createTiles(steps, tiles) {
+  createTiles(count, tiles) {
     const { columns, size_px: size, gap_px } = tiles;
-    return Array.from({ length: Math.ceil(steps.length / tiles.steps) }, (_, i) => {
+    return Array.from({ length: Math.ceil(count / tiles.steps) }, (_, i) => {
       const x = tiles.x + (i % columns) * (size + gap_px);
       const y = tiles.y + Math.floor(i / columns) * (size + gap_px);
       const rect = svgElement("rect", { x, y, width: size, height: size, rx: size / 6, "data-tile": i });
-      return { element: rect, steps: steps.slice(i * tiles.steps, (i + 1) * tiles.steps), key: "" };
+      const others = Math.min(tiles.steps, count - i * tiles.steps) - 1;
+      return { element: rect, others, step: 0, text: "", key: "" };
     });
   }
 
@@ -262,7 +263,7 @@ export class GraphTab {
     this.svg.addEventListener("click", (event) => {
       const box = boxAt(event);
       const square = this.squareAt(event);
-      if (square?.steps.length === 1) this.run.openStep(square.steps[0]);
+      if (square) this.run.openStep(square.step);
       else if (box !== null) this.run.openBox(box);
     });
     this.svg.addEventListener("keydown", (event) => {
@@ -295,12 +296,8 @@ export class GraphTab {
   nameSquare(event) {
     const square = this.squareAt(event);
     if (!square) return;
-    const { scene, state } = this.run;
-    const [step] = square.steps;
-    const status = tileStatus(state.steps.status, square.steps);
-    const more = square.steps.length > 1 ? ` and ${square.steps.length - 1} more` : "";
-    const ran = formatKnownDuration(state.steps.ran_s[step]);
-    const text = `${scene.steps[step].name}${more}: ${status}${ran && !more ? `, ${ran}` : ""}`;
+    const name = this.run.index.plans[square.step]?.name ?? `step ${square.step.toLocaleString("en")}`;
+    const text = `${name}: ${square.text}${square.others ? `, and ${square.others} more` : ""}`;
     square.element.replaceChildren(svgElement("title", {}, text));
   }
 
@@ -531,12 +528,13 @@ export class GraphTab {
    */
   updateBox(node, index) {
     const { state } = this.run;
-    const { ran_s, status: statuses } = state.steps;
+    const { ran_s } = state.steps;
     const box = this.boxes[index];
     const status = boxStatus(this.scene, state, index);
-    const counts = node.tiles && countStatuses(statuses, node.steps);
+    const counts = node.tiles && new Map(Object.entries(state.members[index] ?? {}));
+    if (counts) this.updateTiles(index);
     const progress = counts ? null : state.progress[node.steps[0]];
-    const look = this.lookOf(status, node.steps);
+    const look = this.lookOf(status, counts ? box.squares.map(({ step }) => step) : node.steps);
     const text = `${node.name}: ${counts ? countsText(counts) : look}${progress?.text ? `, ${progress.text}` : ""}`;
     const shade = counts ? 0 : (ran_s[node.steps[0]] ?? 0) / this.longest_s;
     const key = `${look} ${text} ${progress?.share} ${shade.toFixed(2)}`;
@@ -554,7 +552,6 @@ export class GraphTab {
     setText(box.title, text);
     box.group.setAttribute("aria-label", box.canUnfold ? `${text}. F unfolds` : text);
     if (counts) {
-      this.updateTiles(box.squares);
       setText(box.clock, state.tallies[index] ?? "");
     } else if (status === "running") this.runningBoxes.add(index);
     else {
@@ -574,17 +571,16 @@ export class GraphTab {
     return this.outdated.size && steps.some((step) => this.outdated.has(step)) ? "outdated" : status;
   }
 
-  /** @param {ReturnType<GraphTab["createTiles"]>} squares */
-  updateTiles(squares) {
-    const { ran_s, status } = this.run.state.steps;
-    const longest_s = longest(
-      ran_s,
-      squares.flatMap((square) => square.steps),
-      TIMED_FROM_S,
-    );
-    for (const square of squares) {
-      const shade = (longest(ran_s, square.steps, 0) / longest_s).toFixed(2);
-      const shown = this.lookOf(tileStatus(status, square.steps), square.steps);
+  /** @param {number} box */
+  updateTiles(box) {
+    const states = this.run.state.squares[box] ?? [];
+    const longest_s = Math.max(TIMED_FROM_S, ...states.map(([, , ran_s]) => ran_s ?? 0));
+    for (const [i, [step, status, ran_s]] of states.entries()) {
+      const square = this.boxes[box].squares[i];
+      square.step = step;
+      square.text = ran_s === null ? status : `${status}, ${formatDuration(ran_s)}`;
+      const shade = ((ran_s ?? 0) / longest_s).toFixed(2);
+      const shown = this.lookOf(status, [step]);
       const key = `mpreg-tile mpreg-${shown} mpreg-${this.scene.shapes[shown]}`;
       if (square.key === key + shade) continue;
       square.key = key + shade;
@@ -650,7 +646,7 @@ export class GraphTab {
         "button",
         { class: "mpreg-failure", type: "button", title: text, onclick: () => this.run.openStep(step) },
         statusMark(this.scene.marks, "failed"),
-        element("b", {}, this.scene.steps[step].name + (more ? ` and ${more.toLocaleString("en")} more` : "")),
+        element("b", {}, this.run.index.plans[step]?.name + (more ? ` and ${more.toLocaleString("en")} more` : "")),
         element("span", {}, text),
       ),
     );

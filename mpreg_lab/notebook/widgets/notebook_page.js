@@ -74,6 +74,7 @@ export function followTheme(root) {
   const system = matchMedia("(prefers-color-scheme: dark)");
   const apply = () => {
     root.dataset.theme = isDark(document.body.dataset, system.matches) ? "dark" : "light";
+    for (const frame of root.querySelectorAll("iframe")) setFrameTheme(frame);
   };
   const host = new MutationObserver(apply);
   host.observe(document.body, { attributes: true, attributeFilter: ["data-jp-theme-light", "data-vscode-theme-kind"] });
@@ -83,6 +84,18 @@ export function followTheme(root) {
     host.disconnect();
     system.removeEventListener("change", apply);
   };
+}
+
+/**
+ * Gives the page in a frame the theme of the notebook. By itself, it has that of the system, on an opaque background.
+ *
+ * @param {HTMLIFrameElement} frame
+ */
+export function setFrameTheme(frame) {
+  const theme = isDark(document.body.dataset, matchMedia("(prefers-color-scheme: dark)").matches) ? "dark" : "light";
+  if (frame.style.colorScheme === theme) return;
+  frame.style.colorScheme = theme;
+  frame.srcdoc = frame.srcdoc.replace(/color-scheme:[a-z ]+/, `color-scheme:${theme}`);
 }
 
 /**

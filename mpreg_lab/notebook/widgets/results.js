@@ -2,6 +2,7 @@
 // How results and errors are shown, and the tab that lists them.
 
 import { createTable, element, statusMark } from "./dom.js";
+import { setFrameTheme } from "./notebook_page.js";
 import { previewText, previewTitle } from "./text.js";
 
 /** @import { Child } from "./dom.js" */
@@ -96,13 +97,15 @@ export function createError({ type_name, message, trace, origin }, others) {
  */
 export function createRendered({ html, height_px, image }) {
   if (!html) return element("img", { class: "mpreg-picture", src: image, alt: "The result" });
-  return element("iframe", {
+  const frame = element("iframe", {
     class: "mpreg-shown",
     sandbox: true,
     srcdoc: html,
     title: "The result",
     style: `height:${Math.min(height_px, 380)}px`,
   });
+  setFrameTheme(frame);
+  return frame;
 }
 
 /** The figures and the last result of a run that has ended, below the tabs, as a cell would display them. */
@@ -188,7 +191,7 @@ export class ResultsTab {
     this.key = key;
     const sections = [...this.createErrors(), ...detail.results.map((result) => createResult(this.run, result))];
     if (!sections.length) {
-      const text = state.status === "running" ? "Results appear here when the run ends." : "No results.";
+      const text = state.status === "running" ? "Results appear here as steps end." : "No results.";
       sections.push(element("p", { class: "mpreg-muted" }, text));
     }
     this.element.replaceChildren(...sections);
@@ -199,7 +202,7 @@ export class ResultsTab {
     const sections = detail.failures.flatMap(({ steps: [step], others }) => {
       const failure = detail.steps[step]?.failure;
       if (!failure) return [];
-      const name = element("b", {}, scene.steps[step].name);
+      const name = element("b", {}, this.run.index.plans[step]?.name);
       const heading = element("div", { class: "mpreg-head" }, statusMark(scene.marks, "failed"), name);
       return [element("section", { class: "mpreg-result" }, heading, ...createError(failure, others))];
     });

@@ -47,7 +47,7 @@ import { formatClock, formatTimeLeft } from "./text.js";
  * @property {number} [version]
  */
 
-/** @typedef {{ element: HTMLElement, update: () => void, tick?: () => void }} Tab */
+/** @typedef {{ element: HTMLElement, update: () => void, tick?: () => void, wanted?: object }} Tab */
 
 const TABS = {
   Graph: GraphTab,
@@ -111,9 +111,9 @@ export class RunView {
     this.detail = decoded(model.get("detail"));
     this.name = Math.random().toString(36).slice(2);
     /** What Python knows that this view shows. */
-    this.looksAt = JSON.stringify([[], []]);
+    this.looksAt = JSON.stringify({ parts: [], steps: [], listed: [] });
     this.actions = model.get("actions");
-    this.index = indexScene(this.scene);
+    this.index = this.createIndex();
     /** @type {number[] | null} The steps in the panel. */
     this.openedSteps = null;
     /** @type {number | null} */
@@ -241,6 +241,30 @@ export class RunView {
     this.root.remove();
   }
 
+  /** Whether the page has only the steps that it shows. Python then filters and sorts them. */
+  get isLarge() {
+    return !this.scene.steps.length;
+  }
+
+  createIndex() {
+    return indexScene(this.scene, this.isLarge ? this.detail.plans : this.scene.steps);
+  }
+
+  findOpenedBox() {
+    const box = this.openedSteps ? this.index.boxOf[this.openedSteps[0]] : -1;
+    this.openedBox = box in this.scene.nodes ? box : null;
+  }
+
+  /**
+   * The colour of a function, and that of text on it.
+   *
+   * @param {string} name
+   */
+  coloursOf(name) {
+    const [, colour, ink] = this.scene.colours.find(([other]) => other === name) ?? [];
+    return { colour, ink };
+  }
+
   // --- updates ---
 
   update() {
@@ -253,6 +277,10 @@ export class RunView {
     this.arrived_ms = ARRIVED_MS.get(state) ?? performance.now();
     ARRIVED_MS.set(state, this.arrived_ms);
     if (this.scene !== scene) this.replaceGraph(scene);
+    if (this.isLarge && this.index.plans !== this.detail.plans) {
+      this.index = this.createIndex();
+      this.findOpenedBox();
+    }
     this.updateRerun();
     this.updateHeader();
     this.tab.update();
@@ -358,6 +386,8 @@ export class RunView {
       button.setAttribute("tabindex", i === selected ? "0" : "-1");
     });
     this.tab.element.hidden = true;
+    // Each tab of a large run has thousands of elements.
+    if (this.isLarge) this.tab.element.remove();
     this.tab = this.tabs.get(name) ?? new TABS[name](this);
     this.tabs.set(name, this.tab);
     this.tab.element.hidden = false;
@@ -423,8 +453,8 @@ export class RunView {
     const hadFocus = previous.element.contains(document.activeElement);
     const focused = previous.boxes.findIndex(({ group }) => group === document.activeElement);
     this.scene = scene;
-    this.index = indexScene(scene);
-    if (this.openedSteps && this.openedBox !== null) this.openedBox = this.index.boxOf[this.openedSteps[0]];
+    this.index = this.createIndex();
+    this.findOpenedBox();
     this.graph = new GraphTab(this, previous);
     this.tabs.set("Graph", this.graph);
     if (this.tab === previous) this.tab = this.graph;
@@ -458,12 +488,12 @@ export class RunView {
 
   /** @param {number} step */
   openStep(step) {
-    this.open([step], this.index.boxOf[step], null);
+    this.open([step], this.index.boxOf[step] ?? null, null);
   }
 
   /**
    * @param {number[]} steps
-   * @param {number} box
+   * @param {number | null} box
    * @param {string | null} fold
    */
   open(steps, box, fold) {
@@ -477,7 +507,7 @@ export class RunView {
     this.graph.showOpened();
     this.look();
     this.panel.closeButton.focus({ preventScroll: true });
-    if (this.tab === this.graph) this.graph.reveal(box);
+    if (this.tab === this.graph && box !== null) this.graph.reveal(box);
     // JupyterLab does not report the end of a kernel, but sending fails then. The answer is ignored.
     this.send({ kind: "ask", id: 0, what: "alive", step: 0 });
   }
@@ -506,7 +536,7 @@ export class RunView {
    * @param {number} step
    * @param {string} text
    */
-  createStepLink(step, text = this.scene.steps[step].name) {
+  createStepLink(step, text = this.index.plans[step]?.name ?? "") {
     return createButton("mpreg-link", text, () => this.openStep(step));
   }
 
@@ -517,13 +547,15 @@ export class RunView {
     const tab = TAB_NAMES.filter((name) => this.tabs.get(name) === this.tab && name !== "Graph");
     const parts = this.graph.wantsCriticalPath ? [...tab, "Critical path"] : tab;
     const steps = this.openedSteps?.length === 1 ? this.openedSteps : [];
-    const looksAt = JSON.stringify([parts, steps]);
+    const listed = this.isLarge ? (this.openedSteps ?? []) : [];
+    const wanted = { parts, steps, listed, ...this.tab.wanted };
+    const looksAt = JSON.stringify(wanted);
     if (this.looksAt === looksAt) return;
     this.looksAt = looksAt;
     try {
-      sendMessage(this.model, { kind: "look", view: this.name, parts, steps });
+      sendMessage(this.model, { kind: "look", view: this.name, ...wanted });
     } catch {
-      if (!this.detail.timeline) this.showKernelNote(DISCONNECTED);
+      if (!this.detail.timeline || this.isLarge) this.showKernelNote(DISCONNECTED);
     }
   }
 

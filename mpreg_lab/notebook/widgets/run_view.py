@@ -6,24 +6,24 @@ import contextlib
 import contextvars
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any
 
 import msgspec
 import traitlets
 
-from mpreg_lab.types import StepName
 from mpreg_lab.view.drawing.graph import LIVE_STATES, Drawing, is_too_wide, page_scene, picture
-from mpreg_lab.view.drawing.legend import LOOKS
+from mpreg_lab.view.drawing.legend import LOOKS, outdated_results
 from mpreg_lab.view.formats.style import counted, line, view_css
 from mpreg_lab.view.formats.tracebacks import trace_parts
 from mpreg_lab.view.formats.values import encodable
 from mpreg_lab.view.reports import state as summary
 from mpreg_lab.view.reports.state import Estimate, Wanted
-from mpreg_lab.view.summaries.step_states import StepChanges
-from mpreg_lab.workflow.model import Group, Workflow
-from mpreg_lab.workflow.record import RunRecord, RunStatus
+from mpreg_lab.view.summaries.step_states import MOST_LISTED, Squares, StepChanges, step_columns
+from mpreg_lab.view.summaries.stretches import value_counts
+from mpreg_lab.workflow.model import Group, Step, Workflow
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord
 from mpreg_lab.workflow.steps.text import has_surrogates, plain
 
 from . import View, script, source
@@ -74,6 +74,8 @@ class RunView(View):
         rerun_failed: Runs the steps again that have not succeeded.
         rerun_outdated: Runs those too whose reused results are outdated.
         debug: Returns the line for a cell that debugs a step.
+        step_at: Returns the step of a row without building the whole workflow.
+        refresh: Asks for a call of `update`, because a page has opened something that the last one lacks.
     """
 
     _esm = script("run_view.js")
@@ -108,19 +110,25 @@ class RunView(View):
         debug: Callable[[str], str] | None = None,
         rerun_failed: Callable[[], object] | None = None,
         rerun_outdated: Callable[[], object] | None = None,
+        step_at: Callable[[int], Step | None] | None = None,
+        refresh: Callable[[], object] = lambda: None,
     ) -> None:
         self._workflow = workflow
+        self._step_at = step_at or self._step_of_workflow
+        self._refresh = refresh
         self._cancel, self._fetch, self._rerun, self._debug = cancel, fetch, rerun, debug
         self._rerun_failed, self._rerun_outdated = rerun_failed, rerun_outdated
         self._record = RunRecord()
-        self._names: list[StepName] = []
-        self._groups: tuple[Group, ...] = ()
+        self._count = 0
+        """The number of steps in the scene."""
+        self._groups: tuple[tuple[Group, ...], object] = (), None
         self._broken = False
         self._drawn: Drawing | None = None
         self._has_grown = False
         self._chosen: dict[str, bool] = {}
         """Whether the folds that the user has collapsed or expanded are closed."""
-        self._folded: dict[int, list[int]] = {}
+        self._folded: dict[int, Sequence[int]] = {}
+        self._squares: dict[int, Squares] = {}
         self._results: Mapping[str, object] = {}
         self._updated_s = 0.0
         self._changes = StepChanges()
@@ -137,7 +145,7 @@ class RunView(View):
             self.update(record, results)
 
     def update(self, record: RunRecord, results: Mapping[str, object] | None = None) -> bool:
-        """Show the current record. Return whether some work was put off, so that another call should follow.
+        """Show the current record. Return whether another call should follow although the run does not change.
 
         Can be called from any thread, at most 10 times per second. The record must not change during the call.
         """
@@ -145,7 +153,7 @@ class RunView(View):
         with self._lock, self.hold_sync():
             self._record, self._results = record, results or {}
             self._updated_s = time.monotonic()
-            if len(record.table) < len(self._names):
+            if len(record.table) < self._count:
                 self._changes, self.base, self._placing = StepChanges(), None, _Pace()
             at_once = len(record.table) <= _SMALL_STEPS or record.status is not RunStatus.RUNNING
             if not self._is_placed and (at_once or self._placing.is_due):
@@ -159,16 +167,22 @@ class RunView(View):
                 if self._drawn is not None and is_too_wide(self._drawn):
                     self._drawn = None
                     self._place()
+            has_details = self._is_placed and (at_once or self._detailing.is_due)
+            if has_details:
+                self._show_details()
             self._show_state()
-            if not self._is_placed or not (at_once or self._detailing.is_due):
-                return True
-            self._show_details()
-            return False
+            # The bars of running steps grow.
+            return not has_details or (record.status is RunStatus.RUNNING and self.shows("Timeline"))
+
+    def shows(self, tab: str) -> bool:
+        """Return whether a page has this tab open."""
+        return any(tab in view.parts for view in tuple(self._wanted.values()))
 
     def begin_again(self, text: str, *, has_outdated: bool = False) -> None:
         """Show another run of the same workflow from now on, and discard the fetched results of the previous one."""
         with self._lock:
             self._placing, self._detailing, self._estimating = _Pace(), _Pace(), _Pace()
+            self._squares = {}
             self.reruns = {"count": self.reruns.get("count", 0) + 1, "text": text} | (
                 {"outdated": True} if has_outdated else {}
             )
@@ -185,20 +199,27 @@ class RunView(View):
             # As in `update`.
             with self.hold_sync():
                 self._place()
+                if self._count > MOST_LISTED:
+                    self._show_details()  # Its plans name their boxes.
                 self._show_state()
 
     def look(self, view: str, wanted: Wanted) -> None:
         """Send the details that a view of this widget shows, now and whenever they change."""
         with self._lock, self.hold_sync():
-            if wanted == self._wanted.get(view, Wanted()):
+            before = self._wanted.pop(view, Wanted())
+            self._wanted[view] = wanted  # The latest comes last.
+            if wanted == before:
                 return
-            self._wanted[view] = wanted
-            if len(self._record.table) <= _SMALL_STEPS or (self._has_all_details and not wanted.steps):
+            self._refresh()
+            has_all = len(self._record.table) <= _SMALL_STEPS or (self._has_all_details and not wanted.steps)
+            if has_all and wanted.window == before.window:
                 return
             if not self._is_placed:
                 self._place()
-            self._show_state()
             self._show_details()
+            self._show_state()
+            if wanted.parts - before.parts:
+                self._detailing = _Pace()  # The update that was asked for can bring results.
 
     # --- what the page asks ---
 
@@ -212,13 +233,16 @@ class RunView(View):
                 with self._lock, self.hold_sync():
                     self._show_state()
             case {"kind": "look", "view": str(view), "parts": list(parts), "steps": list(steps)}:
-                self.look(view, Wanted(frozenset(map(str, parts)), frozenset(s for s in steps if type(s) is int)))
+                given = {name: content[name] for name in ("listed", "window", "query") if name in content}
+                given |= {"parts": parts, "steps": [step for step in steps if type(step) is int]}
+                with contextlib.suppress(msgspec.ValidationError):
+                    self.look(view, msgspec.convert(given, Wanted))
             case {"kind": "ask", "id": int(number), "what": str(what), "step": int(index)} if index in range(
-                len(self._names)
+                self._count
             ):
-                self._answer_soon(number, what, self._names[index])
+                self._answer_soon(number, what, StepRecord(self._record.table, index))
 
-    def _answer_soon(self, number: int, what: str, step: StepName) -> None:
+    def _answer_soon(self, number: int, what: str, step: StepRecord) -> None:
         """Reply from a separate thread, so that the kernel does not wait for a node."""
 
         def answer() -> None:
@@ -228,17 +252,17 @@ class RunView(View):
         here = contextvars.copy_context().run
         threading.Thread(target=here, args=(answer,), name="mpreg-answer", daemon=True).start()
 
-    def _answer(self, what: str, step: StepName) -> dict[str, Any]:
+    def _answer(self, what: str, step: StepRecord) -> dict[str, Any]:
         try:
             match what:
                 case "result" if self._fetch is not None:
-                    return {"result": msgspec.to_builtins(self._fetch(step))}
+                    return {"result": msgspec.to_builtins(self._fetch(step.name))}
                 case "alive":
                     return {}
                 case "printed":
-                    return {"printed": plain(self._record.steps[step].printed)}
+                    return {"printed": plain(step.printed)}
                 case "rerun" if self._rerun is not None:
-                    self._rerun(step)
+                    self._rerun(step.name)
                     return {}
                 case "rerun_failed" if self._rerun_failed is not None:
                     self._rerun_failed()
@@ -247,9 +271,9 @@ class RunView(View):
                     self._rerun_outdated()
                     return {}
                 case "debug" if self._debug is not None:
-                    return {"command": self._debug(step)}
+                    return {"command": self._debug(step.name)}
                 case "trace":
-                    failure = self._record.steps[step].failure
+                    failure = step.failure
                     return {"trace": msgspec.to_builtins(trace_parts(plain(failure.traceback) if failure else ""))}
         except Exception as exc:  # noqa: BLE001 - unpickling, a user's function: the page shows it
             return {"error": f"{type(exc).__name__}: {line(str(exc), 500)}"}
@@ -260,31 +284,44 @@ class RunView(View):
     @property
     def _is_placed(self) -> bool:
         """Whether the scene has all steps of the record."""
-        return len(self._record.table) == len(self._names) and self._record.groups == self._groups
+        record = self._record
+        return len(record.table) == self._count and (record.other_groups, record.items) == self._groups
 
     @property
     def _has_all_details(self) -> bool:
         count = len(self._record.table)
+        if count > MOST_LISTED:
+            return False
         return count <= _SMALL_STEPS or (self._record.duration_s or 0.0) >= count * _ALL_DETAILS_S
 
     def _place(self) -> None:
         record = self._record
-        self._names, self._groups = list(record.table.names), record.groups
+        self._count, self._groups = len(record.table), (record.other_groups, record.items)
         self._broken = has_surrogates("".join(_names(record)))
         self._drawn = page_scene(record, self._chosen, self._drawn)
-        workflow = self._workflow() if len(self._names) <= _SMALL_STEPS else None
+        workflow = self._workflow() if self._count <= _SMALL_STEPS else None
         self.scene = self._sendable(picture(record, workflow, self._drawn))
-        boxes = enumerate(self.scene["nodes"])
-        self._folded = {i: box["steps"] for i, box in boxes if len(box["steps"]) > 1}
+        self._folded = {i: box.steps for i, box in enumerate(self._drawn.nodes) if box.tiles}
+        self._squares = {}
 
     def _show_state(self) -> None:
-        widths = [box["width"] for box in self.scene.get("nodes", ())]
-        for_graph = not any(view.steps or "Steps" in view.parts for view in self._wanted.values())
-        for_graph &= not self._has_all_details
-        base, steps = self._changes.update(self._record.table, len(self._names), for_graph=for_graph)
-        if base is not None:
-            self.base = base
-        state = summary.state(self._record, self._folded, widths, steps, self._estimated)
+        table = self._record.table
+        boxes = () if self._drawn is None else self._drawn.nodes
+        if self._count > MOST_LISTED:
+            rows = {box.steps[0] for box in boxes}.union(map(int, self.detail.get("plans", ())))
+            self.base, steps = None, step_columns(table, sorted(row for row in rows if row < len(table)))
+        else:
+            for_graph = not any(view.steps or "Steps" in view.parts for view in self._wanted.values())
+            for_graph &= not self._has_all_details
+            base, steps = self._changes.update(table, self._count, for_graph=for_graph)
+            if base is not None:
+                self.base = base
+        if not self._squares:
+            self._squares = {i: Squares(box.steps, box.tiles.steps) for i, box in enumerate(boxes) if box.tiles}
+        outdated = set(outdated_results(self._record))
+        squares = {str(i): each.of(table, outdated) for i, each in self._squares.items()}
+        widths = [box.width for box in boxes]
+        state = summary.state(self._record, self._folded, widths, steps, self._estimated, squares)
         if self._record.status is RunStatus.RUNNING:
             state["now_s"] += round(time.monotonic() - self._updated_s, 1)  # Clocks on the page go on from here.
         self.state = self._sendable(state)
@@ -297,26 +334,38 @@ class RunView(View):
         return found and Estimate(max(0.0, found.left_s - (record.now_s - at_s)), found.at_least)
 
     def _show_details(self) -> None:
-        record, count = self._record, len(self._record.table)
-        views = self._wanted.values()
-        parts = frozenset[str]().union(*(view.parts for view in views))
-        wanted = Wanted(parts, frozenset[int]().union(*(view.steps for view in views)), self._has_all_details)
-        workflow = self._workflow if count > _SMALL_STEPS else lambda: None
+        wanted = Wanted(everything=self._has_all_details)
+        for view in self._wanted.values():
+            wanted = Wanted(
+                wanted.parts | view.parts,
+                wanted.steps | view.steps,
+                wanted.everything,
+                wanted.listed | view.listed,
+                view.window if "Timeline" in view.parts else wanted.window,
+                view.query if "Steps" in view.parts else wanted.query,
+            )
         # A user who looks at a chart accepts more load.
-        with self._detailing.working(_DETAIL_EVERY_S, _REST / 2 if parts else _REST):
-            self.detail = self._sendable(summary.detail(record, self._results, wanted, workflow))
+        with self._detailing.working(_DETAIL_EVERY_S, _REST / 2 if wanted.parts else _REST):
+            found = summary.detail(self._record, self._results, wanted, self._step_at, self._drawn)
+            self.detail = self._sendable(found)
+
+    def _step_of_workflow(self, row: int) -> Step | None:
+        workflow = self._workflow()
+        name = self._record.table.names[row]
+        return next((step for step in workflow.steps if step.name == name), None) if workflow else None
 
     def _sendable(self, told: Any) -> Any:
         """Replace surrogates, which messages cannot contain."""
         return encodable(told) if self._broken else told
 
     def __repr__(self) -> str:
-        return f"RunView({counted(len(self._names), 'step')})"
+        return f"RunView({counted(self._count, 'step')})"
 
 
 def _names(record: RunRecord) -> Iterator[str]:
     """Yield all names in the record that users have chosen and that were not checked."""
     yield record.name
-    yield from (group.name for group in record.groups)
+    yield from (group.name for group in record.other_groups)
     table = record.table
-    yield from chain(table.names, set(table.functions), chain.from_iterable(table.resources))
+    yield from table.names if record.items is None else (record.items.line,)
+    yield from chain(value_counts(table.functions), *value_counts(table.resources))

@@ -57,12 +57,18 @@ export class StepPanel {
     const opened = steps?.length === 1 ? this.run.detail.steps[steps[0]] : undefined;
     this.element.classList.toggle("mpreg-wide-panel", Boolean(opened?.failure || opened?.changes));
     if (!steps) return;
+    const { plans } = this.run.index;
+    if (!steps.every((step) => step in plans)) {
+      setText(this.title, "");
+      this.showSections([{ name: "pending", facts: null, create: () => this.run.createPending() }]);
+      return;
+    }
     const isGroup = steps.length > 1;
     const isBox = openedBox !== null && scene.nodes[openedBox].steps.length === steps.length;
     const status = isBox ? boxStatus(scene, state, openedBox) : firstOpenStatus(state.steps.status, steps);
     if (this.status !== status) this.mark.replaceChildren(statusMark(scene.marks, status));
     this.status = status;
-    const title = isGroup ? (this.run.openedFold ?? "") : scene.steps[steps[0]].name;
+    const title = isGroup ? (this.run.openedFold ?? "") : plans[steps[0]].name;
     setText(this.title, title);
     this.title.title = title;
     const isSame = this.steps === steps;
@@ -104,7 +110,7 @@ export class StepPanel {
    * @returns {Section[]}
    */
   stepSections(step) {
-    const { actions, detail: run, isDisconnected, scene, state } = this.run;
+    const { actions, detail: run, index, isDisconnected, state } = this.run;
     const detail = run.steps[step] ?? {};
     const { failure, attempts, result, printed } = detail;
     const row = [step, ...Object.values(state.steps).map((column) => column[step])];
@@ -146,13 +152,23 @@ export class StepPanel {
     }
     sections.push({
       name: "facts",
-      facts: [row, detail.because, detail.waits_for, detail.instead, detail.fault, detail.usage, state.progress[step]],
+      facts: [
+        row,
+        index.plans[step].needs,
+        index.dependents[step],
+        detail.because,
+        detail.waits_for,
+        detail.instead,
+        detail.fault,
+        detail.usage,
+        state.progress[step],
+      ],
       create: () => this.createFacts(step, detail),
     });
     if (attempts) {
       sections.push({ name: "attempts", facts: attempts, create: () => this.createAttempts(attempts) });
     }
-    const written = detail.arguments ?? scene.steps[step].arguments;
+    const written = detail.arguments ?? index.plans[step].arguments;
     if (written.length) sections.push({ name: "arguments", facts: step, create: () => this.createArguments(written) });
     if (times.length) {
       sections.push({ name: "times", facts: row, create: () => createSection("Times", "", createTimes(times)) });
@@ -165,8 +181,8 @@ export class StepPanel {
    * @param {StepDetail} detail
    */
   createFacts(index, { because, fault, usage, waits_for: waitsFor, instead }) {
-    const { index: relations, scene, state } = this.run;
-    const step = scene.steps[index];
+    const { index: relations, state } = this.run;
+    const step = relations.plans[index];
     const { status, node, attempts, ran_s } = state.steps;
     this.clock = element("span", {}, formatKnownDuration(ran_s[index]));
     /** @param {number[]} steps */
@@ -314,8 +330,8 @@ export class StepPanel {
 
   /** @param {number} step */
   createActions(step) {
-    const { actions, scene } = this.run;
-    const { name } = scene.steps[step];
+    const { actions, index } = this.run;
+    const { name } = index.plans[step];
     const title = `Run ${name} and all steps that depend on it again; other results are reused`;
     const rerun = this.createAskButton("rerun", step, "Re-run from here", title);
     const debug = actions.includes("debug")
@@ -341,8 +357,9 @@ export class StepPanel {
    * @returns {Section[]}
    */
   groupSections(steps) {
-    const { openedFold, scene, state } = this.run;
-    const text = countsText(countStatuses(state.steps.status, steps));
+    const { openedBox, openedFold, scene, state } = this.run;
+    const members = state.members[openedBox ?? -1];
+    const text = countsText(members ? new Map(Object.entries(members)) : countStatuses(state.steps.status, steps));
     const fold = scene.folds.find(({ name }) => name === openedFold);
     const statuses = steps.slice(0, MAX_GROUP_ROWS).map((step) => state.steps.status[step]);
     const createSummary = () => {

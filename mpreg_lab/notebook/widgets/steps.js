@@ -1,7 +1,7 @@
 // @ts-check
 // Values derived from the scene and the statuses of the steps of a run.
 
-/** @import { Picture, RunState, StepColumns, StepStatus } from "./run_messages.d.ts" */
+/** @import { Picture, PictureStep, RunState, StepColumns, StepStatus } from "./run_messages.d.ts" */
 
 /** @typedef {StepColumns & Record<"queued_s" | "ran_s" | "travel_s", (number | null)[]>} StepStates */
 
@@ -21,6 +21,7 @@ export const PROGRESS = ["done", "reused", "cached", "failed", "cancelled", "ski
  * Relations between the steps and boxes of a scene. Steps and boxes are indices.
  *
  * @typedef {object} SceneIndex
+ * @property {Record<number, PictureStep>} plans Of a large run, only those of the steps that are shown.
  * @property {Map<string | null, number>} stepOf The step of each name.
  * @property {number[]} boxOf The box of each step.
  * @property {number[][]} dependents The steps that need each step.
@@ -28,24 +29,31 @@ export const PROGRESS = ["done", "reused", "cached", "failed", "cancelled", "ski
 
 /**
  * @param {Picture} scene
+ * @param {Record<number, PictureStep>} plans
  * @returns {SceneIndex}
  */
-export function indexScene({ steps, nodes }) {
+export function indexScene({ steps, nodes }, plans = steps) {
+  const known = Object.keys(plans).map(Number);
   /** @type {number[]} */
-  const boxOf = new Array(steps.length);
+  const boxOf = [];
+  /** @type {number[][]} */
+  const dependents = [];
+  for (const step of known) {
+    boxOf[step] = plans[step].box;
+    dependents[step] = [];
+  }
   nodes.forEach((box, i) => {
     for (const step of box.steps) boxOf[step] = i;
   });
-  /** @type {number[][]} */
-  const dependents = steps.map(() => []);
-  steps.forEach((step, i) => {
-    for (const need of step.needs) dependents[need].push(i);
-  });
-  return { stepOf: new Map(steps.map((step, i) => [step.key, i])), boxOf, dependents };
+  for (const step of known) {
+    for (const need of plans[step].needs) dependents[need].push(step);
+  }
+  return { plans, stepOf: new Map(known.map((step) => [plans[step].key, step])), boxOf, dependents };
 }
 
 /**
- * The states of all steps: the rows of the base, replaced by those that have changed since.
+ * The states of all steps: the rows of the base, replaced by those that have changed since. For a large run, the
+ * arrays have holes.
  *
  * Durations are computed as by StepRecord in mpreg_lab/workflow/record.py.
  *
@@ -54,12 +62,14 @@ export function indexScene({ steps, nodes }) {
  * @returns {StepStates}
  */
 export function mergeSteps(base, changes) {
-  const count = Math.max(base?.row.length ?? 0, (changes.row.at(-1) ?? -1) + 1);
-  const columns = Object.entries(changes).map(([name, values]) => {
-    const before = base?.[/** @type {keyof StepColumns} */ (name)] ?? [];
+  const columns = Object.keys(changes).map((name) => {
     /** @type {unknown[]} */
-    const column = [...before, ...new Array(count - before.length).fill(null)];
-    for (let i = 0; i < values.length; i += 1) column[changes.row[i]] = values[i];
+    const column = [];
+    for (const part of [base, changes]) {
+      part?.row.forEach((row, i) => {
+        column[row] = part[/** @type {keyof StepColumns} */ (name)][i] ?? null;
+      });
+    }
     return [name, column];
   });
   /** @type {StepColumns} */
@@ -68,13 +78,15 @@ export function mergeSteps(base, changes) {
   /** @type {(from_s: number | null, to_s: number | null, less_s?: number) => number | null} */
   const between = (from_s, to_s, less_s = 0) =>
     from_s === null || to_s === null ? null : Math.max(0, to_s - from_s - less_s);
-  const back_s = started_s.map((at_s, row) => (at_s === null ? null : between(ended_s[row], known_s[row])));
-  return {
-    ...steps,
-    queued_s: started_s.map((at_s, row) => between(ready_s[row], at_s, back_s[row] ?? 0)),
-    ran_s: started_s.map((at_s, row) => between(at_s, ended_s[row])),
-    travel_s: back_s.map((seconds) => (seconds === null ? null : 2 * seconds)),
-  };
+  /** @type {StepStates} */
+  const merged = { ...steps, queued_s: [], ran_s: [], travel_s: [] };
+  for (const row of (base?.row ?? []).concat(changes.row)) {
+    const back_s = started_s[row] === null ? null : between(ended_s[row], known_s[row]);
+    merged.queued_s[row] = between(ready_s[row], started_s[row], back_s ?? 0);
+    merged.ran_s[row] = between(started_s[row], ended_s[row]);
+    merged.travel_s[row] = back_s === null ? null : 2 * back_s;
+  }
+  return merged;
 }
 
 /**
@@ -112,13 +124,17 @@ export function firstOpenStatus(statuses, steps) {
 }
 
 /**
- * The status of a square that stands for some steps of a fan-out.
+ * Steps in the order of their values. Those without a value come last.
  *
- * @param {StepStatus[]} statuses Of all steps.
  * @param {number[]} steps
+ * @param {(step: number) => string | number | null | undefined} read
+ * @param {boolean} descending
  */
-export function tileStatus(statuses, steps) {
-  return steps.some((step) => statuses[step] === "failed") ? "failed" : firstOpenStatus(statuses, steps);
+export function sortSteps(steps, read, descending) {
+  const pairs = steps.map((step) => ({ step, value: read(step) ?? "" }));
+  const known = pairs.filter(({ value }) => value !== "");
+  known.sort((a, b) => (Number(a.value > b.value) - Number(a.value < b.value)) * (descending ? -1 : 1));
+  return known.concat(pairs.filter(({ value }) => value === "")).map(({ step }) => step);
 }
 
 /**
@@ -137,8 +153,8 @@ export function longest(ran_s, steps, least) {
  *
  * @param {RunState} state
  */
-export function runStatus({ status, steps }) {
-  return status === "running" && steps.status.every((step) => step === "waiting") ? "waiting" : status;
+export function runStatus({ status, counts }) {
+  return status === "running" && Object.keys(counts).every((step) => step === "waiting") ? "waiting" : status;
 }
 
 /**

@@ -2,7 +2,7 @@
 // The tabs with tables: the steps of a run and its events.
 
 import { createButton, createTable, element, setText, statusMark, withoutMarks } from "./dom.js";
-import { matcher } from "./steps.js";
+import { matcher, sortSteps } from "./steps.js";
 import { failureText, formatClock, formatDuration, formatKnownDuration } from "./text.js";
 
 /** @import { EventRow, StepStatus } from "./run_messages.d.ts" */
@@ -11,10 +11,13 @@ import { failureText, formatClock, formatDuration, formatKnownDuration } from ".
 const EVENT_COLUMNS = ["Time", "What", "Step", "Node", ""];
 // The rows are laid out by their content, and may be updated ten times a second.
 const PAGE_ROWS = 200;
+const MAX_ROWS = 5000;
+const TYPING_MS = 250;
 const MAX_ERROR_LENGTH = 200;
 
 /**
- * The columns after the name of a step. Those that are empty in all rows are hidden.
+ * The columns after the name of a step. Those that are empty in all rows are hidden. For large runs, Python filters
+ * and sorts by the same names: see step_pages.py.
  *
  * @type {{ name: string, kind: string, text: (run: RunView, step: number) => string }[]}
  */
@@ -22,15 +25,33 @@ const STEP_COLUMNS = [
   { name: "Status", kind: "", text: (run, step) => run.state.steps.status[step] },
   { name: "Waits for", kind: "", text: (run, step) => run.detail.steps[step]?.waits_for ?? "" },
   { name: "Result", kind: "", text: (run, step) => run.detail.steps[step]?.instead ?? "" },
-  { name: "Function", kind: "", text: (run, step) => run.scene.steps[step].function },
+  { name: "Function", kind: "", text: (run, step) => run.index.plans[step].function },
   { name: "Node", kind: "", text: (run, step) => run.state.steps.node[step] ?? "" },
-  { name: "Resources", kind: "", text: (run, step) => run.scene.steps[step].resources.join(", ") },
+  { name: "Resources", kind: "", text: (run, step) => run.index.plans[step].resources.join(", ") },
   { name: "Attempts", kind: "mpreg-number", text: (run, step) => attemptsText(run.state.steps.attempts[step]) },
   { name: "Waited", kind: "mpreg-number", text: (run, step) => formatKnownDuration(run.state.steps.queued_s[step]) },
   { name: "Ran", kind: "mpreg-number", text: ranText },
+  {
+    name: "Memory",
+    kind: "mpreg-number",
+    text: (run, step) => new Map(run.detail.steps[step]?.usage).get("Memory") ?? "",
+  },
   { name: "Why", kind: "mpreg-long", text: (run, step) => withoutMarks(run.detail.steps[step]?.why ?? "") },
   { name: "Error", kind: "mpreg-long", text: errorText },
 ];
+
+/**
+ * What the columns are sorted by, unless it is their text.
+ *
+ * @type {Record<string, (run: RunView, step: number) => number | null | undefined>}
+ */
+const SORT_VALUES = {
+  Step: (_, step) => step,
+  Attempts: (run, step) => run.state.steps.attempts[step],
+  Waited: (run, step) => run.state.steps.queued_s[step],
+  Ran: (run, step) => (run.state.steps.status[step] === "running" ? run.elapsed_s(step) : run.state.steps.ran_s[step]),
+  Memory: (run, step) => run.detail.steps[step]?.memory_bytes,
+};
 
 /** @param {number} attempts */
 function attemptsText(attempts) {
@@ -63,7 +84,12 @@ export class StepsTab {
     /** @type {Map<number, ReturnType<StepsTab["createRow"]>>} The rows on the page, by their steps. */
     this.rows = new Map();
     this.limit = PAGE_ROWS;
+    this.order = "Step";
+    this.descending = false;
+    this.typingTimer = 0;
     const filter = () => {
+      clearTimeout(this.typingTimer);
+      this.typingTimer = setTimeout(() => run.look(), TYPING_MS);
       this.limit = PAGE_ROWS;
       this.update();
       this.page.scrollTop = 0;
@@ -83,12 +109,40 @@ export class StepsTab {
       [false, false, ...STEP_COLUMNS.map(({ kind }) => kind === "mpreg-number")],
       [],
     );
+    for (const heading of [...this.table.rows[0].cells].slice(1)) {
+      const name = heading.textContent ?? "";
+      heading.replaceChildren(
+        createButton("mpreg-sort", name, () => this.sortBy(heading), { title: `Sort by ${name}` }),
+      );
+    }
     this.more = createButton("mpreg-button mpreg-small-button mpreg-more", "Show more", () => {
       this.limit *= 5;
+      run.look();
       this.update();
     });
     this.page = element("div", { class: "mpreg-page mpreg-flush mpreg-filtered" }, this.table, this.more);
     this.element = element("div", {}, element("div", { class: "mpreg-filter" }, this.filter, this.count), this.page);
+  }
+
+  get wanted() {
+    const { order, descending, limit } = this;
+    return this.run.isLarge ? { query: { words: this.filter.value, order, descending, limit } } : {};
+  }
+
+  /**
+   * Sorts by a column, the largest numbers first. A second click reverses the order.
+   *
+   * @param {HTMLElement} heading
+   */
+  sortBy(heading) {
+    const name = heading.textContent ?? "";
+    this.descending = name === this.order ? !this.descending : heading.classList.contains("mpreg-number");
+    this.order = name;
+    for (const other of this.table.rows[0].cells) other.removeAttribute("aria-sort");
+    heading.setAttribute("aria-sort", this.descending ? "descending" : "ascending");
+    this.run.look();
+    this.update();
+    this.page.scrollTop = 0;
   }
 
   /** @param {number} step */
@@ -115,10 +169,18 @@ export class StepsTab {
     return all.filter((step) => matches([steps[step].name, ...columns.map(({ text }) => text(this.run, step))]));
   }
 
+  /** The steps to show, and how many match. null until Python has sent them. */
+  currentPage() {
+    if (this.run.isLarge) return this.run.detail.page;
+    const read = SORT_VALUES[this.order] ?? STEP_COLUMNS.find(({ name }) => name === this.order)?.text;
+    const steps = sortSteps(this.matchingSteps(), (step) => read(this.run, step), this.descending);
+    return { rows: steps.slice(0, this.limit), matching: steps.length };
+  }
+
   update() {
     const { scene, state } = this.run;
-    const matching = this.matchingSteps();
-    const shown = matching.slice(0, this.limit);
+    const page = this.currentPage();
+    const { rows: shown, matching } = page ?? { rows: [], matching: 0 };
     if (shown.join() !== [...this.rows.keys()].join()) {
       this.rows = new Map(shown.map((step) => [step, this.rows.get(step) ?? this.createRow(step)]));
       this.table.tBodies[0].replaceChildren(...[...this.rows.values()].map((row) => row.element));
@@ -128,20 +190,23 @@ export class StepsTab {
       if (row.status !== status) row.mark.replaceChildren(statusMark(scene.marks, status));
       row.status = status;
     }
-    STEP_COLUMNS.forEach(({ text }, column) => {
+    STEP_COLUMNS.forEach(({ name, text }, column) => {
       const texts = shown.map((step) => text(this.run, step));
-      const isEmpty = !texts.some(Boolean);
+      const mayHaveValues = name === this.order || (name === "Memory" && this.run.detail.has_memory);
+      const isEmpty = !texts.some(Boolean) && !mayHaveValues;
       this.table.rows[0].cells[column + 2].hidden = isEmpty;
       [...this.rows.values()].forEach(({ cells }, i) => {
         setText(cells[column], texts[i]);
         cells[column].hidden = isEmpty;
       });
     });
-    const [visible, found, total] = [shown, matching, scene.steps].map(({ length }) => length.toLocaleString("en"));
-    const first = shown.length < matching.length ? `, the first ${visible} are shown` : "";
-    const noun = scene.steps.length === 1 ? "step" : "steps";
-    setText(this.count, `${found === total ? "" : `${found} of `}${total} ${noun}${first}`);
-    this.more.hidden = !first;
+    const count = scene.nodes.reduce((sum, box) => sum + box.count, 0);
+    const [visible, found, total] = [shown.length, matching, count].map((number) => number.toLocaleString("en"));
+    const first = shown.length < matching ? `, the first ${visible} are shown` : "";
+    const text = `${found === total ? "" : `${found} of `}${total} ${count === 1 ? "step" : "steps"}${first}`;
+    const note = this.run.detail.page?.note;
+    setText(this.count, page ? [text, note].filter(Boolean).join(". ") : "Waiting for the kernel…");
+    this.more.hidden = !first || this.limit >= MAX_ROWS;
   }
 
   tick() {

@@ -1,7 +1,7 @@
 // @ts-check
 // Text for people: durations, errors and previews of values.
 
-/** @import { FailureDetail, Preview, StepStatus } from "./run_messages.d.ts" */
+/** @import { FailureDetail, Preview } from "./run_messages.d.ts" */
 
 /**
  * Three digits and a unit, such as `12.4 ms`: the same text as `duration` in mpreg_lab/view/formats/style.py.
@@ -64,11 +64,11 @@ export function failureText(failure) {
 /**
  * How many steps have which status, such as `5 steps: 3 done, 2 running`.
  *
- * @param {Map<StepStatus, number>} counts
+ * @param {Map<string, number>} counts
  */
 export function countsText(counts) {
   const total = [...counts.values()].reduce((sum, count) => sum + count, 0);
-  return `${total} steps: ${[...counts].map(([status, count]) => `${count} ${status}`).join(", ")}`;
+  return `${total.toLocaleString("en")} steps: ${[...counts].map(([status, count]) => `${count.toLocaleString("en")} ${status}`).join(", ")}`;
 }
 
 /**

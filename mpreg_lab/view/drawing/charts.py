@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 import re
+from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
-from heapq import heappop, heappush
 from html import escape
 from itertools import groupby
 from statistics import quantiles
@@ -15,6 +15,8 @@ import msgspec
 
 from mpreg_lab.types import FunctionName, NodeName, StepName
 from mpreg_lab.view.formats.style import MARK_PATH, PALETTE, duration, function_colours, line, shorten, text_width
+from mpreg_lab.view.summaries.slot_times import Share, shares
+from mpreg_lab.view.summaries.stretches import has_dependencies, slowest, stretches, value_counts
 from mpreg_lab.workflow.record import (
     Attempt,
     FaultKind,
@@ -27,53 +29,10 @@ from mpreg_lab.workflow.record import (
     lasts,
 )
 
+from .bars import Bar, SetUpSpan, Window, all_bars, bars_in, merged
 from .layout import topological
 
-SpanKind = Literal["waiting", "travelling", "running"]
 OutageKind = Literal["paused", "dead", "lost", "restarting"]
-
-
-class Span(msgspec.Struct, frozen=True):
-    """A phase of an attempt. Times are in seconds since the start of the run."""
-
-    kind: SpanKind
-    start_s: float
-    end_s: float
-
-
-class SetUpSpan(msgspec.Struct, frozen=True):
-    """The part of an attempt in which it has built the value of a function with `per_node`, or has waited for it."""
-
-    text: str
-    start_s: float
-    end_s: float
-    waited: bool
-
-
-class Bar(msgspec.Struct, frozen=True):
-    """An attempt of a step.
-
-    Attributes:
-        row: The row within the lane, from 0. Two bars in the same row never run at the same time.
-        status: How the attempt ended: `done`, `failed`, …, or `retrying` if another one followed.
-        spans: The phases in chronological order, without gaps.
-        critical: Whether it is the last attempt of a step on the critical path.
-        set_ups: They are drawn over the running phase.
-    """
-
-    step: StepName
-    attempt: int
-    row: int
-    status: StepStatus
-    spans: tuple[Span, ...]
-    critical: bool = False
-    set_ups: tuple[SetUpSpan, ...] = ()
-
-    @property
-    def busy(self) -> tuple[float, float]:
-        """The time in which the bar occupies its row: its run time, so that there is one row per slot in use."""
-        held = [s for s in self.spans if s.kind == "running"] or self.spans
-        return held[0].start_s, held[-1].end_s
 
 
 class LoadLayer(msgspec.Struct, frozen=True):
@@ -110,28 +69,39 @@ class Tick(msgspec.Struct, frozen=True):
 
 
 class Timeline(msgspec.Struct, frozen=True):
-    """All attempts of a run, until `end_s` seconds after its start."""
+    """The attempts of a run from `from_s` seconds after its start. All other times count from there."""
 
     end_s: float
     lanes: tuple[Lane, ...]
     critical: tuple[StepName, ...]
     ticks: tuple[Tick, ...]
     faults: tuple[FaultBand, ...] = ()
+    from_s: float = 0.0
 
 
-def timeline(record: RunRecord) -> Timeline:
+WHOLE = Window(0.0, math.inf)
+
+
+def timeline(record: RunRecord, window: Window | None = None) -> Timeline:
     """Return the timeline of a run. Bars of running attempts end at the current time.
 
     Lanes are in the order of the nodes in the cluster. Nodes that joined later follow by name, with numbers in numeric
     order. Attempts without a node come last.
+
+    Args:
+        window: The part to draw, with as many bars as can be seen. None: the whole run, with a bar for each attempt.
     """
-    end_s = record.now_s if record.duration_s is None else record.duration_s
+    now_s = record.now_s if record.duration_s is None else record.duration_s
     critical = critical_path(record)
     on_path = frozenset(critical)
-    lanes: dict[NodeName | None, list[Bar]] = {}
-    for step in record.steps.values():
-        for node, bar in _bars(step, end_s, is_critical=step.name in on_path):
-            lanes.setdefault(node, []).append(bar)
+    if window is None:
+        window = Window(0.0, now_s)
+        lanes = drawn = all_bars(record.table, range(len(record.table)), now_s)
+    else:
+        window = Window(min(max(0.0, window.start_s), now_s), min(max(0.0, *window), now_s))
+        lanes = bars_in(record, window, now_s)
+        drawn = merged(lanes, window.end_s - window.start_s)
+    end_s = window.end_s - window.start_s
     places = {node: i for i, node in enumerate(record.nodes)}
 
     def order(node: NodeName | None) -> tuple[Any, ...]:
@@ -139,10 +109,21 @@ def timeline(record: RunRecord) -> Timeline:
         parts = [int(part) if i % 2 else part for i, part in enumerate(re.split(r"(\d{1,18})", node or ""))]
         return node is None, places.get(node, len(places)) if node else 0, parts
 
-    packed = tuple(_packed(node, lanes[node], outages(record, node, end_s)) for node in sorted(lanes, key=order))
-    if sum(lane.rows for lane in packed) > _PAGE_ROWS and end_s > 0:
-        packed = tuple(_folded(record, lane, end_s) if lane.rows > _UNFOLDED_ROWS else lane for lane in packed)
-    return Timeline(end_s, packed, critical, ticks(end_s), fault_bands(record, end_s))
+    def marked(bar: Bar) -> Bar:
+        is_critical = bar.step in on_path and bar.count == 1 and bar.status is not StepStatus.RETRYING
+        return msgspec.structs.replace(bar, critical=is_critical)
+
+    rows = {node: 1 + max(bar.row for bar in bars) for node, bars in lanes.items()}
+    is_tall = sum(rows.values()) > _PAGE_ROWS and end_s > 0
+    found = []
+    for node in sorted(lanes, key=order):
+        load = _load(lanes[node], end_s) if is_tall and rows[node] > _UNFOLDED_ROWS else ()
+        away = window.crop(outages(record, node, now_s))
+        found.append(Lane(node, rows[node], tuple(map(marked, drawn[node])), away, load))
+    axis = ticks(end_s)
+    if window.start_s:
+        axis = Tick(0.0, duration(window.start_s)), *(Tick(tick.at_s, f"+{tick.label}") for tick in axis[1:])
+    return Timeline(end_s, tuple(found), critical, axis, window.crop(fault_bands(record, now_s)), window.start_s)
 
 
 def critical_path(record: RunRecord) -> tuple[StepName, ...]:
@@ -151,7 +132,14 @@ def critical_path(record: RunRecord) -> tuple[StepName, ...]:
     More slots could not make the run shorter than this chain. A step counts from its first start until its outcome was
     known, so the time in which it waited for a slot is left out. The result is empty if no step has ended.
     """
-    table, steps = record.table, list(record.steps.values())
+    return tuple([record.table.names[row] for row in critical_rows(record)])
+
+
+def critical_rows(record: RunRecord) -> list[int]:
+    """Return the rows of `critical_path`."""
+    table = record.table
+    if table.has_ranges and not has_dependencies(table):
+        return [row for _, row in slowest(table, 1)]
     edges = [(need, row) for row, needs in enumerate(table.needs) for need in needs]
     longest: dict[int, tuple[float, int]] = {}  # The duration and the length of the chain that ends with each step.
 
@@ -159,17 +147,17 @@ def critical_path(record: RunRecord) -> tuple[StepName, ...]:
         return max((row for row in rows if row in longest), key=longest.__getitem__, default=None)
 
     for row in topological(len(table), edges):
-        if (end_s := _known_end(step := steps[row])) is not None:
+        if (end_s := _known_end(step := StepRecord(table, row))) is not None:
             starts_s = (*(attempt.started_s for attempt in step.earlier), step.started_s)
             start_s = next((at_s for at_s in starts_s if at_s is not None), end_s)
             before_s, count = (0.0, 0) if (need := last_of(table.needs[row])) is None else longest[need]
             longest[row] = before_s + max(0.0, end_s - start_s), count + 1
-    path: list[StepName] = []
+    path: list[int] = []
     candidates: Iterable[int] = longest
     while (last := last_of(candidates)) is not None:
-        path.append(table.names[last])
+        path.append(last)
         candidates = table.needs[last]
-    return tuple(reversed(path))
+    return path[::-1]
 
 
 def ticks(end_s: float) -> tuple[Tick, ...]:
@@ -195,75 +183,16 @@ def _known_end(step: StepRecord) -> float | None:
     return step.ended_s if step.known_s is None else step.known_s
 
 
-def _bars(step: StepRecord, now_s: float, *, is_critical: bool) -> Iterable[tuple[NodeName | None, Bar]]:
-    """Yield the attempts of a step with their nodes."""
-    ready_s = step.ready_s
-    for number, earlier in enumerate(step.earlier, 1):
-        started_s = earlier.ended_s if earlier.started_s is None else earlier.started_s
-        spans = _spans(ready_s, earlier.sent_s, earlier.sent_s, started_s, earlier.ended_s)
-        yield earlier.node, Bar(step.name, number, 0, StepStatus.RETRYING, spans)
-        ready_s = earlier.ended_s
-    if step.sent_s is None or step.status is StepStatus.RETRYING or step.attempts <= len(step.earlier):
-        return
-    ended_s = now_s if step.ended_s is None else step.ended_s
-    if step.started_s is None:
-        spans = _spans(ready_s, step.sent_s, now_s if step.known_s is None else step.known_s)
-    else:
-        # The transit time is assumed to be the same in both directions, but the step cannot start before it was sent.
-        left_s = max(step.sent_s, step.started_s - (step.travel_s or 0.0) / 2)
-        known_s = ended_s if step.known_s is None else step.known_s
-        spans = _spans(ready_s, step.sent_s, left_s, step.started_s, ended_s, known_s)
-    yield step.node, Bar(step.name, step.attempts, 0, step.status, spans, is_critical, _set_ups(step, ended_s))
-
-
-def _set_ups(step: StepRecord, ended_s: float) -> tuple[SetUpSpan, ...]:
-    found = []
-    for each in step.usage.set_ups if step.started_s is not None else ():
-        start_s = min((step.started_s or 0.0) + each.after_s, ended_s)
-        text = f"{'waits for' if each.waited else 'set-up of'} {line(each.function)}()"
-        found.append(SetUpSpan(text, start_s, min(start_s + each.ran_s, ended_s), each.waited))
-    return tuple(sorted(found, key=lambda span: span.start_s))
-
-
-_KINDS: tuple[SpanKind, ...] = ("waiting", "travelling", "running", "travelling")
-
-
-def _spans(ready_s: float | None, sent_s: float, *ends_s: float) -> tuple[Span, ...]:
-    """Return the phases of an attempt, which end at these times."""
-    first_s = sent_s if ready_s is None else min(ready_s, sent_s)
-    phases = zip(_KINDS, (first_s, *ends_s), ends_s, strict=False)
-    spans = tuple(Span(kind, start_s, max(start_s, end_s)) for kind, start_s, end_s in phases)
-    # Keep the running phase even if it took no time, because it is the most important one.
-    return tuple(s for s in spans if s.end_s > s.start_s or s.kind == "running") or spans
-
-
-def _packed(node: NodeName | None, bars: Sequence[Bar], outages: tuple[Outage, ...]) -> Lane:
-    """Place each bar in the first row that is free when it starts."""
-    held: list[tuple[float, int]] = []
-    free: list[int] = []
-    placed: list[Bar] = []
-    for bar in sorted(bars, key=lambda b: b.busy):
-        start_s, end_s = bar.busy
-        while held and held[0][0] <= start_s:
-            heappush(free, heappop(held)[1])
-        row = heappop(free) if free else len(held)
-        heappush(held, (end_s, row))
-        placed.append(msgspec.structs.replace(bar, row=row))
-    return Lane(node, 1 + max(bar.row for bar in placed), tuple(placed), outages)
-
-
 _PAGE_ROWS = 16
 _UNFOLDED_ROWS = 3
 """If all lanes together have more rows than a page, those with more rows than this are folded."""
 _LOAD_PARTS = 200
 
 
-def _folded(record: RunRecord, lane: Lane, end_s: float) -> Lane:
-    """Return the lane with its load."""
+def _load(bars: Sequence[Bar], end_s: float) -> tuple[LoadLayer, ...]:
     layers: dict[tuple[str, StepStatus], list[float]] = {}
-    for bar in sorted(lane.bars, key=lambda bar: _MARKED.index(bar.status) if bar.status in _MARKED else -1):
-        function = record.steps[bar.step].plan.function
-        key = ("", bar.status) if bar.status in _MARKED else (function, StepStatus.DONE)
+    for bar in sorted(bars, key=lambda bar: _MARKED.index(bar.status) if bar.status in _MARKED else -1):
+        key = ("", bar.status) if bar.status in _MARKED else (bar.function, StepStatus.DONE)
         parts = layers.setdefault(key, [0.0] * _LOAD_PARTS)
         for span in bar.spans:
             if span.kind == "running":
@@ -275,7 +204,7 @@ def _folded(record: RunRecord, lane: Lane, end_s: float) -> Lane:
     for (name, status), parts in layers.items():
         heights = [below + part for below, part in zip(heights, parts, strict=True)]
         load.insert(0, LoadLayer(name, status, tuple([round(height, 2) for height in heights])))
-    return msgspec.structs.replace(lane, load=tuple(load))
+    return tuple(load)
 
 
 _MOST_ROWS = 12
@@ -428,7 +357,7 @@ class FunctionLatency(msgspec.Struct, frozen=True):
     """The run times of one function in seconds. Only the last attempt of each ended step counts.
 
     Attributes:
-        runs_s: All run times, sorted.
+        runs_s: The run times, sorted. Of many, only those whose dots would not cover each other.
     """
 
     function: FunctionName
@@ -438,26 +367,6 @@ class FunctionLatency(msgspec.Struct, frozen=True):
     p99_s: float
     max_s: float
     runs_s: tuple[float, ...]
-
-
-class Share(msgspec.Struct, frozen=True):
-    """How the time of all steps of a function divides, in seconds. All attempts are included.
-
-    The total is the time between the step being ready and its end being known. `running_s` is the run time of the
-    function, and `computing_s` is that part of it in which the function used a processor, as far as it is known.
-    `travelling_s` is the transit time of the call and the result. `waiting_s` is the rest: waiting for a slot, or
-    between two attempts.
-    """
-
-    name: str
-    waiting_s: float
-    travelling_s: float
-    running_s: float
-    computing_s: float
-
-    @property
-    def total_s(self) -> float:
-        return self.waiting_s + self.travelling_s + self.running_s
 
 
 class Latency(msgspec.Struct, frozen=True):
@@ -471,34 +380,26 @@ class Latency(msgspec.Struct, frozen=True):
 
 def latency(record: RunRecord) -> Latency:
     """Return the latencies of all steps that have run and ended."""
-    calls: dict[FunctionName, list[StepRecord]] = {}
-    for step in record.steps.values():
-        if step.ran_s is not None:
-            calls.setdefault(step.plan.function, []).append(step)
-    functions = tuple(_function(name, (s.ran_s or 0.0 for s in steps)) for name, steps in calls.items())
-    return Latency(
-        functions,
-        tuple(Share(name, *map(math.fsum, zip(*map(_spent, steps), strict=True))) for name, steps in calls.items()),
-        ticks(max((f.max_s for f in functions), default=0.0)),
-    )
+    calls: dict[FunctionName, list[float]] = {}
+    for stretch in stretches(record.table):
+        if stretch.has_run:
+            calls.setdefault(stretch.function, []).extend(stretch.ran_s)
+    functions = tuple([_function(name, runs) for name, runs in calls.items()])
+    return Latency(functions, shares(record), ticks(max((f.max_s for f in functions), default=0.0)))
 
 
-def _function(name: FunctionName, values: Iterable[float]) -> FunctionLatency:
-    runs = tuple(sorted(values))
+_DOTS = 100
+
+
+def _function(name: FunctionName, runs: list[float]) -> FunctionLatency:
+    runs.sort()
     percentiles = quantiles(runs, n=100, method="inclusive") if len(runs) > 1 else runs * 99
-    return FunctionLatency(name, len(runs), percentiles[49], percentiles[89], percentiles[98], runs[-1], runs)
-
-
-def _spent(step: StepRecord) -> tuple[float, float, float, float]:
-    """Return how long a step waited, travelled, ran and computed."""
-    earlier_s = math.fsum(a.ended_s - a.started_s for a in step.earlier if a.started_s is not None)
-    running_s, travelling_s = earlier_s + (step.ran_s or 0.0), step.travel_s or 0.0
-    begun_s = step.sent_s if step.ready_s is None else step.ready_s
-    known_s = _known_end(step)
-    total_s = 0.0 if begun_s is None or known_s is None else known_s - begun_s
-    # The processor time of several threads can be longer than the run time.
-    computing_s = min(step.usage.cpu_s or 0.0, running_s)
-    return max(0.0, total_s - running_s - travelling_s), travelling_s, running_s, computing_s
+    dots = runs
+    if len(runs) > _DOTS:
+        # By distance and not by rank, so that each outlier has a dot.
+        places = {bisect_right(runs, runs[-1] * (dot / _DOTS)) - 1 for dot in range(_DOTS + 1)}
+        dots = [runs[at] for at in sorted(places) if at >= 0]
+    return FunctionLatency(name, len(runs), percentiles[49], percentiles[89], percentiles[98], runs[-1], tuple(dots))
 
 
 # --- SVG ----------------------------------------------------------------------------------------------------------
@@ -570,7 +471,7 @@ class Chart:
 
 def timeline_svg(record: RunRecord) -> str:
     """Draw one lane per node and one bar per attempt, coloured by function, below the faults."""
-    drawn, colours = timeline(record), _colours(record)
+    drawn, colours = timeline(record, WHOLE), _colours(record)
     lanes_top = fault_rows(drawn.faults) * _FAULT_ROW + 16 if drawn.faults else 4
     bottom = lanes_top + sum(_height(lane) + 8 for lane in drawn.lanes)
     chart = Chart(drawn.end_s, WIDTH - 16)
@@ -634,7 +535,7 @@ def _draw_lane(chart: Chart, record: RunRecord, lane: Lane, top: float, colours:
     lines: dict[tuple[int, str, str], list[str]] = {}
     bars: list[tuple[Bar, float, float]] = []
     for bar in lane.bars:
-        colour, y = colours[record.steps[bar.step].plan.function], top + bar.row * ROW + 3 + _BAR / 2
+        colour, y = colours[bar.function], top + bar.row * ROW + 3 + _BAR / 2
         for span in bar.spans:
             x, right = chart.x(span.start_s), chart.x(span.end_s)
             width = right - x
@@ -669,14 +570,14 @@ def _draw_text(
     chart: Chart, record: RunRecord, bar: Bar, x: float, width: float, top: float, colours: Mapping[str, str]
 ) -> None:
     """Draw the name of the step on its bar, if there is space, and the symbol of an attempt that did not succeed."""
-    left, colour = x + 5, colours[record.steps[bar.step].plan.function]
+    left, colour = x + 5, colours[bar.function]
     if bar.status in _MARKED:
         shade = PALETTE[bar.status].light
         chart.add("rect", x=x, y=top, width=max(_BAR, width), height=_BAR, rx=2, fill=shade.fill, stroke=shade.stroke)
         place = f"translate({x + 2:g} {top + 2:g}) scale(.75)"
         chart.add("path", class_="m", d=MARK_PATH[bar.status], stroke=shade.stroke, transform=place)
         left, colour = x + _BAR + 2, shade.fill
-    name = line(record.label(bar.step) or bar.step)
+    name = line(record.label(bar.step) or bar.step) if bar.count == 1 else f"{bar.count:,} steps"
     if text_width(name, _TEXT_PX) < x + width - left - 3:
         chart.add("text", name, x=left, y=top + 12, fill=ink_on(colour))
 
@@ -693,7 +594,7 @@ def latency_svg(record: RunRecord) -> str:
         chart.add("text", name, class_="r", x=x, y=12)
     for f in drawn.functions:
         middle, colour, median = top + ROW / 2, colours[f.function], chart.x(f.p50_s)
-        dots = "".join(f"M{chart.x(run_s):g} {middle:g}h0" for run_s in f.runs_s[:: max(1, f.count // 100)])
+        dots = "".join(f"M{chart.x(run_s):g} {middle:g}h0" for run_s in f.runs_s)
         chart.label(f"{line(f.function)} ({f.count})" if f.count > 1 else line(f.function), top + 1)
         chart.add(
             "path", d=f"M{LEFT} {middle:g}H{chart.x(f.max_s):g}", stroke=colour, stroke_opacity=0.4, stroke_width=2
@@ -727,7 +628,7 @@ def _draw_share(chart: Chart, share: Share, top: float, longest_s: float) -> Non
 
 
 def _colours(record: RunRecord) -> dict[str, str]:
-    return function_colours(step.plan.function for step in record.steps.values())
+    return function_colours(value_counts(record.table.functions))
 
 
 def ink_on(colour: str) -> str:

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from html import escape
 from itertools import groupby, pairwise
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -15,6 +15,8 @@ from mpreg_lab.types import FunctionName
 from mpreg_lab.view.formats.style import BOLD, counted, function_colours, line, shorten_end, state_css, text_width, wrap
 from mpreg_lab.view.formats.values import Argument, arguments
 from mpreg_lab.view.summaries.outlook import Freshness
+from mpreg_lab.view.summaries.step_states import MOST_LISTED
+from mpreg_lab.view.summaries.stretches import has_dependencies, value_counts
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 from mpreg_lab.workflow.steps.text import plain
@@ -24,8 +26,6 @@ from .layout import Box, Direction, Edge, Layout, Point, Size, depths, extended,
 from .legend import EARLIER_OUTDATED, LOOKS, Shape, State, explained, shown_states, tally
 
 # --- boxes --------------------------------------------------------------------------------------------------------
-
-T = TypeVar("T")
 
 PAGE_BOXES = 40
 """Graphs with more boxes start with folded fan-outs."""
@@ -43,7 +43,7 @@ class Fold(msgspec.Struct, frozen=True):
     """
 
     name: str
-    steps: tuple[int, ...]
+    steps: Sequence[int]
     similar: bool = False
 
 
@@ -53,6 +53,9 @@ def folds(record: RunRecord) -> list[Fold]:
     Similar steps call the same function and are equally far from the start. If more than 300 boxes would remain, the
     steps of one or more layers form a fold.
     """
+    items = record.items
+    if items is not None and len(items) == len(record.table) > MOST_LISTED:
+        return [Fold(items.line, range(len(items)))]
     position = {name: i for i, name in enumerate(record.table.names)}
     members = (
         (group.name, tuple(position[name] for name in group.steps if name in position)) for group in record.groups
@@ -81,7 +84,9 @@ def boxes(record: RunRecord, folded: Sequence[Fold]) -> list[Fold]:
     return _boxes(record, closed)
 
 
-def _boxes(record: RunRecord, folded: Iterable[Fold]) -> list[Fold]:
+def _boxes(record: RunRecord, folded: Sequence[Fold]) -> list[Fold]:
+    if len(folded) == 1 and len(folded[0].steps) == len(record.table):
+        return list(folded)
     fold_of = {step: fold for fold in folded for step in fold.steps}
     firsts = {fold_of[step].steps[0] if step in fold_of else step: step for step in range(len(record.table))}
     return [fold_of.get(step) or Fold(record.table.names[step], (step,)) for step in firsts.values()]
@@ -89,7 +94,7 @@ def _boxes(record: RunRecord, folded: Iterable[Fold]) -> list[Fold]:
 
 def edges_between(record: RunRecord, boxes: Sequence[Fold]) -> list[Edge]:
     """Return the edges between different boxes, as pairs of positions in `boxes`."""
-    if not any(record.table.needs):
+    if not has_dependencies(record.table):
         return []
     box_of = {step: i for i, box in enumerate(boxes) for step in box.steps}
     edges = {(box_of[need], box_of[step]) for step, needs in enumerate(record.table.needs) for need in needs}
@@ -190,7 +195,8 @@ class PictureNode(msgspec.Struct, frozen=True):
             C=10`. For similar steps, the name of their function.
         below: Up to two lines with the function and the resources. For similar steps, the first and the last one.
         head: The height of the part with the text. The tiles of a fold are below.
-        steps: The positions of its steps in the workflow.
+        steps: The positions of its steps in the workflow. In the Picture of a large run, only of the first ones.
+        count: The number of its steps.
     """
 
     name: str
@@ -201,7 +207,8 @@ class PictureNode(msgspec.Struct, frozen=True):
     width: float
     height: float
     head: float
-    steps: tuple[int, ...]
+    steps: Sequence[int]
+    count: int
     tiles: Tiles | None
 
 
@@ -382,8 +389,9 @@ class _Content(msgspec.Struct, frozen=True):
 
 def _content(record: RunRecord, box: Fold) -> _Content:
     table, count = record.table, len(box.steps)
-    functions = _distinct(table.functions, box.steps)
-    resources = list(dict.fromkeys(name for names in _distinct(table.resources, box.steps) for name in sorted(names)))
+    functions = list(value_counts(table.functions, box.steps))
+    needed = value_counts(table.resources, box.steps)
+    resources = list(dict.fromkeys(name for names in needed for name in sorted(names)))
     name, below = box.name, ", ".join(functions[:3])
     if box.similar:
         name, below = functions[0] if len(functions) == 1 else "steps", name
@@ -403,13 +411,6 @@ def _content(record: RunRecord, box: Fold) -> _Content:
     least_px = _MEMBER_PX if count == 1 and box.name.endswith("]") else 0.0
     grid = _grid(record, box) if count > 1 else (0, 0)
     return _Content(line(name, 500), tuple(line(text, 500) for text in lines if text), *grid, least_px)
-
-
-def _distinct(column: Sequence[T], steps: tuple[int, ...]) -> list[T]:
-    """Return the values of some steps, each once. In a table with ranges, a slice is much faster than its keys."""
-    if steps and steps == tuple(range(steps[0], steps[0] + len(steps))):
-        return list(dict.fromkeys(column[steps[0] : steps[0] + len(steps)]))
-    return list(dict.fromkeys(map(column.__getitem__, steps)))
 
 
 def _is_code(text: str) -> bool:
@@ -432,7 +433,7 @@ def _grid(record: RunRecord, box: Fold) -> tuple[int, int]:
     """
     count = min(_MOST_TILES, len(box.steps))
     wanted = min(count, max(_COLUMNS, math.sqrt(2.2 * count)))
-    group = next((group for group in record.groups if group.name == box.name), None)
+    group = next((group for group in record.other_groups if group.name == box.name), None)
     repeats = [sum(1 for _ in next(groupby(column))[1]) for column in group.parameters.values()] if group else []
     fitting = [n for n in repeats if wanted / 2 < n < 2 * wanted and count % n == 0]
     columns = min(fitting, key=lambda n: abs(n - wanted), default=math.ceil(wanted))
@@ -457,6 +458,7 @@ def _node(record: RunRecord, fold: Fold, content: _Content, box: Box) -> Picture
         box.height,
         head,
         fold.steps,
+        len(fold.steps),
         tiles,
     )
 
@@ -663,6 +665,8 @@ def _states(counts: Counter[State]) -> str:
 # --- the data of the live view ------------------------------------------------------------------------------------
 
 LIVE_STATES: tuple[State, ...] = (*StepStatus, Freshness.OUTDATED)
+MOST_LINKS = 200
+"""The panel of a large run lists so many members of a box, and inputs and dependents of a step."""
 _ARGUMENT_CHARS = 100_000
 """The approximate maximum number of characters for the arguments of all steps."""
 _AROUND, _ABOVE = 8.0, 19.0
@@ -695,7 +699,8 @@ class PictureStep(msgspec.Struct, frozen=True, gc=False):
         key: Its name.
         name: The printable name. For a step of a fan-out, followed by the label.
         label: What differs from the other steps of the fan-out. May be empty.
-        needs: The positions of the steps that it refers to.
+        needs: The positions of the steps that it refers to, as far as the page has them.
+        box: The position of its node in the scene.
     """
 
     key: str
@@ -704,9 +709,8 @@ class PictureStep(msgspec.Struct, frozen=True, gc=False):
     function: str
     resources: tuple[str, ...]
     needs: tuple[int, ...]
-    colour: str
-    ink: str
     arguments: tuple[Argument, ...]
+    box: int
 
 
 class Picture(Scene, frozen=True):
@@ -715,6 +719,8 @@ class Picture(Scene, frozen=True):
     Attributes:
         text_left: The distance in px between the left border of a box and its text.
         line_px: The height of a line of text.
+        steps: Empty for a large run. See `RunDetail.plans`.
+        colours: For each function: its name, its colour, and that of text on it.
         marks, shapes, legend: The Look of each status, and of `outdated` results of earlier runs.
     """
 
@@ -722,6 +728,7 @@ class Picture(Scene, frozen=True):
     line_px: float
     folds: list[PictureFold]
     steps: list[PictureStep]
+    colours: list[tuple[str, str, str]]
     marks: dict[str, str]
     shapes: dict[str, Shape]
     legend: dict[str, str]
@@ -735,22 +742,25 @@ def picture(record: RunRecord, workflow: Workflow | None = None, scene: Drawing 
         scene: The scene of the run. None for a new one.
     """
     scene = scene or page_scene(record)
-    node_of = {step: i for i, node in enumerate(scene.nodes) for step in node.steps}
+    nodes, rows = scene.nodes, range(len(record.table))
+    if len(rows) > MOST_LISTED:
+        nodes = tuple([msgspec.structs.replace(node, steps=tuple(node.steps[:MOST_LINKS])) for node in nodes])
+        rows = range(0)
+    small_folds = [fold for fold in scene.folds if len(fold.steps) <= _MOST_BOXES - PAGE_BOXES]
+    node_of = _nodes_of(scene, {step for fold in small_folds for step in fold.steps})
+    colours = function_colours(value_counts(record.table.functions))
     values: dict[str, Any] = msgspec.to_builtins(
         Picture(
             scene.width,
             scene.height,
-            scene.nodes,
+            nodes,
             scene.edges,
             scene.order,
             text_left=TEXT_LEFT,
             line_px=LINE_PX,
-            folds=[
-                _fold(fold, {node_of[step] for step in fold.steps}, scene)
-                for fold in scene.folds
-                if len(fold.steps) <= _MOST_BOXES - PAGE_BOXES
-            ],
-            steps=_steps(record, workflow),
+            folds=[_fold(fold, {node_of[step] for step in fold.steps}, scene) for fold in small_folds],
+            steps=picture_steps(record, scene, rows, workflow),
+            colours=[(function, colour, ink_on(colour)) for function, colour in colours.items()],
             marks={state: LOOKS[state].mark for state in LIVE_STATES},
             shapes={state: LOOKS[state].shape for state in LIVE_STATES},
             legend={**{status: LOOKS[status].text for status in StepStatus}, Freshness.OUTDATED: EARLIER_OUTDATED},
@@ -763,7 +773,7 @@ def _fold(fold: Fold, nodes: set[int], scene: Scene) -> PictureFold:
     label = f"{line(fold.name)} \N{MULTIPLICATION SIGN}{len(fold.steps)}"
     label = shorten_end(label, min(scene.nodes[i].width for i in nodes) - _BESIDE_LABEL, SUBLABEL_PX)
     frame = None if len(nodes) == 1 else _frame(nodes, scene)
-    return PictureFold(fold.name, label, fold.steps, len(nodes) == 1, frame)
+    return PictureFold(fold.name, label, tuple(fold.steps), len(nodes) == 1, frame)
 
 
 def _frame(nodes: set[int], scene: Scene) -> tuple[float, float, float, float] | None:
@@ -779,28 +789,34 @@ def _frame(nodes: set[int], scene: Scene) -> tuple[float, float, float, float] |
     return left, top, right - left, bottom - top
 
 
-def _steps(record: RunRecord, workflow: Workflow | None) -> list[PictureStep]:
+def _nodes_of(scene: Scene, rows: set[int]) -> dict[int, int]:
+    if len(scene.nodes) == 1:
+        return dict.fromkeys(rows, 0)
+    return {row: i for i, node in enumerate(scene.nodes) for row in rows.intersection(node.steps)}
+
+
+def picture_steps(
+    record: RunRecord,
+    scene: Scene,
+    rows: Sequence[int],
+    workflow: Workflow | None = None,
+    item_at: Callable[[int], str] = lambda _: "",
+) -> list[PictureStep]:
+    """Return the plans of some steps. `item_at` returns a label for a row that has none in the record."""
     table = record.table
     written = {}
     if workflow:
         limit = max(20, min(160, _ARGUMENT_CHARS // max(1, len(table))))
         position = {name: i for i, name in enumerate(table.names)}
         written = {step.name: arguments(step, position, limit) for step in workflow.steps}
-    colours = function_colours(table.functions)
-    inks = {function: ink_on(colour) for function, colour in colours.items()}
-    return [
-        PictureStep(
-            name,
-            line(f"{name} ({label})" if label else name, 200),
-            label and line(label, 200),
-            function,
-            tuple(map(line, sorted(resources))) if resources else (),
-            tuple(needs),
-            colours[function],
-            inks[function],
-            written.get(name, ()),
-        )
-        for name, label, function, resources, needs in zip(
-            table.names, map(record.label, table.names), table.functions, table.resources, table.needs, strict=True
-        )
-    ]
+    node_of = _nodes_of(scene, set(rows))
+    found = []
+    for row in rows:
+        name = table.names[row]
+        label = line(record.label(name) or item_at(row), 200)
+        title = line(f"{name} ({label})" if label else name, 200)
+        resources = tuple(map(line, sorted(table.resources[row])))
+        needs = tuple(filter(node_of.__contains__, table.needs[row]))
+        given = written.get(name, ())
+        found.append(PictureStep(name, title, label, table.functions[row], resources, needs, given, node_of[row]))
+    return found

@@ -16,6 +16,7 @@ import msgspec
 
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import Ref, Step
+from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.steps.text import plain, whole
 
 from .style import clip, counted, line
@@ -94,6 +95,12 @@ def result_preview(value: object, limit: int = 2000) -> Preview:
         return Preview("text", line(type(value).__name__), text=_unreadable(value, exc))
 
 
+def first_results(results: Mapping[str, object], done: int, total: int) -> ShownResult:
+    """Return a table that stands for the results of a fan-out, given the first ones by the titles of their steps."""
+    note = f"{done:,} of {counted(total, 'result')}"
+    return ShownResult(_table([], ("step", "result"), results.items(), note, len(results) < done, _PREVIEW))
+
+
 def is_rich(value: object) -> bool:
     """Return whether the value has an HTML or image representation."""
     names = ("savefig", *RICH_METHODS.values())
@@ -151,6 +158,16 @@ def item_text(value: Any) -> str:
         text += f": {short_text(value.tolist(), _ITEM_WIDTH)}"
     text = plain(text.replace("\n", " "))
     return clip(text, _ITEM_WIDTH)
+
+
+def call_text(step: Step | None) -> str:
+    """Return the arguments of a step in one line. For an item of a loop, that is its value."""
+    if step is None:
+        return ""
+    args = step.args[step.function == SENT_FUNCTION :]
+    texts = [item_text(value) for value in args[:_FEW_ITEMS]]
+    texts += [f"{name}={item_text(value)}" for name, value in islice(step.kwargs.items(), _FEW_ITEMS)]
+    return line(", ".join(texts), _ITEM_WIDTH)
 
 
 def _first_entries(series: Mapping[Any, Any]) -> str:

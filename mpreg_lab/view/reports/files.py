@@ -10,7 +10,8 @@ from typing import Any, Literal
 import msgspec
 
 from mpreg_lab.types import NodeName, StepName
-from mpreg_lab.view.drawing.charts import Bar, Lane, timeline
+from mpreg_lab.view.drawing.bars import Bar
+from mpreg_lab.view.drawing.charts import Lane, timeline
 from mpreg_lab.view.drawing.graph import EDGE
 from mpreg_lab.view.formats.style import MARK, PALETTE, line
 from mpreg_lab.view.formats.values import Preview, ShownResult, encodable, result_preview

@@ -4,45 +4,55 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import nlargest
-from itertools import islice
+from itertools import chain, islice
 from statistics import fmean
 from typing import Any
 
 import msgspec
 
 from mpreg_lab.types import FunctionName, NodeName, StepName
-from mpreg_lab.view.drawing.charts import Latency, Timeline, critical_path, fault_before, latency, timeline
-from mpreg_lab.view.drawing.graph import box_tally, group_status
+from mpreg_lab.view.drawing.bars import Window
+from mpreg_lab.view.drawing.charts import (
+    WHOLE,
+    Latency,
+    Timeline,
+    critical_rows,
+    fault_before,
+    latency,
+    timeline,
+)
+from mpreg_lab.view.drawing.graph import MOST_LINKS, PictureStep, Scene, box_tally, group_status, picture_steps
 from mpreg_lab.view.drawing.layout import neighbours, topological
 from mpreg_lab.view.drawing.legend import outdated_results
 from mpreg_lab.view.formats.style import clip, counted, duration, line, listed
 from mpreg_lab.view.formats.tracebacks import TracePart, own_frame, trace_parts
-from mpreg_lab.view.formats.values import PICTURES, Argument, Preview, arguments, is_picture, result_preview
+from mpreg_lab.view.formats.values import PICTURES, Argument, Preview, arguments, call_text, is_picture, result_preview
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
 from mpreg_lab.view.summaries.reasons import cache_texts, changed_lines, reason_of, reasons_line
 from mpreg_lab.view.summaries.row_texts import alignment_warnings
-from mpreg_lab.view.summaries.step_states import StepColumns, step_columns
+from mpreg_lab.view.summaries.step_pages import StepPage, StepQuery, instead, step_page
+from mpreg_lab.view.summaries.step_states import MOST_LISTED, Square, StepColumns, step_columns
+from mpreg_lab.view.summaries.stretches import Stretch, has_dependencies, slowest, stretches, value_counts
 from mpreg_lab.view.summaries.tables import (
     EventRow,
     attempts,
-    event_rows,
     labelled_results,
+    last_events,
     results_of_steps,
     usage_texts,
 )
-from mpreg_lab.workflow.model import Workflow
+from mpreg_lab.workflow.columns import keys_where
+from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.record import (
     Attempt,
-    Fallback,
     FaultKind,
     Progress,
     RunRecord,
     RunStatus,
     StepRecord,
     StepStatus,
-    StepTable,
     lasting,
 )
 from mpreg_lab.workflow.steps.text import plain
@@ -51,6 +61,7 @@ _TEXT_LIMIT = 400_000
 """The approximate maximum number of characters of all steps, and of all results, in one message to a widget."""
 _RESULTS = 50
 _EVENTS = 500
+_SLOWEST = 10
 
 
 def headline(record: RunRecord, counts: Counter[StepStatus] | None = None) -> str:
@@ -64,7 +75,7 @@ def headline(record: RunRecord, counts: Counter[StepStatus] | None = None) -> st
     name = f"{line(record.name)}, " if record.name else ""
     if record.status is not RunStatus.RUNNING:
         return f"{name}{record.summary}"
-    counts = counts or Counter(record.table.status)
+    counts = counts or value_counts(record.table.status)
     shown = (StepStatus.RUNNING, StepStatus.RETRYING, StepStatus.FAILED, StepStatus.SKIPPED, StepStatus.CANCELLED)
     rest = "".join(f", {counts[status]:,} {status}" for status in shown if counts[status])
     for reason, count in Counter(record.table.waits_for.copy().values()).most_common(2):
@@ -94,7 +105,7 @@ def partial_line(record: RunRecord) -> str:
     if record.status is not RunStatus.DONE:
         return ""
     table = record.table
-    counts = Counter((table.status[row], _instead(each)) for row, each in table.fallback.copy().items())
+    counts = Counter((table.status[row], instead(each)) for row, each in table.fallback.copy().items())
     texts = [
         f"{counted(n, 'failed step' if status is StepStatus.FAILED else 'dependent step')} {how}"
         for (status, how), n in counts.most_common()
@@ -117,9 +128,11 @@ class RunState(msgspec.Struct, frozen=True):
     Attributes:
         left_s: The estimated remaining time in seconds, from `now_s`. None if unknown.
         at_least: Whether the remaining time may be longer. See Estimate.
-        steps: The rows that have changed since the base. See StepChanges.
+        steps: The rows that have changed since the base. See StepChanges. Of a large run, those that are shown.
         folded: The state of each box of several steps, by the index of the box as a string.
         tallies: The text above each of these boxes, such as `1 done, 39 cached`.
+        members: The number of steps in each of these boxes, by status.
+        squares: The squares of each of these boxes.
     """
 
     status: RunStatus
@@ -137,6 +150,8 @@ class RunState(msgspec.Struct, frozen=True):
     """The progress that running steps have reported, by the index of the step as a string."""
     folded: dict[str, StepStatus]
     tallies: dict[str, str]
+    members: dict[str, dict[str, int]]
+    squares: dict[str, list[Square]]
     outdated: list[int]
     """The rows of results of earlier runs that are outdated."""
 
@@ -178,6 +193,7 @@ class StepDetail(msgspec.Struct, frozen=True, omit_defaults=True):
     """All attempts, if there were several."""
     usage: tuple[tuple[str, str], ...] = ()
     """The title and the text of each known field of `Usage`."""
+    memory_bytes: int | None = None
     result: Preview | None = None
     why: str = ""
     """Why the step ran although it uses the cache."""
@@ -206,6 +222,15 @@ class Result(msgspec.Struct, frozen=True):
     pictures: list[int]
 
 
+class SlowStep(msgspec.Struct, frozen=True):
+    """One of the slowest steps. `value` is its item, or its parameters."""
+
+    row: int
+    name: str
+    value: str
+    ran_s: float
+
+
 class RunDetail(msgspec.Struct, frozen=True):
     """The data that is needed less often than the state.
 
@@ -217,6 +242,10 @@ class RunDetail(msgspec.Struct, frozen=True):
         critical: The steps of the critical path.
         timeline, latency, events: None if no page shows them. See Wanted.
         events: The last 500 events. `earlier_events` is the number of omitted ones.
+        slowest: The slowest steps, if `latency` is there and a function has several.
+        has_memory: Whether the tab Steps needs its column for memory, although the first rows may not.
+        page: The rows of the tab Steps, for a large run.
+        plans: For a large run, the steps that a page shows, by index as a string. Otherwise, the picture has all.
     """
 
     steps: dict[str, StepDetail]
@@ -228,6 +257,10 @@ class RunDetail(msgspec.Struct, frozen=True):
     latency: Latency | None
     events: tuple[EventRow, ...] | None
     earlier_events: int
+    slowest: list[SlowStep]
+    has_memory: bool
+    page: StepPage | None
+    plans: dict[str, PictureStep] = {}
 
 
 class Wanted(msgspec.Struct, frozen=True):
@@ -237,11 +270,16 @@ class Wanted(msgspec.Struct, frozen=True):
         parts: The names of tabs, and `Critical path`.
         steps: The rows of the opened steps.
         everything: Whether to include all parts and steps anyway.
+        listed: The rows that the panel of a box lists.
+        window: The part of the timeline. None: all of it.
     """
 
     parts: frozenset[str] = frozenset()
     steps: frozenset[int] = frozenset()
     everything: bool = False
+    listed: frozenset[int] = frozenset()
+    window: Window | None = None
+    query: StepQuery = StepQuery()
 
 
 _EVERYTHING = Wanted(everything=True)
@@ -253,6 +291,7 @@ def state(
     widths: Sequence[float] = (),
     steps: StepColumns | None = None,
     estimated: Callable[[RunRecord], Estimate | None] | None = None,
+    squares: dict[str, list[Square]] | None = None,
 ) -> dict[str, Any]:
     """Return the current state of a run as plain JSON: a RunState.
 
@@ -264,9 +303,9 @@ def state(
         estimated: Replaces `estimate`.
     """
     statuses = record.table.status
-    counts = Counter(statuses)
+    counts = value_counts(statuses)
     boxes = {
-        box: counts if len(inside) == len(statuses) else Counter(map(statuses.__getitem__, inside))
+        box: counts if len(inside) == len(statuses) else value_counts(statuses, inside)
         for box, inside in (folded or {}).items()
     }
     rest = (estimated or estimate)(record)
@@ -284,6 +323,8 @@ def state(
             steps=steps or step_columns(record.table),
             progress={str(key): Progress(p.share, line(p.text, 80)) for key, p in record.table.progress.items()},
             folded={str(box): group_status(inside) for box, inside in boxes.items()},
+            members={str(box): {status.value: n for status, n in inside.items()} for box, inside in boxes.items()},
+            squares=squares or {},
             outdated=outdated_results(record),
             tallies={str(box): box_tally(inside, widths[box]) for box, inside in boxes.items() if widths},
         )
@@ -294,12 +335,14 @@ def detail(
     record: RunRecord,
     results: Mapping[str, object],
     wanted: Wanted = _EVERYTHING,
-    workflow: Callable[[], Workflow | None] = lambda: None,
+    step_at: Callable[[int], Step | None] = lambda _: None,
+    scene: Scene | None = None,
 ) -> dict[str, Any]:
     """Return the details of a run as plain JSON: a RunDetail.
 
     Args:
-        workflow: Returns the workflow, which provides the arguments of the wanted steps.
+        step_at: Returns the step of a row, with its arguments. None: they are not available.
+        scene: The graph of the run. Without it, there are no plans.
     """
 
     def wants(part: str) -> bool:
@@ -309,38 +352,76 @@ def detail(
     of_step = results_of_steps(record, results)
     shown = labelled_results(record, results)
     failures = failure_groups(record)[:_RESULTS]
-    events = event_rows(record) if wants("Events") else ()
-    rows: Collection[int] = range(len(table))
-    if not wanted.everything:
-        rows = {group.steps[0] for group in failures}.union(filter(rows.__contains__, wanted.steps))
-        if wants("Steps"):
-            rows = rows.union(table.failure, table.because, table.cache, table.waits_for, table.fallback)
+    events, earlier_events, with_events = last_events(record, _EVENTS) if wants("Events") else ((), 0, [])
+    is_large = len(table) > MOST_LISTED
+    page = step_page(record, wanted.query) if is_large and wants("Steps") else None
+    opened = list(filter(range(len(table)).__contains__, wanted.steps))
+    rows = {group.steps[0] for group in failures}.union(opened)
+    if wanted.everything:
+        rows.update(range(len(table)))
+    elif page is not None:
+        rows.update(page.rows)
+    elif wants("Steps"):
+        rows.update(table.failure, table.because, table.cache, table.waits_for, table.fallback, table.usage)
     limit = max(500, min(20_000, _TEXT_LIMIT // max(1, len(rows))))
     steps = {row: _step_detail(record, StepRecord(table, row), of_step, limit) for row in rows}
-    if wanted.steps and (written := workflow()) is not None:
-        position = {name: row for row, name in enumerate(table.names)}
-        for step in written.steps:
-            if (row := position.get(step.name, -1)) in wanted.steps:
-                steps[row] = msgspec.structs.replace(steps[row] or StepDetail(), arguments=arguments(step, position))
+    for row in opened:
+        if (step := step_at(row)) is not None:
+            position = {table.names[need]: need for need in table.needs[row]}
+            steps[row] = msgspec.structs.replace(steps[row] or StepDetail(), arguments=arguments(step, position))
     # The graph shows the path of a run that has ended without being asked, unless it is a single step.
-    has_path = wants("Critical path") or (record.status is not RunStatus.RUNNING and any(table.needs))
-    chart = timeline(record) if wants("Timeline") else None
-    return _plain_json(
-        RunDetail(
-            steps={str(row): found for row, found in steps.items() if found is not None},
-            reasons=reasons_line(record),
-            results=[
-                Result(line(name), name, result_preview(value, 4000), _pictures(record, name, of_step))
-                for name, value in islice(shown.items(), _RESULTS)
-            ],
-            failures=failures,
-            critical=chart.critical if chart else critical_path(record) if has_path else None,
-            timeline=chart,
-            latency=latency(record) if wants("Latency") else None,
-            events=tuple(map(_printable, events[-_EVENTS:])) or None,
-            earlier_events=max(0, len(events) - _EVENTS),
-        )
+    has_path = wants("Critical path") or (record.status is not RunStatus.RUNNING and has_dependencies(table))
+    path = critical_rows(record) if has_path else []
+    latencies = latency(record) if wants("Latency") else None
+    has_several = latencies is not None and any(function.count > 1 for function in latencies.functions)
+    found = RunDetail(
+        steps={str(row): found for row, found in steps.items() if found is not None},
+        reasons=reasons_line(record),
+        results=[
+            Result(line(name), name, result_preview(value, 4000), _pictures(record, name, of_step))
+            for name, value in islice(shown.items(), _RESULTS)
+        ],
+        failures=failures,
+        critical=tuple([table.names[row] for row in path]) if has_path else None,
+        timeline=timeline(record, wanted.window or WHOLE) if wants("Timeline") else None,
+        latency=latencies,
+        events=tuple(map(_printable, events)) or None,
+        earlier_events=earlier_events,
+        slowest=_slow_steps(record, step_at) if has_several else [],
+        has_memory=wants("Steps") and any(usage.memory_bytes is not None for usage in table.usage.values()),
+        page=page,
     )
+    if is_large and scene is not None:
+        rows.update(path, with_events, wanted.listed, _linked_rows(record, found, opened, of_step))
+        known = sorted(filter(range(len(table)).__contains__, rows))
+        plans = picture_steps(record, scene, known, None, lambda row: call_text(step_at(row)) if record.items else "")
+        found.plans.update(zip(map(str, known), plans, strict=True))
+    return _plain_json(found)
+
+
+def _slow_steps(record: RunRecord, step_at: Callable[[int], Step | None]) -> list[SlowStep]:
+    found = []
+    for ran_s, row in slowest(record.table, _SLOWEST):
+        name = record.table.names[row]
+        value = line(record.label(name), 200) or call_text(step_at(row))
+        found.append(SlowStep(row, line(name), value, ran_s))
+    return found
+
+
+def _linked_rows(
+    record: RunRecord, found: RunDetail, opened: Sequence[int], results: Mapping[str, object]
+) -> Iterator[int]:
+    """Yield the steps that the charts, the results and the panel refer to."""
+    table = record.table
+    for lane in () if found.timeline is None else found.timeline.lanes:
+        yield from (bar.key for bar in lane.bars if bar.count == 1)
+    for result in found.results:
+        yield from result.pictures
+    if names := {result.key for result in found.results if result.key in results and not record.items}:
+        yield from keys_where(table.names, names.__contains__)
+    for row in opened:
+        yield from table.needs[row][:MOST_LINKS]
+        yield from islice(keys_where(table.needs, {row}.intersection), MOST_LINKS)
 
 
 def _printable(event: EventRow) -> EventRow:
@@ -348,7 +429,9 @@ def _printable(event: EventRow) -> EventRow:
 
 
 def _pictures(record: RunRecord, name: str, results: Mapping[str, object]) -> list[int]:
-    steps = [step for step in islice(record.members(StepName(name)), PICTURES) if is_picture(results.get(step))]
+    items = record.items
+    members = items if items is not None and items.line == name else record.members(StepName(name))
+    steps = [step for step in islice(members, PICTURES) if is_picture(results.get(step))]
     return [record.table.names.index(step) for step in steps]
 
 
@@ -372,17 +455,14 @@ def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, obje
         printed_chars=len(text) if len(text) > limit else 0,
         attempts=tuple(_attempt(record, *each) for each in attempts(step)) if step.earlier else (),
         usage=usage,
+        memory_bytes=step.usage.memory_bytes,
         waits_for=line(step.waits_for),
-        instead="" if step.fallback is None else _instead(step.fallback),
+        instead=instead(step.fallback),
         why=reason_of(step),
         cache=tuple([(title, clip(text, limit)) for title, text in cache_texts(step)]),
         changes=clip(changed_lines(step), limit),
         result=result_preview(results[step.name], limit) if has_result else None,
     )
-
-
-def _instead(fallback: Fallback) -> str:
-    return "left out" if fallback.is_left_out else f"replaced by {line(repr(fallback.value), 80)}"
 
 
 def _attempt(record: RunRecord, number: int, attempt: Attempt | StepRecord) -> AttemptDetail:
@@ -437,33 +517,34 @@ def estimate(record: RunRecord) -> Estimate | None:
     if record.status is not RunStatus.RUNNING:
         return None
     table = record.table
-    ran_s: dict[FunctionName, list[float]] = {}
-    ends_s: dict[FunctionName, list[float]] = {}
-    rest: list[int] = []
-    running_s: dict[int, float] = {}
-    # In a table with ranges, each access by key is a search.
-    functions = list(table.functions)
-    columns = zip(functions, table.status, table.started_s, table.ended_s, strict=False)
-    for row, (function, status, started_s, ended_s) in enumerate(columns):
-        if status is StepStatus.DONE and started_s is not None and ended_s is not None:
-            ran_s.setdefault(function, []).append(max(0.0, ended_s - started_s))
-            ends_s.setdefault(function, []).append(ended_s)
-        elif not status.ended:
-            rest.append(row)
-            if status is StepStatus.RUNNING and started_s is not None:
-                running_s[row] = record.now_s - started_s
-    mean_s = {function: fmean(times_s) for function, times_s in ran_s.items()}
-    left_s = {row: mean_s[functions[row]] for row in rest if functions[row] in mean_s}
-    for row in running_s.keys() & left_s.keys():
-        left_s[row] = max(0.0, left_s[row] - running_s[row])
+    done: dict[FunctionName, list[Stretch]] = {}
+    rest: list[Stretch] = []
+    every = list(stretches(table))
+    for stretch in every:
+        if stretch.status is StepStatus.DONE and stretch.has_run:
+            done.setdefault(stretch.function, []).append(stretch)
+        elif not stretch.status.ended:
+            rest.append(stretch)
+    mean_s = {function: fmean(chain(*[each.ran_s for each in ended])) for function, ended in done.items()}
+    left_s: dict[int, float] = {}  # For the first step of each stretch.
+    waiting = Counter[FunctionName]()
+    work_s = 0.0
+    for stretch in rest:
+        if (each_s := mean_s.get(stretch.function)) is None:
+            continue
+        if stretch.status is StepStatus.RUNNING and stretch.started_s[0] is not None:
+            each_s = max(0.0, each_s - (record.now_s - stretch.started_s[0]))
+        left_s[stretch.rows[0]] = each_s
+        waiting[stretch.function] += len(stretch.rows)
+        work_s += each_s * len(stretch.rows)
     if not left_s:
         return None
-    at_once = max(1, most_at_once(table, record.now_s))
-    waiting = Counter(map(functions.__getitem__, left_s))
-    paced_s = max(count * _pace_s(ends_s[function], at_once) for function, count in waiting.items())
+    at_once = max(1, most_at_once(every, record.now_s))
+    paced_s = max(count * _pace_s(done[function], at_once) for function, count in waiting.items())
     held = Counter((table.functions[row], text) for row, text in table.waits_for.copy().items())
     paced_s = max([paced_s, *(count * table.spacings_s.get(text, 0.0) for (_, text), count in held.items())])
-    longest_s = max(sum(left_s.values()) / at_once, _longest_chain_s(list(table.needs), rest, left_s), paced_s)
+    chain_s = _longest_chain_s(table.needs, [stretch.rows[0] for stretch in rest], left_s)
+    longest_s = max(work_s / at_once, chain_s, paced_s)
     return Estimate(longest_s, record.can_grow or len(left_s) < len(rest))
 
 
@@ -474,17 +555,19 @@ def time_left(record: RunRecord) -> float | None:
     return None if (found := estimate(record)) is None else found.left_s
 
 
-def _pace_s(ends_s: Sequence[float], at_once: int) -> float:
+def _pace_s(done: Sequence[Stretch], at_once: int) -> float:
     """Return the mean time between the ends of recent steps. 0 if too few have ended."""
-    if len(ends_s) < max(10, _ROUNDS * at_once):
+    count = max(_RECENT, _ROUNDS * at_once)
+    latest = nlargest(count, done, key=lambda stretch: stretch.ended_s[-1])
+    recent: list[float] = nlargest(count, chain(*[stretch.ended_s[-count:] for stretch in latest]))
+    if len(recent) < max(10, _ROUNDS * at_once):
         return 0.0
-    recent = nlargest(max(_RECENT, _ROUNDS * at_once), ends_s)
     return (recent[0] - recent[-1]) / (len(recent) - 1)
 
 
-def most_at_once(table: StepTable, now_s: float) -> int:
+def most_at_once(steps: Sequence[Stretch], now_s: float) -> int:
     """Return the maximum number of steps that ran at the same time."""
-    pairs = [pair for pair in zip(table.started_s, table.ended_s, strict=False) if pair[0] is not None]
+    pairs = [(each.started_s[0], each.ended_s[-1]) for each in steps if each.started_s[0] is not None]
     starts_s = sorted([start_s or 0.0 for start_s, _ in pairs])
     ends_s = sorted([now_s if end_s is None else end_s for _, end_s in pairs])
     return max((started - bisect_right(ends_s, at_s) for started, at_s in enumerate(starts_s, 1)), default=0)

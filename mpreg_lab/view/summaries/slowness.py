@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from mpreg_lab.view.formats.style import duration, line
 from mpreg_lab.workflow.record import MEASURED_S, RunRecord, RunStatus, StepTable
+from mpreg_lab.workflow.steps.text import FIGURE_MARK
+
+from .slot_times import covered_s
 
 SHORTEST_S = 1.0
 """A shorter run leaves too little to gain."""
 _PARALLEL = 1.5
 """From this average number of running steps, a run counts as parallel."""
 _LEAST_BYTES = 10_000_000
+_PLOTS = re.compile(r"plot|chart|figure|savefig|scatter|heatmap|\b(plt|sns|hist)\b", re.IGNORECASE)
 _MOST_ROWS = 20_000
 """Larger runs only get the checks that need no loop over their steps."""
 
@@ -95,7 +100,7 @@ def _moved_data(table: StepTable, ran_s: float, packed_s: float) -> Slowness | N
             held[node].append((sent_s, known_s or ended_s))
             ran[node].append((started_s, ended_s))
     # Before its first step, a node may have imported libraries.
-    moved_s = packed_s + sum(_covered_s(held[node], min(ran[node])[0]) - _covered_s(ran[node], 0.0) for node in ran)
+    moved_s = packed_s + sum(covered_s(held[node], min(ran[node])[0]) - covered_s(ran[node], 0.0) for node in ran)
     if moved_s < max(SHORTEST_S, ran_s):
         return None
     text = (
@@ -106,20 +111,13 @@ def _moved_data(table: StepTable, ran_s: float, packed_s: float) -> Slowness | N
     return Slowness("data", table.functions[max(sizes, key=sizes.__getitem__)], text)
 
 
-def _covered_s(spans: Iterable[tuple[float, float]], from_s: float) -> float:
-    """Return how much of the time after `from_s` is in one of the spans."""
-    total_s = 0.0
-    for begin_s, end_s in sorted(spans):
-        total_s += max(0.0, end_s - max(begin_s, from_s))
-        from_s = max(from_s, end_s)
-    return total_s
-
-
 def _one_step(table: StepTable, span_s: float) -> Slowness | None:
     row = max(range(len(table)), key=lambda row: _ran_s(table, row))
     if (ran_s := _ran_s(table, row)) < max(2 * SHORTEST_S, 0.75 * span_s):
         return None
     function = table.functions[row]
+    if FIGURE_MARK in table.printed.get(row, "") or _PLOTS.search(function):
+        return None  # A figure cannot be drawn in parts. If it was closed, only the name of the function tells.
     name = function if function.isidentifier() else "function"
     text = (
         f"The step {line(table.names[row], 60)} took {duration(ran_s)} of {duration(span_s)}, so more nodes would not "

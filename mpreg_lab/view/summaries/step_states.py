@@ -7,14 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from itertools import compress
-from operator import ne
+from operator import ne, sub
 from typing import Any
 
 import msgspec
 
 from mpreg_lab.view.formats.style import line
-from mpreg_lab.workflow.record import StepStatus, StepTable
+from mpreg_lab.workflow.columns import read
+from mpreg_lab.workflow.record import StepRecord, StepStatus, StepTable
 
+MOST_LISTED = 2000
+"""A page receives all steps of a run up to this size. Of a larger one, it receives those that it shows."""
 _FEW = 100
 """With at most this many rows, each message contains all."""
 _BLOCK = 256
@@ -39,9 +42,62 @@ class StepColumns(msgspec.Struct, frozen=True):
     known_s: list[float | None] = []
 
 
-def step_columns(table: StepTable) -> StepColumns:
-    """Return the state of all steps."""
-    return _of_rows({name: getattr(table, name) for name in _COLUMNS}, range(len(table)))
+def step_columns(table: StepTable, rows: Sequence[int] | None = None) -> StepColumns:
+    """Return the state of some steps, or of all."""
+    return _of_rows({name: getattr(table, name) for name in _COLUMNS}, range(len(table)) if rows is None else rows)
+
+
+Square = tuple[int, StepStatus, float | None]
+"""The row, the status and the duration of the step that a square of a fan-out shows."""
+_NOTABLE = tuple(map(StepStatus, ("failed", "running", "retrying", "queued", "waiting", "cancelled", "skipped")))
+
+
+class Squares:
+    """The squares of a fan-out. Of its steps, each shows one that has not succeeded, or else the slowest.
+
+    Args:
+        every: The number of steps of a square.
+    """
+
+    def __init__(self, rows: Sequence[int], every: int) -> None:
+        self._rows = rows
+        self._every = every
+        self._settled: dict[int, Square] = {}
+        """The squares whose steps have all succeeded. Finding the slowest again would take most of each update."""
+
+    def of(self, table: StepTable, outdated: set[int]) -> list[Square]:
+        """Return the squares now. `outdated` has the rows of outdated results."""
+        statuses = read(table.status, self._rows)
+        squares = []
+        for first in range(0, len(statuses), self._every):
+            part = slice(first, first + self._every)
+            rows, own = self._rows[part], statuses[part]
+            notable = next(filter(set(own).__contains__, _NOTABLE), None)
+            if notable is not None:
+                square = _square(table, rows[own.index(notable)])
+            elif outdated and not outdated.isdisjoint(rows):
+                square = _square(table, min(outdated.intersection(rows)))
+            elif first in self._settled:
+                square = self._settled[first]
+            else:
+                square = self._settled[first] = _square(table, _slowest_of(table, rows))
+            squares.append(square)
+        return squares
+
+
+def _square(table: StepTable, row: int) -> Square:
+    ran_s = StepRecord(table, row).ran_s
+    return row, table.status[row], ran_s and round(ran_s, 6)
+
+
+def _slowest_of(table: StepTable, rows: Sequence[int]) -> int:
+    started_s: Sequence[Any] = read(table.started_s, rows)
+    ended_s: Sequence[Any] = read(table.ended_s, rows)
+    try:
+        ran_s = list(map(sub, ended_s, started_s))
+    except TypeError:  # Cached steps have no times.
+        ran_s = [0.0 if None in times else sub(*times) for times in zip(ended_s, started_s, strict=True)]
+    return rows[ran_s.index(max(ran_s))]
 
 
 class StepChanges:

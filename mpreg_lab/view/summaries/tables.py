@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from heapq import merge, nlargest
 from itertools import islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, get_args
@@ -18,6 +19,7 @@ from mpreg_lab.workflow.record import MEASURED_S, Attempt, Failure, RunRecord, S
 from mpreg_lab.workflow.steps.text import has_surrogates, whole
 
 from .reasons import reason_of, saved_s
+from .stretches import stretches
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -155,7 +157,7 @@ def labelled_results(record: RunRecord, results: Mapping[str, object], *, in_ful
         in_full: Whether to fill all rows. Otherwise, those that a preview only counts are empty.
     """
     shown = dict(results)
-    for group in map(record.present, record.groups):
+    for group in map(record.present, record.other_groups):
         values = results.get(group.name)
         if group.parameters and isinstance(values, list) and len(values) == len(group.steps):
             parameters = islice(zip(*group.parameters.values(), strict=True), None if in_full else SWEEP_ROWS)
@@ -170,7 +172,8 @@ def labelled_results(record: RunRecord, results: Mapping[str, object], *, in_ful
 def results_of_steps(record: RunRecord, results: Mapping[str, object]) -> dict[str, object]:
     """Return the results by name of step. The result of a group is split into those of its steps."""
     of_step = dict(results)
-    for group in map(record.present, record.groups):
+    has_items = record.items is not None and isinstance(results.get(record.items.line), list)
+    for group in map(record.present, record.groups if has_items else record.other_groups):
         values = of_step.pop(group.name, None)
         if isinstance(values, list) and len(values) == len(group.steps):
             of_step.update(zip(group.steps, values, strict=True))
@@ -228,11 +231,17 @@ class EventRow(msgspec.Struct, frozen=True):
     text: str = ""
 
 
-def event_rows(record: RunRecord) -> tuple[EventRow, ...]:
-    """Return all events of a run so far. Simultaneous events are in the order of the workflow."""
-    rows = [EventRow(0.0, None, "began", text=counted(len(record.steps), "step"))]
-    for step in record.steps.values():
-        rows += _of_step(step, record)
+def event_rows(record: RunRecord, steps: Iterable[int] | None = None) -> tuple[EventRow, ...]:
+    """Return the events of a run so far. Simultaneous events are in the order of the workflow.
+
+    Args:
+        steps: The rows of the steps whose events are included. None: all.
+    """
+    table = record.table
+    rows = [EventRow(0.0, None, "began", text=counted(len(table), "step"))]
+    failed_s = _failure_times(record)
+    for row in range(len(table)) if steps is None else steps:
+        rows += _of_step(StepRecord(table, row), record, failed_s)
     for fault in consequential(record.faults):
         node = fault.nodes[0] if len(fault.nodes) == 1 else None
         rows.append(EventRow(fault.now_s, None, "fault", node, line(fault.text)))
@@ -240,6 +249,30 @@ def event_rows(record: RunRecord) -> tuple[EventRow, ...]:
     if record.duration_s is not None:
         rows.append(EventRow(record.duration_s, None, "ended", text=str(record.status)))
     return tuple(rows)
+
+
+def last_events(record: RunRecord, count: int) -> tuple[tuple[EventRow, ...], int, list[int]]:
+    """Return the end of `event_rows`, the number of earlier events, and rows that include the steps of those events."""
+    failed_s = _failure_times(record)
+
+    def times_of(row: int) -> list[float]:
+        return [event.at_s for event in _of_step(StepRecord(record.table, row), record, failed_s)]
+
+    total = len(event_rows(record, ()))
+    ends = []
+    for stretch in stretches(record.table):
+        if times_s := times_of(stretch.rows[-1]):
+            total += len(times_s) * len(stretch.rows)
+            ends.append((max(times_s), stretch.rows.start, stretch.rows))
+    backwards = [reversed(rows) for _, _, rows in nlargest(count, ends)]
+    latest = sorted(islice(merge(*backwards, key=lambda row: (max(times_of(row)), row), reverse=True), count))
+    events = event_rows(record, latest)[-count:]
+    return events, total - len(events), latest
+
+
+def _failure_times(record: RunRecord) -> dict[StepName, float | None]:
+    table = record.table
+    return {table.names[row]: table.known_s[row] for row in table.failure} if table.because else {}
 
 
 def events_frame(record: RunRecord) -> pd.DataFrame:
@@ -255,7 +288,7 @@ def attempts(step: StepRecord) -> Iterable[tuple[int, Attempt | StepRecord]]:
         yield step.attempts, step
 
 
-def _of_step(step: StepRecord, record: RunRecord) -> Iterable[EventRow]:
+def _of_step(step: StepRecord, record: RunRecord, failed_s: Mapping[StepName, float | None]) -> Iterable[EventRow]:
     name = step.name
     if step.gone:
         yield EventRow(0.0, name, "gone", text="the result of the earlier run is no longer available")
@@ -271,10 +304,10 @@ def _of_step(step: StepRecord, record: RunRecord) -> Iterable[EventRow]:
             yield EventRow(attempt.started_s, name, "started", attempt.node, which)
         if isinstance(attempt, Attempt):
             yield EventRow(attempt.ended_s, name, "failed", attempt.node, _because(attempt.failure, which))
-    yield from _end(step, record)
+    yield from _end(step, record, failed_s)
 
 
-def _end(step: StepRecord, record: RunRecord) -> Iterable[EventRow]:
+def _end(step: StepRecord, record: RunRecord, failed_s: Mapping[StepName, float | None]) -> Iterable[EventRow]:
     known_s = step.ended_s if step.known_s is None else step.known_s
     over_s = record.now_s if record.duration_s is None else record.duration_s
     if step.status is StepStatus.CACHED and known_s is not None:
@@ -288,8 +321,8 @@ def _end(step: StepRecord, record: RunRecord) -> Iterable[EventRow]:
         which = f"attempt {step.attempts}" if step.attempts > 1 else ""
         yield EventRow(at_s, step.name, "failed", step.node, _because(step.failure, which))
     elif step.status is StepStatus.SKIPPED and step.because is not None:
-        cause = record.steps[step.because]
-        at_s = over_s if cause.known_s is None else cause.known_s
+        cause_s = failed_s.get(step.because)
+        at_s = over_s if cause_s is None else cause_s
         yield EventRow(at_s, step.name, "skipped", text=f"{line(step.because)} failed")
     elif step.status is StepStatus.CANCELLED:
         yield EventRow(over_s if known_s is None else known_s, step.name, "cancelled", step.node)

@@ -9,7 +9,7 @@ import {
   matcher,
   mergeSteps,
   runStatus,
-  tileStatus,
+  sortSteps,
 } from "../../../mpreg_lab/notebook/widgets/steps.js";
 
 // a, then b[0] and b[1] as one box, then c.
@@ -59,9 +59,9 @@ test("only the given steps are counted", () => {
 });
 
 test("a run waits until one of its steps does not", () => {
-  assert.equal(runStatus({ status: "running", steps: { status: ["waiting", "waiting"] } }), "waiting");
-  assert.equal(runStatus({ status: "running", steps: { status: ["queued", "waiting"] } }), "running");
-  assert.equal(runStatus({ status: "cancelled", steps: { status: ["waiting"] } }), "cancelled");
+  assert.equal(runStatus({ status: "running", counts: { waiting: 2 } }), "waiting");
+  assert.equal(runStatus({ status: "running", counts: { queued: 1, waiting: 1 } }), "running");
+  assert.equal(runStatus({ status: "cancelled", counts: { waiting: 1 } }), "cancelled");
 });
 
 test("a filter accepts texts that contain all of its words", () => {
@@ -70,12 +70,11 @@ test("a filter accepts texts that contain all of its words", () => {
   assert.equal(matcher("raw[7")(["raw[7]"]), true);
 });
 
-test("a square that stands for several steps shows a failure among them", () => {
-  const statuses = ["done", "failed", "running", "waiting"];
+test("steps without a value come last in both orders", () => {
+  const read = (step) => [9, null, 10, 0][step];
 
-  assert.equal(tileStatus(statuses, [0, 1, 2]), "failed");
-  assert.equal(tileStatus(statuses, [0, 3]), "waiting");
-  assert.equal(tileStatus(statuses, [0]), "done");
+  assert.deepEqual(sortSteps([0, 1, 2, 3], read, false), [3, 0, 2, 1]);
+  assert.deepEqual(sortSteps([0, 1, 2, 3], read, true), [2, 0, 3, 1]);
 });
 
 test("steps are shaded relative to the longest, unless all are short", () => {

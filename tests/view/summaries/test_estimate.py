@@ -8,6 +8,7 @@ from mpreg_lab import LocalCluster
 from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.view.drawing.graph import picture
 from mpreg_lab.view.reports.state import Estimate, estimate, most_at_once, time_left
+from mpreg_lab.view.summaries.stretches import stretches
 from mpreg_lab.workflow.events import Ended, Event, Finished, Opened, Started, record_of
 from mpreg_lab.workflow.ranges import Column
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepPlan, StepState
@@ -121,7 +122,7 @@ def test_how_many_ran_at_once():
         started("c", 3.0),
     ).table
 
-    assert most_at_once(table, 4.0) == 2
+    assert most_at_once(list(stretches(table)), 4.0) == 2
 
 
 def test_the_scheduler_gives_the_estimate_its_rate():
@@ -155,5 +156,5 @@ def test_the_view_of_a_running_loop_does_not_search_for_each_item(monkeypatch):
     monkeypatch.setattr(Column, "_span_at", lambda column, key: searches.append(key) or search(column, key))
 
     assert estimate(running) is not None
-    assert len(picture(running)["steps"]) == 5000
+    assert [box["count"] for box in picture(running)["nodes"]] == [5000]
     assert len(searches) < 100

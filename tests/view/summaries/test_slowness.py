@@ -5,6 +5,7 @@ import pytest
 from mpreg_lab.client.calls.advice import advise
 from mpreg_lab.view.summaries.slowness import why_not_faster
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepTable, Usage
+from mpreg_lab.workflow.steps.text import figure_mark
 
 MB = 10**6
 
@@ -60,6 +61,17 @@ def test_a_cause_has_its_figures_and_its_remedy(steps, said):
 )
 def test_no_cause_is_given_without_evidence(steps):
     assert why_not_faster(record_of(*steps), 2) is None
+
+
+def test_a_plot_gets_no_advice_to_split_its_work():
+    steps = ("a", 0, 0, 1, None), ("a", 1, 1, 10, None)
+    drawn = record_of(*steps)
+    assert why_not_faster(drawn, 2).kind == "step"
+
+    drawn.table.printed[1] = figure_mark("AAAA")
+
+    assert why_not_faster(drawn, 2) is None
+    assert why_not_faster(record_of(*steps, function="save_plot"), 2) is None
 
 
 def test_threads_are_no_cause_on_one_processor():

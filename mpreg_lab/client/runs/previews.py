@@ -1,0 +1,74 @@
+"""What live views read from a run besides its record: single steps, and the first results."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import chain, islice
+
+from mpreg_lab.view.formats.values import ShownResult, first_results
+from mpreg_lab.view.summaries.step_states import MOST_LISTED
+from mpreg_lab.workflow.columns import ranges_where
+from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.ranges import ranges_of
+from mpreg_lab.workflow.record import RunRecord, StepRecord
+
+from .rows import RowRun
+from .run import Run
+from .saved_run import SavedRun, Unavailable
+
+_SHOWN = 50
+_SMALL_BYTES = 64 * 1024
+"""A larger result is not copied or fetched for a preview."""
+_LARGE = "(a large result, which is not loaded for this preview)"
+
+
+def step_at(run: Run, row: int) -> Step | None:
+    """Return a step with its arguments. None if they cannot be loaded."""
+    try:
+        return (run.queue.steps if isinstance(run, RowRun) else run.workflow.steps)[row]
+    except Exception:  # noqa: BLE001  # unpickling an item
+        return None
+
+
+def final_results(run: SavedRun) -> dict[str, object]:
+    """Return the results of a run that has ended. A large loop has a table of its first ones."""
+    table = run.record.table
+    if isinstance(run, Run) and table.has_ranges and len(table) > MOST_LISTED:
+        return early_results(run, run.record)
+    return run.shown_results()
+
+
+def early_results(run: Run, record: RunRecord) -> dict[str, object]:
+    """Return the results that a copy of the record has so far. A fan-out has a table of its first ones."""
+    table = record.table
+    if record.items is not None:
+        return {record.items.line: _table(run, record, [range(len(table))])}
+    keys = {name: row for row, name in enumerate(table.names)}
+    found: dict[str, object] = {}
+    for name in run._returned:
+        if (group := record.group(name)) is not None:
+            found[name] = _table(run, record, ranges_of([keys[step] for step in group.steps]))
+        elif name in keys and table.status[keys[name]].succeeded:
+            found[name] = _small_result(run, StepRecord(table, keys[name]))
+        if len(found) == _SHOWN:
+            break
+    return found
+
+
+def _table(run: Run, record: RunRecord, members: Sequence[range]) -> ShownResult:
+    table = record.table
+    done = [part for rows in members for part in ranges_where(table.status, rows, lambda status: status.succeeded)]
+    steps = [StepRecord(table, row) for row in islice(chain(*done), _SHOWN)]
+    results = {record.title(step.name): _small_result(run, step) for step in steps}
+    return first_results(results, sum(map(len, done)), sum(map(len, members)))
+
+
+def _small_result(run: Run, step: StepRecord) -> object:
+    """Return a result without letting the run keep it. A view must not change what the caller receives later."""
+    if (step.usage.out_bytes or 0) > _SMALL_BYTES:
+        return _LARGE
+    try:
+        payload = run._payloads.get(step.name) or run._fetch(step.name)
+        return _LARGE if run._is_large(payload) else payload.copy()
+    except Exception as error:  # noqa: BLE001  # unpickling; or a loop has yielded and released it
+        return Unavailable(error)
