@@ -84,7 +84,7 @@ warnings on a loop point at the line that has started their task."""
 EVERYWHERE = {"msgspec"}
 """Libraries that everything from level 1 up may import."""
 
-_APPLY = ("client.loop.apply", "client.loop.table_parts", "cluster.pandas_apply")
+_APPLY = ("client.loop.apply", "client.loop.table_parts", "client.loop.table_results", "cluster.pandas_apply")
 LIBRARIES = {
     "annotationlib": ("values.comparing.parts",),  # part of Python 3.14
     "anywidget": ("notebook",),

@@ -106,7 +106,8 @@ def test_the_package_is_found_at_all():
         (
             "client/sync.py",
             "import pandas as pd",
-            "pandas may be imported by client.loop.apply, client.loop.table_parts, cluster.pandas_apply, notebook, "
+            "pandas may be imported by client.loop.apply, client.loop.table_parts, client.loop.table_results, "
+            "cluster.pandas_apply, notebook, "
             "view; not by client.sync",
         ),
         ("cli.py", "from IPython import start_ipython", "IPython may be imported by notebook; not by cli"),

@@ -14,7 +14,7 @@ LIBRARY = r"(duckdb|matplotlib|numpy|pandas|pint|polars|pyarrow|sklearn|torch)"
 ABOUT_LIBRARIES = ("values.adapters.", "engine.tracking.duckdb.", "engine.tracking.native.", "engine.pyplot.")
 """These may use internals. Tracking needs the ledger, which is above the level of the adapters."""
 USERS = ("view.", "notebook.", "examples.", "testing.", "cluster.pandas_apply.", "client.runs.saved_run.")
-USERS += ("client.loop.apply.", "client.loop.table_parts.")
+USERS += ("client.loop.apply.", "client.loop.table_parts.", "client.loop.table_results.")
 """These show values, or compute with the public functions of libraries."""
 MAY_NAME = {
     # They call adapters.

@@ -10,7 +10,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 import pandas as pd
@@ -26,26 +26,13 @@ from mpreg_lab.workflow.steps.wrappers import layers_of, wrapper
 from .mapping import MapResults
 from .settings import LoopSettings, hint_for
 from .table_parts import parts_of_groups, parts_of_pieces, parts_of_rows, parts_of_values
+from .table_results import TableResults, filled
 
 Function = Callable[..., Any]
 Method = Callable[[Function], Any]
 """A method of a pandas object, such as `apply`, with all its arguments except the function."""
 
 _GO_ON = "to get the results for the other {kind}s: options(on_error=None).apply(...)"
-
-
-class _Results(NamedTuple):
-    """The results of the function.
-
-    Attributes:
-        values: One for each item. pandas must not see a gap, so a good result stands in for those that are left out.
-        left_out: The positions of the items that have failed with `on_error="skip"`.
-        replaced: Those of the items whose result is the value of `on_error`.
-    """
-
-    values: list[Any]
-    left_out: list[int]
-    replaced: list[int]
 
 
 class PandasEngine:
@@ -84,12 +71,13 @@ class PandasEngine:
             return method(function)
         bound = _bound(function, given.get("args", ()), given.get("kwargs", {}))
         if isinstance(data, pd.Series):
-            return self._values(data, method, bound)
+            return self._values(data, method, bound, expands=True)
         is_by_row = given.get("axis") in (1, "columns")
         result_type = given.get("result_type")
         if is_by_row and result_type in (None, "reduce", "expand"):
             return self._rows(data, method, bound, raw=bool(given.get("raw")), expands=result_type == "expand")
-        return self._pieces(data, method, bound, is_by_row=is_by_row)
+        is_array = bool(given.get("raw")) or result_type == "broadcast"
+        return self._pieces(data, method, bound, is_by_row=is_by_row, is_array=is_array)
 
     # --- the interface of pandas ---
 
@@ -115,11 +103,11 @@ class PandasEngine:
         if self._star:
             func = partial(_starred, func)
         method = partial(data.map, na_action="ignore" if skip_na else None)
-        return self._values(data, method, _bound(func, args, kwargs))
+        return self._values(data, method, _bound(func, args, kwargs), expands=False)
 
     # --- what the function receives ---
 
-    def _values(self, series: pd.Series[Any], method: Method, function: Function) -> Any:
+    def _values(self, series: pd.Series[Any], method: Method, function: Function, *, expands: bool) -> Any:
         values = _recorded(method, lambda value: value)
         if values and isinstance(values[0], pd.Index):  # pandas tries a single call for categories that are times.
             return method(lambda value, *_, **__: function(value))
@@ -129,11 +117,13 @@ class PandasEngine:
         parts = parts_of_values(values)
         if has_rows:
             results = self._loop(function, parts, series, "row", lambda position: series.index[rows[position]])
-            gone = rows[results.left_out].tolist()
+            if expands:
+                results.hide_fallbacks()
+            gone = rows[results.gaps].tolist()
         else:
             results = self._loop(function, parts, series, "value", values.__getitem__)
-            gone = np.flatnonzero(series.isin([values[position] for position in results.left_out])).tolist()
-        return _without(_replayed(method, results.values), gone)
+            gone = np.flatnonzero(series.isin([values[position] for position in results.gaps])).tolist()
+        return results.mended(_replayed(method, results.values), gone)
 
     def _rows(self, table: pd.DataFrame, method: Method, function: Function, *, raw: bool, expands: bool) -> Any:
         rows = table
@@ -141,22 +131,24 @@ class PandasEngine:
             values = table.to_numpy()
             rows = pd.DataFrame(values, table.index, dtype=values.dtype)
         results = self._loop(function, parts_of_rows(rows, raw=raw), table, "row", table.index.__getitem__)
-        if results.replaced:
-            _align_replaced(results, raw=raw, expands=expands)
+        results.hide_fallbacks(is_array=raw)
         # A subclass can do more with the results. geopandas makes a GeoSeries of shapes.
         if raw or expands or isinstance(results.values[0], pd.Series) or type(table) is not pd.DataFrame:
-            return _without(_replayed(method, results.values), results.left_out)
+            return results.mended(_replayed(method, results.values), results.gaps)
         # The common case. pandas would take each row apart again, to arrive at this.
         column = pd.Series(results.values)
         column.index = table.index
-        return _without(column.__finalize__(table, method="apply"), results.left_out)
+        return results.mended(column.__finalize__(table, method="apply"), results.gaps)
 
-    def _pieces(self, table: pd.DataFrame, method: Method, function: Function, *, is_by_row: bool) -> Any:
+    def _pieces(
+        self, table: pd.DataFrame, method: Method, function: Function, *, is_by_row: bool, is_array: bool
+    ) -> Any:
         kind, labels = ("row", table.index) if is_by_row else ("column", table.columns)
         parts = parts_of_pieces(_recorded(method, lambda _: 0), list(labels))
         results = self._loop(partial(_on_piece, function), parts, table, kind, labels.__getitem__, width=2)
+        results.hide_fallbacks(is_array=is_array)
         found = _replayed(method, results.values)
-        return _without(found, results.left_out, axis=0 if is_by_row else found.ndim - 1)
+        return results.mended(found, results.gaps, axis=0 if is_by_row else found.ndim - 1)
 
     def _groups(self, grouped: Any, function: Function, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         # pandas 2 has `include_groups=True` as its default. Its `apply` also replaces `sum`, `min` and `max`, and
@@ -184,15 +176,15 @@ class PandasEngine:
             return method(function)
         labels = [group.name for group in groups]
         parts = parts_of_groups(groups, labels)
-        values, left_out, _ = self._loop(called, parts, grouped.obj, "group", labels.__getitem__, width=2)
-        if left_out and _are_joined(values, grouped):
-            for position in left_out:
-                if values[position] is not None:
-                    values[position] = values[position].iloc[:0]
+        results = self._loop(called, parts, grouped.obj, "group", labels.__getitem__, width=2)
+        results.hide_fallbacks()
+        values = results.values
+        if results.gaps and _are_joined(values, grouped):
+            _replace_joined(results, groups)
             return _replayed(method, values)
         found = _replayed(method, values)
         rows = len(found) // len(values)
-        return _without(found, [position * rows + row for position in left_out for row in range(rows)])
+        return results.mended(found, [position * rows + row for position in results.gaps for row in range(rows)])
 
     def _loop(
         self,
@@ -202,9 +194,9 @@ class PandasEngine:
         kind: str,
         label_at: Callable[[int], Any],
         width: int = 1,
-    ) -> _Results:
+    ) -> TableResults:
         if not parts:
-            return _Results([], [], [])
+            return TableResults([], [], [])
         results = self._start(function, Parts(parts, width, data))
         try:
             values = results.rest(_GO_ON.format(kind=kind))
@@ -219,10 +211,7 @@ class PandasEngine:
             # A NaN is a new object after its journey, but code asks `value is np.nan`.
             nan = np.nan
             values = [nan if type(value) is float and value != value else value for value in values]
-        stand_in = values[0] if values else None
-        for position in results.left_out:
-            values.insert(position, stand_in)
-        return _Results(values, results.left_out, results.replaced)
+        return TableResults(values, results.left_out, results.replaced)
 
 
 def _in_words_of_pandas(note: str, label_at: Callable[[int], Any]) -> str:
@@ -282,38 +271,21 @@ def _are_joined(results: list[Any], grouped: Any) -> bool:
     return bool(given) and isinstance(given[0], pd.DataFrame)
 
 
-def _align_replaced(results: _Results, *, raw: bool, expands: bool) -> None:
-    """Let the values of `on_error` fit in with the results of the other rows.
-
-    pandas takes the shape from the first result, and NumPy also the type: it would turn NaN into some integer.
-    """
+def _replace_joined(results: TableResults, groups: list[Any]) -> None:
+    """Give each bad group the rows that it would have, with the value of `on_error`. If that is None, it has none."""
     values = results.values
-    replaced = set(results.replaced)
-    good: Any = next((value for position, value in enumerate(values) if position not in replaced), None)
-    fallback = values[results.replaced[0]]
-    has_columns = isinstance(good, pd.Series) or (expands and pd.api.types.is_list_like(good))
-    if not pd.api.types.is_scalar(fallback) or not (raw or has_columns):
-        return
-    if fallback is None:
-        fallback = np.nan
-    if not raw and not isinstance(good, pd.Series):
-        row = dict.fromkeys(good, fallback) if isinstance(good, dict) else [fallback] * len(good)
-        for position in replaced:
-            values[position] = row
-        return
-    filled = np.full(np.shape(good), fallback, dtype=object if isinstance(fallback, str) else None)
-    for position in replaced:
-        values[position] = pd.Series(filled, good.index) if isinstance(good, pd.Series) else filled
-    if raw:
-        kind = np.result_type(np.asarray(good), filled)
-        values[0] = np.asarray(values[0], object if kind.kind in "SU" else kind)
-
-
-def _without(result: Any, positions: list[int], axis: int = 0) -> Any:
-    """Return the result of pandas without the rows or columns of the items that were left out."""
-    if not positions:
-        return result
-    return result.take(np.delete(np.arange(result.shape[axis]), positions), axis=axis)
+    gaps = set(results.gaps)
+    good = {at: value for at, value in enumerate(values) if at not in gaps and value is not None}
+    model = next(iter(good.values()))
+    keeps_rows = all(groups[at].index.equals(value.index) for at, value in good.items())
+    has_fixed_rows = all(model.index.equals(value.index) for value in good.values())
+    for at in gaps:
+        if results.fallback is not None and (keeps_rows or has_fixed_rows) and len(model):
+            index = groups[at].index if keeps_rows else model.index
+            rows = model.iloc[[0] * len(index)].set_axis(index)
+            values[at] = filled(rows, range(len(rows)), results.fallback)
+        elif values[at] is not None:
+            values[at] = model.iloc[:0]
 
 
 def plain_label(label: Any) -> Any:
