@@ -36,6 +36,7 @@ def pytest_configure(config: pytest.Config) -> None:
     # two threads import modules: "SystemError: AST constructor recursion depth mismatch".
     config.pluginmanager.rewrite_hook._must_rewrite.discard("mpreg_lab")  # type: ignore[attr-defined]
     config.addinivalue_line("markers", "other_way: runs in `make check-slow`, see tests/other_ways.py")
+    config.addinivalue_line("markers", "python(major, minor): is left out on earlier versions of Python")
     # A shell ignores SIGINT in processes that it starts in the background, and Python inherits that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -65,11 +66,15 @@ def pytest_make_collect_report(
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out the tests that cannot run on this operating system, and mark those that `make check` leaves out."""
-    if excluded := [item for item in items if is_excluded(item.nodeid)]:
-        items[:] = [item for item in items if not is_excluded(item.nodeid)]
+    """Leave out the tests that cannot run on this system or Python, and mark those that `make check` leaves out."""
+    if excluded := [item for item in items if not _can_run(item)]:
+        items[:] = filter(_can_run, items)
         config.hook.pytest_deselected(items=excluded)
     mark_other_ways(items)
+
+
+def _can_run(item: pytest.Item) -> bool:
+    return not is_excluded(item.nodeid) and all(sys.version_info >= mark.args for mark in item.iter_markers("python"))
 
 
 if sys.platform == "win32":

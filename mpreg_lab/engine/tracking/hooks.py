@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import glob
 import os
+import re
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -44,6 +45,7 @@ _TESTS = frozenset(("exists", "lexists", "isfile", "isdir", "islink", "is_file",
 _READS_STATUS = frozenset(
     ("pathlib", "pathlib._local", "pathlib._abc", "stat", "lstat", "genericpath", "getsize", "getmtime", "getctime")
 )
+_SET_OR_LETTER = re.compile(r"\[!?+\]?+[^]/]*\]|[^\W\d_]")
 _TIMES = frozenset(("st_mtime", "st_mtime_ns", "st_ctime", "st_ctime_ns", "getmtime", "getctime"))
 
 
@@ -236,8 +238,21 @@ def _on_glob(ledger: Ledger, origin: Origin, pattern: Any, recursive: bool, root
 
 
 def _on_path_glob(prefix: str, ledger: Ledger, origin: Origin, folder: Any, pattern: Any) -> None:
-    text = os.path.join(glob.escape(path_of(folder)), prefix, path_of(pattern))
-    ledger.look(text, "all matches", own=origin.own)
+    text, frame = path_of(pattern), sys._getframe()
+    while frame.f_back is not None and frame.f_code.co_name not in ("glob", "rglob"):
+        frame = frame.f_back
+    case_sensitive = frame.f_locals.get("case_sensitive")  # The event does not have it.
+    if case_sensitive is not None and not case_sensitive:
+        text = _SET_OR_LETTER.sub(_in_any_case, text)
+    ledger.look(os.path.join(glob.escape(path_of(folder)), prefix, text), "all matches", own=origin.own)
+
+
+def _in_any_case(found: re.Match[str]) -> str:
+    """Return a pattern that matches at least what a letter or a set such as `[a-f]` matches in either case."""
+    text = found[0]
+    if len(text) == 1 and text.isascii():
+        return f"[{text.lower()}{text.upper()}]"
+    return "?"
 
 
 def _on_change(ledger: Ledger, origin: Origin, path: Any, *_: object) -> None:

@@ -209,6 +209,21 @@ def test_a_path_that_a_query_computes_is_not_tracked():
     assert seen.untracked == ("a path that its query computes",)
 
 
+@pytest.mark.python(3, 12)
+def test_a_pattern_that_ignores_case_depends_on_matches_in_any_case():
+    patterns = [
+        observe(lambda: list(Path("data").glob("*.csv", case_sensitive=False))),
+        observe(lambda: list(Path().glob("DATA/[a-c]é.csv", case_sensitive=False))),
+        observe(lambda: list(Path().rglob("*.Csv", case_sensitive=False))),
+    ]
+    exact = observe(lambda: list(Path("data").glob("*.csv", case_sensitive=True)))
+    Path("data/notes.txt").touch()
+    assert [changes(each) for each in patterns] == [[]] * 3
+    Path("data/CÉ.CSV").touch()
+    assert [changes(each) for each in patterns] == [["data/CÉ.CSV was added"]] * 3
+    assert changes(exact) == []
+
+
 def test_a_pattern_depends_on_its_matches_and_a_listing_on_all_names():
     patterns = [
         observe(lambda: glob.glob("data/*.csv")),
