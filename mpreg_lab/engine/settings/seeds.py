@@ -166,17 +166,40 @@ class _Library(NamedTuple):
 def _seed_torch(torch: Any, seed: Seed) -> None:
     # Not `torch.manual_seed`, which takes long, and keeps a traceback for each kind of device that is not in use.
     torch.default_generator.manual_seed(seed.narrow("torch"))
-    if torch.cuda.is_available():
-        torch.cuda.manual_seed_all(seed.narrow("cuda"))
+    for name, devices in _torch_devices(torch).items():
+        seed_all = getattr(devices, "manual_seed_all", None) or devices.manual_seed  # There is only one "mps".
+        seed_all(seed.narrow(name))
 
 
-def _torch_state(torch: Any) -> tuple[Any, list[Any]]:
-    return torch.get_rng_state(), torch.cuda.get_rng_state_all() if torch.cuda.is_initialized() else []
+def _torch_devices(torch: Any) -> dict[str, Any]:
+    """Return the modules for the kinds of device that `torch.manual_seed` seeds, as far as this machine has them."""
+    of_plugin = getattr(torch._C, "_get_privateuse1_backend_name", str)()
+    found = {}
+    for name in ("cuda", "mps", "xpu", "mtia", of_plugin):
+        devices: Any = vars(torch).get(name)
+        if hasattr(devices, "manual_seed_all") or hasattr(devices, "manual_seed"):
+            is_available = getattr(torch.backends.mps if name == "mps" else devices, "is_available", None)
+            if is_available is None or is_available():
+                found[name] = devices
+    return found
 
 
-def _set_torch_state(torch: Any, state: tuple[Any, list[Any]]) -> None:
-    torch.set_rng_state(state[0])
-    torch.cuda.set_rng_state_all(state[1])
+def _torch_state(torch: Any) -> list[Callable[[], object]]:
+    """Return the calls that restore the generators."""
+    calls: list[Callable[[], object]] = [partial(torch.set_rng_state, torch.get_rng_state())]
+    for devices in _torch_devices(torch).values():
+        if hasattr(devices, "is_initialized") and not devices.is_initialized():
+            continue  # Reading its state would occupy the device.
+        if hasattr(devices, "get_rng_state_all"):
+            calls.append(partial(devices.set_rng_state_all, devices.get_rng_state_all()))
+        elif hasattr(devices, "get_rng_state"):
+            calls.append(partial(devices.set_rng_state, devices.get_rng_state()))
+    return calls
+
+
+def _set_torch_state(_torch: Any, calls: list[Callable[[], object]]) -> None:
+    for restore in calls:
+        restore()
 
 
 _LIBRARIES = {

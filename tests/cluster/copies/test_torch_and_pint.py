@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Any
 
 import numpy as np
 import pytest
@@ -225,3 +227,33 @@ def learn(): model(torch.ones(2)).sum().backward()
         cluster.submit(names["learn"]).result()
 
     assert "'model' has changed while learn() ran" in "".join(capfd.readouterr())
+
+
+@pytest.mark.filterwarnings("ignore:with seed=")
+@pytest.mark.parametrize("device", ["cuda", "mps", "xpu", "mtia", "privateuseone"])
+def test_a_seed_covers_each_kind_of_device(torch: Any, device: str, monkeypatch: pytest.MonkeyPatch):
+    # No machine has all of them, so a generator of the processor takes the place of theirs.
+    generator = torch.Generator()
+    functions = {
+        "manual_seed": generator.manual_seed,
+        "get_rng_state": generator.get_state,
+        "set_rng_state": generator.set_state,
+    }
+    if device == "mps":
+        monkeypatch.setattr(torch.backends.mps, "is_available", lambda: True)
+    else:
+        functions = {f"{name}_all": function for name, function in functions.items()}
+        functions |= {"is_available": lambda: True, "is_initialized": lambda: True}
+    monkeypatch.setattr(torch, "privateuseone", SimpleNamespace(), raising=False)
+    for name, function in functions.items():
+        monkeypatch.setattr(getattr(torch, device), name, function, raising=device != "privateuseone")
+    before = generator.initial_seed()
+
+    with LocalCluster(1) as cluster:
+        first, second = [
+            list(cluster.options(seed=1).map(lambda _: generator.initial_seed(), range(3))) for _ in range(2)
+        ]
+
+    assert first == second
+    assert len({*first, before}) == 4
+    assert generator.initial_seed() == before
