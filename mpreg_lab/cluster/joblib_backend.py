@@ -72,7 +72,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
     """Runs the tasks of `joblib.Parallel` on a cluster.
 
     As with joblib's own processes, a task can modify its arguments without effects on other tasks, and arrays of
-    `max_nbytes` (1 MB) or more are read-only. They are sent to each node once.
+    `max_nbytes` (1 MB) or more are read-only unless `mmap_mode` says otherwise. They are sent to each node once.
 
     Args:
         cluster: The cluster or its name. None: the newest running cluster at the time of each Parallel call.
@@ -84,6 +84,8 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
 
     default_n_jobs = -1
     supports_retrieve_callback = True
+    supports_inner_max_num_threads = True
+    """Otherwise, joblib fails with an AssertionError. `configure` says what to use instead."""
 
     def __init__(self, cluster: Launched | str | None = None, nesting_level: int | None = None) -> None:
         super().__init__(nesting_level=nesting_level)
@@ -110,6 +112,8 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         parallel: Any,
         cluster: Launched | str | None = None,
         max_nbytes: int | None = None,
+        mmap_mode: str | None = "r",
+        inner_max_num_threads: int | None = None,
         initializer: object = None,
         **_: object,
     ) -> int:
@@ -123,6 +127,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         self._cluster = cast("Launched", proxy(self._find()))
         self._remote = self._cluster._registry.by_code
         self._max_nbytes = float("inf") if max_nbytes is None else max_nbytes
+        self._is_read_only = mmap_mode in ("r", "readonly")
         self.parallel = parallel
         jobs = self.effective_n_jobs(n_jobs)
         if jobs == 1:
@@ -130,6 +135,18 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
         if initializer is not None:
             message = 'the joblib backend "mpreg" does not call `initializer`. Call that function in each task'
+            warn_caller(message, repeats=False)
+        if not self._is_read_only and mmap_mode not in (None, "c", "copyonwrite"):
+            message = (
+                f'the joblib backend "mpreg" treats mmap_mode={mmap_mode!r} like "c": other tasks do not see what a '
+                "task writes to an array. To share that, pass a numpy.memmap"
+            )
+            warn_caller(message, repeats=False)
+        if inner_max_num_threads is not None or self.inner_max_num_threads is not None:
+            message = (
+                'the joblib backend "mpreg" does not apply `inner_max_num_threads`. A node process limits libraries to '
+                "its share of the processors. To change that, set variables such as OMP_NUM_THREADS before it starts"
+            )
             warn_caller(message, repeats=False)
         self._is_limited = jobs < self._cluster._max_workers
         if self._is_limited:
@@ -323,6 +340,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         is_array = numpy is not None and issubclass(type(value), numpy.ndarray) and not value.dtype.hasobject
         if is_array and is_mapped(value):
             return None  # Tasks can write their results to its file.
+        is_array = is_array and self._is_read_only  # Otherwise, each task gets a copy, as of any other value.
         size_bytes = value.nbytes if is_array else Payload(value).size_bytes if self._remote else 0
         if size_bytes < self._max_nbytes:
             return None

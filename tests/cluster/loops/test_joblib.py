@@ -240,6 +240,29 @@ def test_options_without_an_effect_give_a_warning(cluster: LocalCluster):
         assert Parallel(n_jobs=1, timeout=5)(delayed(abs)(-i) for i in range(3)) == [0, 1, 2]
 
 
+def test_a_limit_for_inner_threads_gives_a_warning(cluster: LocalCluster):
+    with pytest.warns(UserWarning, match="inner_max_num_threads.*OMP_NUM_THREADS"):
+        assert Parallel(inner_max_num_threads=1)([delayed(abs)(-1)]) == [1]
+    config = parallel_config("mpreg", cluster=cluster.name, inner_max_num_threads=1)
+    with config, pytest.warns(UserWarning, match="inner_max_num_threads"):
+        assert Parallel()([delayed(abs)(-1)]) == [1]
+
+
+def test_tasks_can_write_to_their_copies_of_large_arrays_if_mmap_mode_allows_it(cluster: LocalCluster):
+    def add(array: Any, number: int) -> float:
+        array += number
+        return array[0]
+
+    zeros = np.zeros(200_000)
+    tasks = [delayed(add)(zeros, number) for number in range(6)]
+
+    for mode in ("c", None):
+        assert Parallel(mmap_mode=mode, batch_size=2)(tasks) == [*range(6)]
+    with pytest.warns(UserWarning, match="mmap_mode='r.'.*memmap"):
+        assert Parallel(mmap_mode="r+")(tasks) == [*range(6)]
+    assert not zeros.any()
+
+
 def test_n_jobs_limits_the_tasks_that_run_at_once():
     running, most = [0], [0]
     lock = threading.Lock()
