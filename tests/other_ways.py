@@ -27,6 +27,7 @@ _START_PROGRAMS = (
     "tests/cluster/cache/test_file_inputs.py::test_a_process_without_cached_steps",
     "tests/cluster/memory/test_large_values.py::test_a_step_fails_if_its_node_has_no_memory_for_an_input",
     "tests/cluster/processes/test_standalone.py",
+    "tests/cluster/processes/test_start.py",
     "tests/engine/test_separate_steps.py",
     "tests/examples/",
     "tests/oracle/test_programs.py",

@@ -26,7 +26,7 @@ from mpreg_lab.node.execution.process_state import ProcessState
 from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.system import children, forks, loops
 from mpreg_lab.system.crash_memory import attach
-from mpreg_lab.system.machine import tune_memory_for_steps
+from mpreg_lab.system.machine import allow_open_files, tune_memory_for_steps
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.faulty import Network, NetworkFaults
 from mpreg_lab.transport.tls import Tls
@@ -115,6 +115,7 @@ async def _done(
     try:
         match order:
             case Introduce():
+                allow_open_files(2 * len(order.nodes))  # A cluster can grow, and peers connect in both directions.
                 await handle.introduce(order.members(), order.left)
             case Location():
                 state.relocate(order.directory, order.import_path, order.environment, order.umask)

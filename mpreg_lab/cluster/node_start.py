@@ -6,16 +6,19 @@ so that both processes import at the same time.
 
 from __future__ import annotations
 
+import asyncio
 import json
+import math
 import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
+from mpreg_lab.errors import ClusterError, ClusterSpecError
 from mpreg_lab.system.forks import Template
-from mpreg_lab.system.machine import usable_processors
+from mpreg_lab.system.machine import allow_open_files, usable_processors
 
 _READ_PATH = (
     # The working directory comes first, and may have a file that is named like a standard module.
@@ -35,11 +38,16 @@ _THREAD_LIMITS = (
     "OPENBLAS_NUM_THREADS",
     "MKL_NUM_THREADS",
     "BLIS_NUM_THREADS",
+    "NUMBA_NUM_THREADS",
     "NUMEXPR_NUM_THREADS",
     "VECLIB_MAXIMUM_THREADS",
 )
 _PROCESSOR_LIMITS = ("LOKY_MAX_CPU_COUNT", "POLARS_MAX_THREADS")
 """Variables for all functions of a node together. joblib counts processors for `n_jobs=-1`, as in scikit-learn."""
+_START_S = 60.0
+"""How long a process may take to start. Each one that starts with it adds a second."""
+_FILES_PER_NODE = 9
+"""The pipes, connections and journal that this process has open for a node."""
 
 
 class Start(NamedTuple):
@@ -80,8 +88,63 @@ def template_for(start: Start) -> Template:
 
 
 def _new_template(start: Start) -> Template:
+    allow_open_files(start.nodes * _FILES_PER_NODE)
     path_line = json.dumps(start.import_path).encode() + b"\n"
     return Template(start.nodes, ("-c", _BOOT_SEVERAL, "mpreg node"), start.environment, path_line)
+
+
+def make_room_for(nodes: int) -> None:
+    """Let this process open the files for more node processes. Raises ClusterError if the system does not."""
+    limit = allow_open_files(nodes * _FILES_PER_NODE)
+    if limit is not None:
+        raise ClusterError(
+            f"the limit of {limit} open files is too low: each node needs {_FILES_PER_NODE}. "
+            "Use fewer nodes, or raise the hard limit (ulimit -Hn)"
+        )
+
+
+def start_limit_s(together: int) -> float:
+    """Return how long each of some processes that start together may take."""
+    text = os.environ.get("MPREG_START_TIMEOUT")
+    if not text:
+        return _START_S + together - 1
+    with suppress(ValueError):
+        if 0 < float(text) < math.inf:
+            return float(text)
+    raise ClusterSpecError(f"MPREG_START_TIMEOUT must be a positive number of seconds, not {text!r}")
+
+
+async def starts_in_time(start: asyncio.Future[Any], limit_s: float) -> bool:
+    """Wait for a start, and return whether it has ended within the limit. Cancelling this cancels the start."""
+    # Second by second, so that it does not count when this process stands still, as at a breakpoint.
+    periods = math.ceil(limit_s)
+    try:
+        for _ in range(periods):
+            await asyncio.wait((start,), timeout=limit_s / periods)
+            if start.done():
+                return True
+    except asyncio.CancelledError:
+        await abandon(start)
+        raise
+    return False
+
+
+async def abandon(start: asyncio.Future[Any]) -> None:
+    """Cancel a start, and wait until it has cleaned up."""
+    start.cancel()
+    await asyncio.gather(start, return_exceptions=True)
+
+
+def late_start(name: str, limit_s: float, output: str = "") -> ClusterError:
+    """Return the error for a process that has not started in time."""
+    text = (
+        f"the process of node {name!r} did not start within {limit_s:g} s. It may be waiting for a debugger, a slow "
+        "file system, or code that runs when Python starts. To wait longer, set the environment variable "
+        "MPREG_START_TIMEOUT to a number of seconds"
+    )
+    if output:
+        text += f". Its last output, after an interrupt:\n{output}"
+    return ClusterError(text)
 
 
 def environment(threads: int, slots: int, hash_seed: str) -> dict[str, str]:

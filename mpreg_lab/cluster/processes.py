@@ -10,7 +10,7 @@ from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
@@ -32,7 +32,7 @@ from mpreg_lab.protocol.messages import (
     Register,
     Unregister,
 )
-from mpreg_lab.system.children import Child, describe_end, start_python
+from mpreg_lab.system.children import Child, describe_end, interrupt, start_python
 from mpreg_lab.system.crash_memory import CrashMemory
 from mpreg_lab.system.environment import key_of
 from mpreg_lab.transport import websocket
@@ -61,11 +61,24 @@ from .node_process import (
     decode_answer,
     encode,
 )
-from .node_start import BOOT, Start, choose_hash_seed, environment, template_for
+from .node_start import (
+    BOOT,
+    Start,
+    abandon,
+    choose_hash_seed,
+    environment,
+    late_start,
+    make_room_for,
+    start_limit_s,
+    starts_in_time,
+    template_for,
+)
 from .spec import NodeSpec
 
 if TYPE_CHECKING:
     from .sending.sent_functions import SentFunctions
+
+T = TypeVar("T")
 
 _END_S = 0.2
 """The time limit for the system to report that the process of a lost node has ended."""
@@ -90,6 +103,8 @@ LOG_BYTES = 256 * 1024
 POLITE_S = 1.0
 TERMINATE_S = 0.5
 _LOG_END_S = 0.2
+_TRACEBACK_S = 2.0
+"""How long an interrupted process may take to print where it was."""
 
 
 class ProcessHandle(Handle):
@@ -147,16 +162,17 @@ class ProcessHandle(Handle):
         self._waiter = runtime.Thread(target=self._wait, name=f"mpreg-waits-{spec.name}", daemon=True)
         self._waiter.start()
 
-    async def launch(self, order: SetUp) -> None:
-        """Start the node. Raises ClusterError if the process ends instead. The message contains its last output."""
-        if not self._is_open:
-            await self.open()
+    async def launch(self, order: SetUp, limit_s: float) -> None:
+        """Start the node. Raises ClusterError with the last output of the process if that ends, or takes too long."""
+        await self.open()
         self.spec = order.spec
         try:
             with contextlib.suppress(OSError):  # A crash then costs all steps that the node has.
                 self._journal = CrashMemory(journal.SIZE_BYTES)
                 order = msgspec.structs.replace(order, journal=self._journal.name)
-            self._member = (await self._execute(order)).member
+            ask_where = partial(interrupt, self._popen)
+            answer = await _started(self._execute(order), self.spec.name, limit_s, ask_where, self._log)
+            self._member = answer.member
         finally:
             if self._journal is not None:
                 self._journal.hide()
@@ -173,6 +189,8 @@ class ProcessHandle(Handle):
 
     async def open(self) -> None:
         """Start reading the answers and the output of the process, and send the import path."""
+        if self._is_open:
+            return
         await self._popen.connect(_Lines(self._take), self._log)
         self._is_open = True
         if self.killed:
@@ -358,7 +376,7 @@ class ProcessHandle(Handle):
         await asyncio.wait((answer, self._ended), return_when=asyncio.FIRST_COMPLETED)
         if not answer.done():
             await asyncio.wait((self._log.ended,), timeout=_LOG_END_S)
-            last = self.log.strip()[-2000:]
+            last = self._log.last
             raise ClusterError(
                 f"the process of node {self.spec.name!r} ended with code {self._popen.returncode}"
                 + (f". Its last output:\n{last}" if last else "")
@@ -432,6 +450,11 @@ class _Tail(asyncio.Protocol):
     @property
     def text(self) -> str:
         return bytes(self._kept[-self._limit_bytes :]).decode(errors="replace")
+
+    @property
+    def last(self) -> str:
+        """As much as fits into an error message."""
+        return self.text.strip()[-2000:]
 
     def data_received(self, data: bytes) -> None:
         self._kept += data
@@ -510,15 +533,21 @@ class ProcessLauncher(Launcher):
 
     async def prepare(self, specs: Sequence[NodeSpec]) -> None:
         """Start their processes with a single import, which is most of the work, if the system can."""
+        make_room_for(len(specs))
+        limit_s = start_limit_s(1)
         specs = [spec for spec in specs if not spec.environment]  # Python itself reads some variables.
         if len(specs) < 2:
             return
         location = Location.here()
         template = template_for(Start(len(specs), _environment(specs[0], self._hash_seed), location.import_path))
         asyncio.get_running_loop().call_soon(websocket.load)  # while the process starts
-        children = await template.children()
-        for spec, child in zip(specs, children, strict=False):
-            self._prepared[spec.name] = self._start_process(spec, (child, location))
+        log = _Tail(LOG_BYTES)
+
+        async def adopt() -> None:  # In one task, because a cancellation in between would leave them without an owner.
+            for spec, child in zip(specs, await template.children(log), strict=False):
+                self._prepared[spec.name] = self._start_process(spec, (child, location))
+
+        await _started(adopt(), specs[0].name, limit_s, template.interrupt, log)
 
     async def start(self, spec: NodeSpec) -> ProcessHandle:
         spare = self._spare
@@ -531,7 +560,14 @@ class ProcessLauncher(Launcher):
             handle = self._start_process(spec)
         async with AsyncExitStack() as cleanup:
             cleanup.push_async_callback(handle.kill)
-            await handle.launch(self._set_up(spec, network_faults=self.network.network_faults))
+            await handle.open()  # Meanwhile, the nodes that start with it get their processes.
+            limit_s = start_limit_s(len(self._processes))
+            try:
+                await handle.launch(self._set_up(spec, network_faults=self.network.network_faults), limit_s)
+            except ClusterError:
+                if handle is not spare or self._closed:
+                    raise
+                return await self.start(spec)  # The libraries that it imports ahead can take longer than the limit.
             cleanup.pop_all()
         handle.on_end(partial(self._ended, handle))
         if handle is spare:
@@ -741,7 +777,21 @@ class ProcessLauncher(Launcher):
         return await self._here.look(member)
 
 
+async def _started(start: Awaitable[T], name: str, limit_s: float, ask_where: Callable[[], None], log: _Tail) -> T:
+    """Wait for the start of a process. If that takes too long, raise ClusterError with the place where it is stuck."""
+    task = asyncio.ensure_future(start)
+    if await starts_in_time(task, limit_s):
+        return task.result()
+    ask_where()
+    try:
+        await asyncio.wait((log.ended,), timeout=_TRACEBACK_S)
+    finally:
+        await abandon(task)
+    raise late_start(name, limit_s, log.last)
+
+
 def _start_alone(spec: NodeSpec, hash_seed: str) -> tuple[Child, Location]:
+    make_room_for(1)
     location = Location.here()
     try:
         return start_python(["-c", BOOT, "mpreg node", spec.name], _environment(spec, hash_seed)), location

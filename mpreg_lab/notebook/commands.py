@@ -26,6 +26,7 @@ from mpreg_lab.cluster.local import Launched, LocalCluster, running_clusters
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, require
 from mpreg_lab.system import children
+from mpreg_lab.system.bare_children import without_debugger
 from mpreg_lab.view.formats.style import counted
 from mpreg_lab.view.reports.compare import Comparison
 from mpreg_lab.view.reports.html import without_math
@@ -599,17 +600,16 @@ def _demo(notebook: Notebook, example: str | None = None, *, as_: str = "demo", 
 def _run_process(notebook: Notebook, name: str) -> None:
     """Run an example in a process of its own, because the kernel has a running event loop, and show what it prints."""
     # The Stop button must not reach it, because `_interrupt` interrupts it and waits.
-    with (
-        subprocess.Popen(
+    with without_debugger():
+        process = subprocess.Popen(
             [sys.executable, "-u", "-X", "utf8", "-m", "mpreg_lab", "demo", name],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             encoding="utf-8",
             **children.without_interrupts(),
-        ) as process,
-        ExitStack() as cleanup,
-    ):
+        )
+    with process, ExitStack() as cleanup:
         cleanup.callback(_interrupt, process)
         assert process.stdout is not None
         for line in process.stdout:

@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 
 
 class BareChild(subprocess.Popen[bytes]):
@@ -20,11 +20,12 @@ class BareChild(subprocess.Popen[bytes]):
         command = [sys.executable, *subprocess._args_from_interpreter_flags(), *arguments]  # type: ignore[attr-defined]
         if sys.platform == "win32":
             flags = subprocess.CREATE_NO_WINDOW | subprocess.CREATE_NEW_PROCESS_GROUP
-            super().__init__(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, creationflags=flags)
+            with without_debugger():
+                super().__init__(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, creationflags=flags)
         else:
             life, held = os.pipe()
             self._life = os.fdopen(held, "wb")
-            with os.fdopen(life, "rb"):
+            with os.fdopen(life, "rb"), without_debugger():
                 pipe, command = subprocess.PIPE, [*command, str(life)]
                 super().__init__(command, stdin=pipe, stdout=pipe, pass_fds=(life,), start_new_session=True)
 
@@ -46,9 +47,11 @@ class BareChild(subprocess.Popen[bytes]):
                     pipe.close()
 
 
-def file_in_memory() -> tuple[int, str]:
-    """Return the descriptor of a new file, and the path by which children open it. Raises OSError except on Linux."""
-    if not hasattr(os, "memfd_create"):
-        raise OSError("this system has no files in memory")
-    descriptor = os.memfd_create("mpreg-dask")
-    return descriptor, f"/proc/{os.getpid()}/fd/{descriptor}"
+def without_debugger() -> AbstractContextManager[object]:
+    """Keep a debugger out of the processes that this thread starts in this context.
+
+    The debugger of JupyterLab, VS Code and PyCharm makes each new Python wait until the editor attaches to it, which
+    JupyterLab never does.
+    """
+    skip = getattr(sys.modules.get("pydevd"), "skip_subprocess_arg_patch", nullcontext)
+    return skip()

@@ -25,6 +25,7 @@ from typing import IO, Any
 from mpreg_lab import runtime
 
 from . import processes
+from .bare_children import without_debugger
 
 if sys.platform == "win32":
     from .windows import api
@@ -79,7 +80,8 @@ class Child(subprocess.Popen[bytes], ABC):
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str], **options: Any) -> None:
         pipes: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-        super().__init__(command, bufsize=0, env=environment, **pipes, **without_interrupts(), **options)
+        with without_debugger():
+            super().__init__(command, bufsize=0, env=environment, **pipes, **without_interrupts(), **options)
 
     @abstractmethod
     async def connect(self, output: asyncio.Protocol, errors: asyncio.Protocol) -> None:

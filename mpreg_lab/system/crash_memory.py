@@ -8,6 +8,8 @@ import sys
 import tempfile
 from pathlib import Path
 
+from .memory_files import file_in_memory
+
 
 class CrashMemory:
     """The parent's end. The memory is filled with zeros.
@@ -26,10 +28,9 @@ class CrashMemory:
             self.name = f"mpreg-{os.urandom(16).hex()}"
             self.memory = mmap.mmap(-1, size_bytes, tagname=self.name)
             return
-        if hasattr(os, "memfd_create"):
-            self._descriptor = os.memfd_create("mpreg-journal")
-            self.name = f"/proc/{os.getpid()}/fd/{self._descriptor}"
-        else:
+        try:
+            self._descriptor, self.name = file_in_memory("mpreg-journal")
+        except OSError:
             self._descriptor, self.name = tempfile.mkstemp(prefix="mpreg-")
             self._path = Path(self.name)
         try:

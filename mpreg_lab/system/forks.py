@@ -29,8 +29,11 @@ if sys.platform != "linux":
         ) -> None:
             pass
 
-        async def children(self) -> list[Child]:
+        async def children(self, output: asyncio.Protocol) -> list[Child]:
             return []
+
+        def interrupt(self) -> None:
+            pass
 
         def close(self) -> None:
             pass
@@ -39,7 +42,7 @@ if sys.platform != "linux":
         """Do nothing, because `Template` starts no process."""
 
 else:
-    from .children import PosixChild
+    from .children import PosixChild, interrupt
 
     _SET_SUBREAPER, _GET_SUBREAPER = 36, 37
     _PIPES = 4
@@ -77,13 +80,13 @@ else:
                 self._process = process
                 self._cleanup = cleanup.pop_all()
 
-        async def children(self) -> list[Child]:
+        async def children(self, output: asyncio.Protocol) -> list[Child]:
             """Return the forks, and close the template. The caller starts any children that are missing."""
             if self._process is None:
                 return []
             with suppress(OSError), self._cleanup:
-                # Its output is discarded. If it fails, so do the children that are started instead, which report it.
-                await self._process.connect(asyncio.Protocol(), asyncio.Protocol())
+                # If it fails, so do the children that are started instead, which report it.
+                await self._process.connect(output, output)
                 await _readable(self._reports)
                 if os.read(self._reports, 1):
                     # This takes milliseconds, and does not await: a cancellation would leave forks without an owner.
@@ -94,6 +97,11 @@ else:
                             self._forks[number].pid = pid
                         self._process.wait()
             return [each for each in self._forks if each.pid]
+
+        def interrupt(self) -> None:
+            """Let a process that is stuck print where it is."""
+            if self._process is not None:
+                interrupt(self._process)
 
         def close(self) -> None:
             """End the process, which has not forked."""

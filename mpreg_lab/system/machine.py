@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import gc
 import math
 import mmap
@@ -122,6 +123,30 @@ def tune_memory_for_steps() -> None:
         set_option(_M_MMAP_THRESHOLD, _OWN_MAPPING_BYTES)
         set_option(_M_TRIM_THRESHOLD, 4 * _OWN_MAPPING_BYTES)
         set_option(_M_ARENA_MAX, 1)
+
+
+def allow_open_files(more: int) -> int | None:
+    """Raise the soft limit of open files if that many more would come near it. Return the limit if it stays too low."""
+    if sys.platform == "win32" or sys.platform == "emscripten":
+        return None
+    import resource
+
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == resource.RLIM_INFINITY:
+        return None
+    try:
+        needed = more + len(os.listdir("/dev/fd"))  # noqa: PTH208 - only their number matters
+    except OSError as error:
+        needed = more + (soft if error.errno == errno.EMFILE else 0)
+    # Shared memory and the program need room too. Not the hard limit: some programs close every possible descriptor.
+    wanted = 2 * needed
+    if hard != resource.RLIM_INFINITY:
+        wanted = min(wanted, hard)
+    if wanted > soft:
+        with suppress(ValueError, OSError):  # macOS has a further limit.
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            soft = wanted
+    return soft if soft < needed else None
 
 
 def is_in_memory(folder: Path) -> bool:

@@ -14,13 +14,14 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from .mappings import map_file
+from .memory_files import file_in_memory, has_files_in_memory
 
 _PREFIX = "mpreg-"
 
 
 def available() -> bool:
     """Return whether this system has such memory."""
-    return sys.platform == "win32" or hasattr(os, "memfd_create")
+    return sys.platform == "win32" or has_files_in_memory()
 
 
 if sys.platform == "win32":
@@ -106,7 +107,7 @@ else:
 
         def __init__(self, name: str) -> None:
             self.name = name
-            self.descriptor = os.memfd_create(_PREFIX + name)
+            self.descriptor, _ = file_in_memory(_PREFIX + name)
 
         @property
         def free(self) -> bool:

@@ -90,9 +90,9 @@ def test_this_process_adopts_no_other_orphans_afterwards():
 
 async def test_a_python_that_fails_or_is_cancelled_or_closed_leaves_no_children():
     before = set(psutil.Process().children())
-    assert await forks.Template(2, ["-c", "raise SystemExit(1)"], os.environ, b"").children() == []
+    assert await forks.Template(2, ["-c", "raise SystemExit(1)"], os.environ, b"").children(asyncio.Protocol()) == []
 
-    starting = asyncio.ensure_future(forks.Template(2, ["-c", "input()"], os.environ, b"").children())
+    starting = asyncio.ensure_future(forks.Template(2, ["-c", "input()"], os.environ, b"").children(asyncio.Protocol()))
     await asyncio.sleep(0)
     starting.cancel()
     await asyncio.wait([starting])

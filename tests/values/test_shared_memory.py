@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import os
 import resource
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 from mpreg_lab.errors import ProtocolError
+from mpreg_lab.system import memory_files
 from mpreg_lab.values import shared_memory
 from mpreg_lab.values.mappings import writable
 from mpreg_lab.values.shared_memory import IncomingFrame, OutgoingMemory
@@ -153,3 +156,20 @@ def test_memory_is_released_if_it_is_not_enough(monkeypatch):
     with pytest.raises(ProtocolError, match="not complete"):
         incoming.read()
     outgoing.close()
+
+
+@pytest.mark.parametrize("offered", ["memfd_create", "syscall"])
+def test_files_in_memory_need_neither_a_new_build_of_python_nor_a_new_c_library(offered, monkeypatch):
+    library = SimpleNamespace(**{offered: getattr(ctypes.CDLL(None, use_errno=True), offered)})
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    monkeypatch.setattr(ctypes, "CDLL", lambda *_, **__: library)
+    monkeypatch.setattr(memory_files, "_memfd_create", memory_files._memfd_create.__wrapped__)
+
+    assert shared_memory.available()
+    descriptor, path = memory_files.file_in_memory("test")
+    with os.fdopen(descriptor, "wb", buffering=0) as file:
+        file.write(b"shared")
+        assert Path(path).read_bytes() == b"shared"
+        assert not os.get_inheritable(descriptor)
+    with pytest.raises(OSError, match="Invalid argument"):
+        memory_files.file_in_memory("long" * 100)

@@ -32,6 +32,7 @@ _CLOSE_S = 5
 _PACKAGE = Path(__file__).parents[2]
 _FILES = [
     _PACKAGE / "system" / "bare_children.py",
+    _PACKAGE / "system" / "memory_files.py",
     *[Path(__file__).with_name("agent") / f"{name}.py" for name in ("pipe", "internals", "held", "host")],
 ]
 _SOURCES = {file.stem: file.read_text("utf-8").replace("from mpreg_lab.system.", "from .") for file in _FILES}

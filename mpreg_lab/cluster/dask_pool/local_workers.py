@@ -5,22 +5,28 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import os
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Any
 
 import distributed
 
 from mpreg_lab import runtime
-from mpreg_lab.cluster.node_start import MATPLOTLIB_BACKEND
+from mpreg_lab.cluster.node_start import MATPLOTLIB_BACKEND, abandon, late_start, start_limit_s, starts_in_time
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import ClusterError
+from mpreg_lab.patches import Patch, Patches
 from mpreg_lab.system import processes as system
+from mpreg_lab.system.bare_children import without_debugger
+from mpreg_lab.system.machine import allow_open_files
 from mpreg_lab.view.cluster_status import Life
 
 from .agent.internals import NO_PROFILER, LocalNanny, LocalWorker, set_status
 
 _CHECK_S = 0.01
+_FILES_PER_WORKER = 16
 
 
 class LocalWorkers:
@@ -47,12 +53,13 @@ class LocalWorkers:
 
     async def open(self) -> str:
         """Start the scheduler and the workers, and return the address of the scheduler."""
-        self._cluster = await distributed.SpecCluster(  # type: ignore[no-untyped-call]  # it has no hints
+        self._cluster = distributed.SpecCluster(  # type: ignore[no-untyped-call]  # it has no hints
             {name: self._for_dask(spec) for name, spec in self.specs.items()},
             {"cls": distributed.Scheduler, "options": self._place},
             asynchronous=True,
             silence_logs=logging.WARNING,
         )
+        await self._start_missing()
         return str(self._cluster.scheduler_address)
 
     async def close(self) -> None:
@@ -71,7 +78,7 @@ class LocalWorkers:
         for spec in specs:
             self.specs[spec.name] = spec
             self._cluster.worker_spec[spec.name] = self._for_dask(spec)
-        await self._cluster
+        await self._start_missing()
         for spec in specs:
             self.lives.pop(spec.name, None)
 
@@ -130,6 +137,14 @@ class LocalWorkers:
             del self.lives[name]
             self._control(name, system.resume)
 
+    async def _start_missing(self) -> None:
+        try:
+            await self._cluster
+        except RuntimeError as error:  # Dask only says that a start has failed.
+            if isinstance(error.__cause__, ClusterError):
+                raise error.__cause__ from None
+            raise
+
     async def _end(self, name: str, life: Life) -> None:
         self.lives[name] = life
         self._cluster.worker_spec.pop(name, None)
@@ -145,6 +160,50 @@ class LocalWorkers:
     def _for_dask(self, spec: NodeSpec) -> dict[str, Any]:
         options = {**self._place, "nthreads": spec.slots, "resources": dict.fromkeys(spec.resources, 1)}
         if self.processes:
-            options |= {"silence_logs": logging.WARNING, "env": MATPLOTLIB_BACKEND, "config": NO_PROFILER}
+            allow_open_files(len(self.specs) * _FILES_PER_WORKER)
+            options["limit_s"] = start_limit_s(len(self.specs))
+            # Dask limits the other numerical libraries like this.
+            variables = MATPLOTLIB_BACKEND | {"NUMBA_NUM_THREADS": os.environ.get("NUMBA_NUM_THREADS", "1")}
+            options |= {"silence_logs": logging.WARNING, "env": variables, "config": NO_PROFILER}
             options["memory_limit"] = spec.memory_limit_bytes or "auto"
-        return {"cls": LocalNanny if self.processes else LocalWorker, "options": options}
+        return {"cls": _Nanny if self.processes else LocalWorker, "options": options}
+
+
+class _Nanny(LocalNanny):
+    """Starts its process as those of nodes start: without a debugger, and within a time limit."""
+
+    def __init__(self, *args: Any, limit_s: float, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._limit_s = limit_s
+
+    async def instantiate(self) -> Any:
+        _starting_thread.hold(self)
+        try:
+            with without_debugger():  # for the resource tracker of multiprocessing
+                start = asyncio.ensure_future(super().instantiate())
+                if await starts_in_time(start, self._limit_s):
+                    return start.result()
+        finally:
+            _starting_thread.release(self)
+        await abandon(start)
+        if self.process is not None and self.pid is not None:
+            system.kill(self.pid)
+            await self.process.stopped.wait()
+        raise late_start(str(self.name), self._limit_s)
+
+
+def _call_without_debugger(function: Callable[..., None], *args: Any) -> None:
+    with without_debugger():
+        function(*args)
+
+
+def _patch_starting_thread(module: Any) -> list[Patch]:
+    """Dask starts each process on a thread that does nothing else."""
+
+    def wrap(watch: Callable[..., None]) -> object:
+        return staticmethod(partial(_call_without_debugger, watch))
+
+    return [Patch(module.AsyncProcess, "_watch_message_queue", wrap)]
+
+
+_starting_thread = Patches({"distributed.process": _patch_starting_thread})

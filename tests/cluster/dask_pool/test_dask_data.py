@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import operator
-import os
 import shutil
 import sys
 from collections.abc import Iterator
@@ -185,7 +184,7 @@ def test_workers_whose_disk_is_restricted_use_shared_memory(setting):
         [table] = [one.workers[0].data[key] for key in results_on(one, "0")]
 
         assert [run[name] for name in "abc"] == [(2, 1)] * 3
-        assert bool(table.content[0]) is hasattr(os, "memfd_create")
+        assert bool(table.content[0]) is (sys.platform == "linux")
         assert sys.getsizeof(table) >= HUGE
         assert (run["table"] == 1).all()
         assert not written_bytes(one)

@@ -933,6 +933,7 @@ def test_numerical_libraries_and_slots_share_the_processors(other_cluster):
 
     assert {member.slots for member in cluster.nodes.values()} == {share}
     assert cluster.call("threads") == "1"
+    assert cluster.submit(os.getenv, "NUMBA_NUM_THREADS").result() == "1"
     assert cluster.submit(joblib.cpu_count).result() == share
 
 

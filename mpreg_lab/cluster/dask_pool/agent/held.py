@@ -18,7 +18,7 @@ from pathlib import Path
 
 from distributed.protocol.serialize import dask_deserialize, dask_serialize
 
-from mpreg_lab.system.bare_children import file_in_memory
+from mpreg_lab.system.memory_files import file_in_memory
 
 from .pipe import FILE_BYTES, Passed, Stored, split, write
 
@@ -99,7 +99,7 @@ class Folder:
                     write(file, [*parts])
                 self._keep(held, (path, [*map(len, parts)]))
             elif self.has_shared_memory and held.size_bytes >= _SHARED_BYTES:
-                descriptor, path = file_in_memory()
+                descriptor, path = file_in_memory("mpreg-dask")
                 weakref.finalize(held, os.close, descriptor)
                 with os.fdopen(descriptor, "wb", closefd=False) as file:
                     write(file, [*parts])

@@ -39,7 +39,8 @@ import psutil
 from distributed.protocol.serialize import to_serialize
 from tblib import pickling_support  # type: ignore[import-untyped]  # Dask depends on it
 
-from mpreg_lab.system.bare_children import BareChild, file_in_memory
+from mpreg_lab.system.bare_children import BareChild
+from mpreg_lab.system.memory_files import file_in_memory
 
 from .held import RESERVE_BYTES, Folder, Held
 from .internals import NAME, Worker, misfit
@@ -159,7 +160,7 @@ class Guest:
                 raise UnfitError(f"it cannot import {PACKAGE} ({why}). Install it: pip install mpreg-lab")
             last = line
         try:
-            descriptor, self._journal = file_in_memory()
+            descriptor, self._journal = file_in_memory("mpreg-dask")
         except OSError:
             self._journal = str(folder / f"journal-{child.pid}")
             descriptor = os.open(self._journal, os.O_CREAT | os.O_RDWR)
