@@ -44,7 +44,7 @@ MAY_NAME = {
         "values.mappings",
         "workflow.parameters",
     ),
-    *("values.comparing.differing_parts", "node.execution.copied_generators"),
+    *("values.comparing.differing_parts", "engine.calling.copied_generators"),
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
 }
 PATCHED = {"matplotlib._pylab_helpers"}

@@ -18,6 +18,7 @@ from typing import Any, overload
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.calling.copied_generators import watch_draws
 from mpreg_lab.engine.calling.generators import seeding_of
 from mpreg_lab.engine.calling.interrupt import interruptible_on
 from mpreg_lab.engine.calling.invoke import end_child
@@ -45,7 +46,6 @@ from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.ranges import pack_offsets
 
 from .caller import Caller
-from .copied_generators import watch_draws
 from .jobs import Job
 from .journal import Journal, tag_of
 from .loading import LoadedBlocks

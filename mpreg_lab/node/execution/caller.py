@@ -14,6 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.calling.changed_variables import ChangedVariables
 from mpreg_lab.engine.calling.invoke import (
     Arguments,
     Observe,
@@ -56,7 +57,6 @@ from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.text import whole
 
 from .cached_call import CachedCall
-from .changed_variables import ChangedVariables
 from .hand_over import Captured, capture
 from .jobs import Job
 from .loading import LoadedBlocks
