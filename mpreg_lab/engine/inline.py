@@ -42,7 +42,7 @@ from mpreg_lab.workflow.scheduling.scheduler import (
     failure_of,
 )
 
-from .calling.invoke import Arguments, arguments_of, invoke_async, is_of_function
+from .calling.invoke import Arguments, Invocation, arguments_of, invoke_async, is_of_function
 from .driver import Driver
 from .settings.seeds import seed_of
 
@@ -148,7 +148,7 @@ class InlineRun:
                 piece = replace(piece, step=replace(step, args=args, kwargs=kwargs))
             wait = None if step.timeout_s is None else partial(self._until_aborted, piece)
             seed = None if step.seed is None else seed_of(step.seed, step.seed_position, step.name)
-            value = await invoke_async(function, self._arguments(piece), self._id, step.name, wait=wait, seed=seed)
+            value = await invoke_async(function, self._arguments(piece), Invocation(self._id, step.name, seed), wait)
         except asyncio.CancelledError:
             if (piece.key, piece.attempt) in self._aborted:
                 return False

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import sys
 import weakref
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from types import FunctionType, MethodType
@@ -24,7 +24,6 @@ from mpreg_lab.values.copies.differences import (
     generator_state,
     generators_in_arguments,
     has_warned_of_draws,
-    identity_of,
     warn_of_draws,
     warn_of_repeats,
 )
@@ -32,12 +31,12 @@ from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.steps.wrappers import layers_of
 
+from .known_functions import Known
 from .seeded_imports import seeded_by_imports
 
 _LATER_ITEM = re.compile(r".+\[[1-9]\d*\]( \d+)?", re.DOTALL)
 """The name of a step of a loop, other than its first."""
 _SEEDING = (("seed",), ("seed_instance",), ("manual_seed",))
-_MOST_FUNCTIONS = 10_000
 
 
 class _Found(NamedTuple):
@@ -52,35 +51,20 @@ class _Found(NamedTuple):
     is_global: bool
 
 
-class _Known(NamedTuple):
-    """The last search in a function.
-
-    Attributes:
-        arrivals: `reducers.arrivals` at that time.
-    """
-
-    function: weakref.ref[Any] | None
-    run: RunId
-    arrivals: int
-    has_generators: bool
-
-
-_known: dict[Hashable, _Known] = {}
 _first_runs: dict[str, RunId] = {}
 """The run in which this process has first seen each global variable that is a generator."""
 
 
-def watch_draws(function: Any, run: RunId) -> Callable[[], None] | None:
+def watch_draws(function: Any, known: Known, run: RunId) -> Callable[[], None] | None:
     """Return what to call in the context of a step after each call of a function. None: nothing needs watching."""
-    identity = identity_of(function)
-    known = _known.get(identity)
-    if known is not None and _needs_no_search(known, function, run):
+    if _needs_no_search(known, function, run):
         return None
     arrivals = reducers.arrivals
     found = _generators_of(function)
-    if len(_known) > _MOST_FUNCTIONS:
-        _known.clear()
-    _known[identity] = _Known(_weak(function), run, arrivals, bool(found))
+    known.has_generators = bool(found)
+    known.generators_run = run
+    known.generators_function = _weak(function)
+    known.arrivals = arrivals
     found = [each for each in found if not each.is_global or _first_runs.setdefault(each.name, run) != run]
     if not found:
         return None
@@ -88,13 +72,15 @@ def watch_draws(function: Any, run: RunId) -> Callable[[], None] | None:
     return partial(_check, function, states, set(map(id, generators_in_arguments())))
 
 
-def _needs_no_search(known: _Known, function: Any, run: RunId) -> bool:
+def _needs_no_search(known: Known, function: Any, run: RunId) -> bool:
     if known.has_generators:
         return has_warned_of_draws(function, run)
     if known.arrivals != reducers.arrivals:
         return False
     # A function that is sent with each call is a new object each time.
-    return known.run == run or (known.function is not None and known.function() is function)
+    return known.generators_run == run or (
+        known.generators_function is not None and known.generators_function() is function
+    )
 
 
 def _check(function: Any, states: list[tuple[_Found, bytes]], of_this_call: set[int]) -> None:

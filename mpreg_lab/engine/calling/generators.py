@@ -16,10 +16,13 @@ from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
 from mpreg_lab.values.comparing.library_names import library_names
 from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.copies.differences import unwrapped
 from mpreg_lab.values.copies.step_warnings import warn_of_step
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.workflow.steps.notices import NoticeKind
-from mpreg_lab.workflow.steps.wrappers import name_of, user_function
+from mpreg_lab.workflow.steps.wrappers import name_of
+
+from .known_functions import MOST_FUNCTIONS, Known
 
 _GENERATORS = {
     r"random\.seed": ("random", "random.Random(seed)"),
@@ -28,7 +31,6 @@ _GENERATORS = {
 }
 _SEEDS_ALL = re.compile(r".*\.(set_seed|set_random_seed|seed_everything)")
 """The functions of transformers, Keras, Lightning and others that seed all global generators."""
-_MOST_FUNCTIONS = 10_000
 _CURRENT_S = 1.0
 """How long an answer for a function is used for other runs. The functions that it calls can be redefined."""
 
@@ -42,32 +44,24 @@ class Seeding(NamedTuple):
     generators: frozenset[str]
 
 
-_known: dict[object, tuple[frozenset[str], RunId, float]] = {}
 _running: dict[int, Seeding] = {}
 _warned: set[tuple[str, str]] = set()
 """Runs, each with a generator."""
 
 
-def seeding_of(function: Any, run: RunId, step: StepName) -> Seeding | None:
+def seeding_of(function: Any, known: Known, run: RunId, step: StepName) -> Seeding | None:
     """Return what to pass to `begin_seeding` and `end_seeding` around a call. None: it seeds no generator."""
-    function = user_function(function)
-    key: object
-    if type(function) is FunctionType:
-        code = function.__code__  # Calls bring copies of it, and its own hash is slow.
-        key = code.co_filename, code.co_firstlineno, code.co_code, code.co_names
-        if function.__defaults__:
-            key = key, *[each for each in function.__defaults__ if type(each) is ModuleType]
-    else:
-        function = function if isinstance(function, type) else type(function)
-        key = id(function)
-    found = _known.get(key)
-    if found is None or found[1] != run:
-        now_s = runtime.monotonic()
-        if len(_known) > _MOST_FUNCTIONS:
-            _known.clear()
-        is_current = found is not None and abs(now_s - found[2]) < _CURRENT_S
-        found = _known[key] = (found[0], run, found[2]) if found and is_current else (_seeded_by(function), run, now_s)
-    return Seeding(run, step, function, found[0]) if found[0] else None
+    function = unwrapped(function)
+    modules: tuple[Any, ...] = ()
+    if type(function) is FunctionType and function.__defaults__:
+        modules = tuple([each for each in function.__defaults__ if type(each) is ModuleType])
+    is_outdated = known.seeded_run != run and abs(runtime.monotonic() - known.seeded_s) >= _CURRENT_S
+    if is_outdated or known.seeded_modules != modules:
+        known.seeded = _seeded_by(function)
+        known.seeded_s = runtime.monotonic()
+        known.seeded_modules = modules
+    known.seeded_run = run
+    return Seeding(run, step, function, known.seeded) if known.seeded else None
 
 
 def begin_seeding(seeding: Seeding) -> None:
@@ -75,7 +69,7 @@ def begin_seeding(seeding: Seeding) -> None:
     _running[id(seeding)] = seeding
     # Each `call` is a run, and a thousand of them should not have a thousand notices.
     run = "" if seeding.step == name_of(seeding.function) else seeding.run
-    if len(_warned) > _MOST_FUNCTIONS:
+    if len(_warned) > MOST_FUNCTIONS:
         _warned.clear()
     for other in _running.copy().values():
         if other is seeding:

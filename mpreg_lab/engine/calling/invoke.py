@@ -15,6 +15,8 @@ from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any, NoReturn
 
+import msgspec
+
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.settings.caller_context import awaited_in
 from mpreg_lab.engine.settings.seeds import Seed, call_seeded, enter_async
@@ -28,19 +30,33 @@ from mpreg_lab.workflow.model import follow, substitute
 from mpreg_lab.workflow.record import Failure
 from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, user_function
 
-from .generators import begin_seeding, end_seeding, seeding_of
+from .guards import Copies, Guards
 from .interrupt import interruptible
-from .shared_connections import use_connections
 
 Arguments = tuple[Any, dict[str, Any]]
 """The positional and keyword arguments, from `arguments_of` or `Payload.arguments`."""
-Observe = Callable[[Any], Callable[[], object] | None]
-"""Receives the function just before its call. May return a function that is called when it has returned."""
 Capture = Callable[[Any, bool], object]
 """Receives a mutable result, and whether something else refers to it. What it returns takes the place of the result,
 which is copied only if that is None."""
 _raised_by_function: ContextVar[int | None] = ContextVar("mpreg_raised_by_function", default=None)
 """The address of the exception. The object itself would keep the variables of its frames alive."""
+
+
+class Invocation(msgspec.Struct):
+    """How the function of a step is called, whether or not it is async.
+
+    Attributes:
+        variables: The context variables of the function. None, only for `invoke_async`: those of the current task.
+        share: Whether the result is returned without a copy.
+    """
+
+    run: RunId
+    step: StepName
+    seed: Seed | None = None
+    variables: Context | None = None
+    share: bool = False
+    copies: Copies = "none"
+    capture: Capture | None = None
 
 
 def arguments_of(args: tuple[Any, ...], kwargs: Any, result_of: Callable[[StepName], Any] | None) -> Arguments:
@@ -59,40 +75,27 @@ def _copies(memo: Memo, args: tuple[Any, ...], kwargs: Any, result_of: Callable[
     return substitute(arguments, lambda ref: copied(follow(result_of(ref.step), ref), memo))
 
 
-def invoke(  # each step pays for keywords
-    function: Callable[..., Any],
-    arguments: Arguments,
-    run: RunId,
-    step: StepName,
-    variables: Context,
-    is_sent: bool = False,
-    share: bool = False,
-    observe: Observe | None = None,
-    interrupt_key: object = None,
-    capture: Capture | None = None,
-    seed: Seed | None = None,
+def invoke(
+    function: Callable[..., Any], arguments: Arguments, how: Invocation, is_sent: bool, interrupt_key: object
 ) -> Any:
     """Call a function on this thread. Return its result in a form that the function can no longer modify.
 
     Args:
         arguments: Do not keep them in a variable. Otherwise, a result that is an argument is copied once more.
-        variables: The context variables of the function.
         is_sent: Whether the function only calls its first argument, which is the function of the user.
-        share: Whether the result is returned without a copy.
         interrupt_key: The key with which `interrupt` ends the call. None: it cannot be interrupted.
     """
     args, kwargs = arguments
-    observed = None if observe is None else observe(args[0] if is_sent else function)
-    # Steps with a seed take turns, so they can also seed a generator themselves.
-    seeding = seeding_of(args[0] if is_sent else function, run, step) if seed is None else None
-    release = use_connections(args[0] if is_sent else function)
+    variables = how.variables
+    assert variables is not None
+    called = args[0] if is_sent else function
     if kwargs and CHUNK in kwargs:
         function = for_each_call(function, _caught, is_sent)
-    if seed is not None:
-        function = partial(call_seeded, function, seed, True)
+    if how.seed is not None:
+        function = partial(call_seeded, function, how.seed, True)
+    guards = Guards(called, how.run, how.step, how.copies, how.seed is not None)
     try:
-        if seeding is not None:
-            variables.run(begin_seeding, seeding)
+        variables.run(guards.begin)
         if interrupt_key is None:
             value = variables.run(function, *args, **kwargs)
         else:
@@ -101,43 +104,31 @@ def invoke(  # each step pays for keywords
         _raised_by_function.set(id(error))
         raise
     finally:
-        if seeding is not None:
-            end_seeding(seeding)
-        if release is not None:
-            release()
-        check_arguments(args[0] if is_sent else function, run, step)
-    del arguments, args, kwargs  # Otherwise, `copied_result` would copy a result that is an argument.
-    if observed is not None:
-        variables.run(observed)
-    if share or type(value) in IMMUTABLE:
+        guards.end()
+        check_arguments(called, how.run, how.step)
+    del arguments, args, kwargs, called  # Otherwise, `copied_result` would copy a result that is an argument.
+    _check(guards, variables)
+    if how.share or type(value) in IMMUTABLE:
         return value
     is_held = has_other_holders(value)
-    return (capture and capture(value, is_held)) or copied_result(value)
+    return (how.capture and how.capture(value, is_held)) or copied_result(value)
 
 
 async def invoke_async(
     function: Callable[..., Any],
     arguments: Arguments,
-    run: RunId,
-    step: StepName,
-    *,
-    variables: Context | None = None,
-    share: bool = False,
-    observe: Observe | None = None,
+    how: Invocation,
     wait: Callable[[Awaitable[Any]], Awaitable[Any]] | None = None,
-    capture: Capture | None = None,
-    seed: Seed | None = None,
 ) -> Any:
     """Like `invoke`, but await the result of the function if it is awaitable.
 
     Args:
-        variables: The context variables while the result is awaited. None: those of the current task.
         wait: Wraps the awaitable, for example to cancel it.
     """
     args, kwargs = arguments
-    observed = None if observe is None else observe(function)
-    seeding = seeding_of(function, run, step)
-    if seed is not None:
+    variables = how.variables
+    guards = Guards(function, how.run, how.step, how.copies, takes_turns=False, is_async=True)
+    if (seed := how.seed) is not None:
         if variables is not None:
             variables.run(enter_async, seed)
         elif inspect.iscoroutinefunction(user_function(function)):
@@ -145,8 +136,7 @@ async def invoke_async(
         else:
             function = partial(call_seeded, function, seed, False)
     try:
-        if seeding is not None:
-            begin_seeding(seeding)
+        guards.begin()
         value = await_each_call(function, _caught, *args, **kwargs) if CHUNK in kwargs else function(*args, **kwargs)
         if inspect.isawaitable(value):
             if variables is not None:
@@ -156,16 +146,20 @@ async def invoke_async(
         _raised_by_function.set(id(error))
         raise
     finally:
-        if seeding is not None:
-            end_seeding(seeding)
-        check_arguments(function, run, step)
+        guards.end()
+        check_arguments(function, how.run, how.step)
     del arguments, args, kwargs  # as in `invoke`
-    if observed is not None:
-        observed() if variables is None else variables.run(observed)
-    if share or type(value) in IMMUTABLE:
+    _check(guards, variables)
+    if how.share or type(value) in IMMUTABLE:
         return value
     is_held = has_other_holders(value)
-    return (capture and capture(value, is_held)) or copied_result(value)
+    return (how.capture and how.capture(value, is_held)) or copied_result(value)
+
+
+def _check(guards: Guards, variables: Context | None) -> None:
+    for check in (guards.after_each, guards.after_last):
+        if check is not None and variables is not None:  # Only nodes have copies, and they pass variables.
+            variables.run(check)
 
 
 def is_of_function(error: BaseException) -> bool:

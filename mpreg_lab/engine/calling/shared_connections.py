@@ -15,33 +15,31 @@ from mpreg_lab.values.inspection.libraries import is_library, is_own_module, mod
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.wrappers import layers_of, user_function
 
-_MOST_FUNCTIONS = 10_000
+from .known_functions import Known
+
 _MOST_HELPERS = 50
 _LOCKS = ("lock", "RLock", "Semaphore", "BoundedSemaphore", "Condition")
 
-_calls: dict[int, int] = {}
-"""The numbers of calls, by the address of code without connections. Its 2nd, 4th, 8th... call is searched again."""
 _users: dict[int, list[object]] = {}
 """The calls that are running, by the address of a connection that they can reach."""
 _lock = runtime.Lock()
 
 
-def use_connections(function: Any) -> Callable[[], None] | None:
+def use_connections(given: Any, known: Known) -> Callable[[], None] | None:
     """Note that a call begins. Return a function to call when it has ended. None: it reaches no connection."""
-    given = function
     function = user_function(given)
     if type(function) is not FunctionType:
         return None
-    key = id(function.__code__)
-    calls = _calls[key] = _calls.get(key, 0) + 1
-    if calls & (calls - 1):
+    calls = known.calls_without_connection + 1 if known.code_address == id(function.__code__) else 1
+    if calls & (calls - 1):  # Only its 1st, 2nd, 4th, 8th... call is searched.
+        known.calls_without_connection = calls
         return None
-    if len(_calls) > _MOST_FUNCTIONS:
-        _calls.clear()
     owner = next((each.__self__ for each in layers_of(given) if type(each) is MethodType), None)
-    if not (found := _connections(function, owner)):
+    found = _connections(function, owner)
+    known.calls_without_connection = 0 if found else calls
+    known.code_address = id(function.__code__)
+    if not found:
         return None
-    _calls.pop(key, None)
     call = object()
     with _lock:
         shared = [found[address] for address in found if address in _users]

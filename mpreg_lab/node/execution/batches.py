@@ -18,11 +18,9 @@ from typing import Any, overload
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.calling.copied_generators import watch_draws
-from mpreg_lab.engine.calling.generators import seeding_of
+from mpreg_lab.engine.calling.guards import Guards
 from mpreg_lab.engine.calling.interrupt import interruptible_on
 from mpreg_lab.engine.calling.invoke import end_child
-from mpreg_lab.engine.calling.shared_connections import use_connections
 from mpreg_lab.engine.set_ups.per_node_values import holding
 from mpreg_lab.engine.settings.caller_context import context_of, contexts_by_key
 from mpreg_lab.errors import MpregError
@@ -266,8 +264,6 @@ def _make_quick_calls(
         return position
     run = job.run
     called = first[0] if first else function
-    if seeding_of(called, run, calls.steps[position]) is not None:
-        return position  # Each such call may need a warning.
     keys = calls.keys
     steps = calls.steps = list(calls.steps)
     others = calls.batch.calls
@@ -288,8 +284,7 @@ def _make_quick_calls(
     prepared = Context()
     meter, job.meter = job.meter, None  # Reading it takes longer than a brief call. The first call was measured.
     following: int | None = position
-    check_draws = None if state is None else watch_draws(called, run)
-    release = use_connections(called)
+    guards = after_each = None
     try:
         while (at := following) is not None and at not in others:
             key = keys[at]
@@ -311,6 +306,10 @@ def _make_quick_calls(
                     context = context_of(run, job.settings, key)
                 variables = context.enter(prepared)
                 variables.run(set_step, (run, steps[at], 1, caller.node, printed))
+                if guards is None:
+                    guards = Guards(called, run, steps[at], caller.copies(job, entered), takes_turns=False)
+                    after_each = guards.after_each
+                    variables.run(guards.begin)
                 if type(item := items[at]) is tuple:
                     args = first + item
                     kwargs = no_keywords
@@ -329,8 +328,8 @@ def _make_quick_calls(
                 finally:
                     if has_objects:
                         check_arguments(called, run, steps[at])
-                if check_draws is not None:
-                    variables.run(check_draws)
+                if after_each is not None:
+                    variables.run(after_each)
                 ended_s = now()
                 if len(_forks) != forks:
                     end_child(None)
@@ -358,8 +357,8 @@ def _make_quick_calls(
         return following
     finally:
         job.meter = meter
-        if release is not None:
-            release()
+        if guards is not None:
+            guards.end()
         caller.leave(job, entered)
 
 

@@ -14,10 +14,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.calling.changed_variables import ChangedVariables
+from mpreg_lab.engine.calling.guards import Copies
 from mpreg_lab.engine.calling.invoke import (
     Arguments,
-    Observe,
+    Invocation,
     end_child,
     invoke,
     invoke_async,
@@ -122,7 +122,6 @@ class Caller:
         self.seed_error: Callable[[Call], Exception] | None = None
         """Returns why an async call cannot have a seed at all. None: it can."""
         self._process = os.getpid()  # A function can fork it.
-        self._changed_variables = ChangedVariables()
         self.blocks = LoadedBlocks()
         self.node = node
         self._lock = lock
@@ -143,34 +142,17 @@ class Caller:
             if function is None:
                 raise _missing_function(call)
             enter_step(job.run, call.step, call.attempt, self.node, printed)
-            variables = self.enter(job, call, printed)
-            if call.item is not None:
-                call, loading_s = self.blocks.with_item(job.run, call)
-                began_s += loading_s  # Otherwise, the items would seem slow, and go on travelling singly.
-            if call.fallbacks or call.shortened:
-                function, call = _with_fallbacks(function, call, printed)
-            cached = None if call.caching is None else self._cached_call(job, call, function)
+            function, call, cached, how, loading_s = self._prepare(job, call, function, printed)
+            began_s += loading_s
             if cached is not None:
                 found = cached.find_now()
                 # Otherwise, brief calls would seem slow while the entry node is busy, and never relieve it by batches.
                 began_s += cached.asking_s
                 if found is not None:
                     return self._cached(job, call, found, began_s, cached, printed)
-            value = invoke(
-                function,
-                self._arguments(job, call, printed)
-                if cached is None
-                else cached.watch(self._arguments(job, call, printed), variables),
-                job.run,
-                call.step,
-                variables,
-                call.function == SENT_FUNCTION,
-                self.shares_values,
-                self._observer(job, call),
-                attempt_of(job.run, call) if self.interrupts else None,
-                partial(capture, job, call) if self._captures and job.pack and cached is None else None,
-                None if call.seed is None else seed_of(*call.seed, call.step),
-            )
+            is_sent = call.function == SENT_FUNCTION
+            attempt = attempt_of(job.run, call) if self.interrupts else None
+            value = invoke(function, self._arguments(job, call, printed, cached, how), how, is_sent, attempt)
             return self.returned(job, call, value, began_s, printed, cached)
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
             return self.raised(job, call, error, began_s, printed, cached, is_ours=not is_of_function(error))
@@ -190,28 +172,11 @@ class Caller:
         try:
             if call.seed is not None and self.seed_error is not None:
                 raise self.seed_error(call)
-            variables = self.enter(job, call, printed)
-            if call.item is not None:
-                call, loading_s = self.blocks.with_item(job.run, call)
-                began_s += loading_s  # Otherwise, the items would seem slow, and go on travelling singly.
-            if call.fallbacks or call.shortened:
-                function, call = _with_fallbacks(function, call, printed)
-            cached = None if call.caching is None else self._cached_call(job, call, function)
+            function, call, cached, how, loading_s = self._prepare(job, call, function, printed)
+            began_s += loading_s
             if cached is not None and (found := await cached.find()) is not None:
                 return self._cached(job, call, found, began_s, cached, printed)
-            value = await invoke_async(
-                function,
-                self._arguments(job, call, printed)
-                if cached is None
-                else cached.watch(self._arguments(job, call, printed), variables),
-                job.run,
-                call.step,
-                variables=variables,
-                share=self.shares_values,
-                observe=self._observer(job, call),
-                capture=partial(capture, job, call) if self._captures and job.pack and cached is None else None,
-                seed=None if call.seed is None else seed_of(*call.seed, call.step),
-            )
+            value = await invoke_async(function, self._arguments(job, call, printed, cached, how), how)
             return self.returned(job, call, value, began_s, printed, cached)
         except asyncio.CancelledError as error:
             if call.key in job.dropped:
@@ -224,13 +189,31 @@ class Caller:
                 cached.end()
             self.leave(job, call)
 
-    def _observer(self, job: Job, call: Call) -> Observe | None:
-        """Return what watches the variables of a function. None: they are those of the program, and no copies."""
+    def _prepare(
+        self, job: Job, call: Call, function: Function, printed: Printed
+    ) -> tuple[Function, Call, CachedCall | None, Invocation, float]:
+        """Return what a call is made with, and how long it took to load its item.
+
+        That time is not the item's. Otherwise, items would seem slow, and go on travelling singly.
+        """
+        variables = self.enter(job, call, printed)
+        loading_s = 0.0
+        if call.item is not None:
+            call, loading_s = self.blocks.with_item(job.run, call)
+        if call.fallbacks or call.shortened:
+            function, call = _with_fallbacks(function, call, printed)
+        seed = None if call.seed is None else seed_of(*call.seed, call.step)
+        how = Invocation(job.run, call.step, seed, variables, self.shares_values, self.copies(job, call))
+        cached = None if call.caching is None else self._cached_call(job, call, function)
+        if self._captures and job.pack and cached is None:
+            how.capture = partial(capture, job, call)
+        return function, call, cached, how, loading_s
+
+    def copies(self, job: Job, call: Call) -> Copies:
+        """Return which variables of the function of a call are copies of those of the program."""
         if self.process_state is not None:
-            return self._changed_variables.before
-        if job.pack and call.function == SENT_FUNCTION:
-            return self._changed_variables.before_if_copied
-        return None
+            return "all"
+        return "sent" if job.pack and call.function == SENT_FUNCTION else "none"
 
     def enter(self, job: Job, call: Call, printed: Printed) -> Context:
         """Give a step the settings of its caller. Return its context variables, which no other step has."""
@@ -283,7 +266,9 @@ class Caller:
             lookup=cached.lookup(),
         )
 
-    def _arguments(self, job: Job, call: Call, printed: Printed) -> Arguments:
+    def _arguments(
+        self, job: Job, call: Call, printed: Printed, cached: CachedCall | None, how: Invocation
+    ) -> Arguments:
         results: Mapping[StepName, Payload] | None = job.values if call.refers else None
         if (self.memory.has_large or job.handed is not None) and results is not None:
             previous = job.calls[job.position - 1].step if job.position else None
@@ -295,7 +280,8 @@ class Caller:
             self._discard_inputs(job, call)
         if call.shortened:
             check_lengths((*arguments[0], *arguments[1].values()), call.shortened, printed.write)
-        return arguments
+        assert how.variables is not None
+        return arguments if cached is None else cached.watch(arguments, how.variables)
 
     def _discard_inputs(self, job: Job, call: Call) -> None:
         for step in call.discards:

@@ -1,0 +1,66 @@
+"""The one list of what is watched while a function runs, around a single call or around the calls of a batch."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import FunctionType
+from typing import Any, Literal
+
+from mpreg_lab.types import RunId, StepName
+from mpreg_lab.workflow.steps.wrappers import user_function
+
+from .changed_variables import is_of_module, watch_variables
+from .copied_generators import watch_draws
+from .generators import begin_seeding, end_seeding, seeding_of
+from .known_functions import known_of
+from .shared_connections import use_connections
+
+Copies = Literal["none", "sent", "all"]
+"""Which variables of a function are copies of the program's. "sent": the node has the modules of the program."""
+
+
+class Guards:
+    """Warns where calls of a function on this thread differ from plain Python. `end` must follow in any case.
+
+    Create it when the function has its arguments. Call `begin` and the checks in the context of a step, whose output
+    then has the warnings. The checks are usually None, so that the items of a batch pay nothing.
+
+    Args:
+        takes_turns: Whether the calls have the global generators to themselves, as with `seed=`.
+        is_async: Whether all calls share one thread, so that they can share a connection too.
+
+    Attributes:
+        after_each: The check after each call that has returned.
+        after_last: The check after the last call.
+    """
+
+    __slots__ = ("_release", "_seeding", "after_each", "after_last")
+
+    def __init__(
+        self, function: Any, run: RunId, step: StepName, copies: Copies, takes_turns: bool, is_async: bool = False
+    ) -> None:
+        known = known_of(function)
+        self.after_each: Callable[[], None] | None = None
+        self.after_last: Callable[[], None] | None = None
+        if copies == "all" or (copies == "sent" and _is_copy(user_function(function))):
+            self.after_each = watch_draws(function, known, run)
+            self.after_last = watch_variables(function, known, run, step, only_sent=copies == "sent")
+        self._seeding = None if takes_turns else seeding_of(function, known, run, step)
+        # Last, because nothing would release the connections if one of the others raised.
+        self._release = None if is_async else use_connections(function, known)
+
+    def begin(self) -> None:
+        """Note that the function runs."""
+        if self._seeding is not None:
+            begin_seeding(self._seeding)
+
+    def end(self) -> None:
+        """Note that it no longer does."""
+        if self._seeding is not None:
+            end_seeding(self._seeding)
+        if self._release is not None:
+            self._release()
+
+
+def _is_copy(function: Any) -> bool:
+    return type(function) is FunctionType and not is_of_module(function.__globals__)
