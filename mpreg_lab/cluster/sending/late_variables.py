@@ -12,11 +12,11 @@ from typing import Any, NamedTuple
 from mpreg_lab.deprecation import warn_caller
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.system.environment import key_of, variables
-from mpreg_lab.values.comparing.fingerprint import CONSTANTS, Fingerprint
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.comparing.variables import record
 from mpreg_lab.values.inspection.bytecode import mentions
-from mpreg_lab.values.inspection.libraries import is_of_library
 from mpreg_lab.workflow.steps.wrappers import user_function
 
 
@@ -58,7 +58,7 @@ class LateVariables:
                 )
             if not changed and earlier.function() is function:
                 return
-        parts = Parts(_only_code).follow(function)
+        parts = Parts(only_code).follow(function)
         used = [
             part
             for part in parts.found
@@ -105,7 +105,7 @@ class LateLocation:
 def _named(function: FunctionType, before: dict[bytes, bytes], now: dict[bytes, bytes]) -> str:
     """Describe a changed environment variable that the code names. Libraries set others when steps import them."""
     changed = {name for name, _ in before.items() ^ now.items()}
-    for each in Parts(_only_code).follow(function).references:
+    for each in Parts(only_code).follow(function).references:
         for text in mentions(each.__code__).texts if type(each) is FunctionType else ():
             if text.isidentifier() and text.isascii() and key_of(text) in changed:
                 return f"the environment variable {text!r}"
@@ -122,9 +122,3 @@ def _forget(owner: weakref.ref[LateVariables], code: CodeType, function: weakref
 def _mark(value: Any) -> tuple[Any, Any] | int:
     # In a tuple, NaN is equal to itself.
     return (type(value), value) if type(value) in CONSTANTS else id(value)
-
-
-def _only_code(value: Any) -> Fingerprint:
-    value = value.__wrapped__ if type(value) is functools._lru_cache_wrapper else value
-    is_code = type(value) is FunctionType or isinstance(value, type)
-    return Fingerprint(b"", (value,) if is_code and not is_of_library(value) else ())

@@ -11,7 +11,7 @@ import sys
 import weakref
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.cluster.launcher import Handle, Launcher
@@ -165,16 +165,6 @@ class SharedState:
 def has_shared(parts: Parts) -> bool:
     """Return whether some parts include modules or classes."""
     return any(_shared_in(parts))
-
-
-def shared_state_of(parts: Parts) -> dict[str, Any]:
-    """Return the states of the modules and classes that some parts use, by their names in messages."""
-    places, kinds = _shared_in(parts)
-    read = ReadOnce()
-    found: dict[str, Any] = {str(place): content_at(place, read) for place in places}
-    return found | {
-        f"class {k.__qualname__}, or a variable that it uses,": Parts(read).follow(k).state() for k in kinds
-    }
 
 
 def warn_of_change(what: str) -> None:

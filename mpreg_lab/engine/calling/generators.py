@@ -7,15 +7,14 @@ shows that it seeds one; no library is patched for this.
 from __future__ import annotations
 
 import re
-from functools import partial
-from types import FunctionType, MethodType, ModuleType
+from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
 from mpreg_lab.values.comparing.library_names import library_names
 from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.copies.differences import unwrapped
 from mpreg_lab.values.copies.step_warnings import warn_of_step
 from mpreg_lab.values.inspection.libraries import is_library, module_of
@@ -99,17 +98,8 @@ def end_seeding(seeding: Seeding) -> None:
 def _seeded_by(function: Any) -> frozenset[str]:
     if isinstance(function, type) and is_library(module_of(function)):
         return frozenset()
-    names = [use.name for use in library_names(Parts(_only_code).follow(function)) if not use.is_bare]
+    names = [use.name for use in library_names(Parts(only_code).follow(function)) if not use.is_bare]
     names = [name for name in names if "seed" in name]
     if any(_SEEDS_ALL.fullmatch(name) and not name.startswith("torch.") for name in names):
         return frozenset([*_GENERATORS][:2])
     return frozenset(pattern for pattern in _GENERATORS if any(re.fullmatch(pattern, name) for name in names))
-
-
-def _only_code(value: Any) -> Fingerprint:
-    """Lead to functions and classes. Data is not read."""
-    while type(value) in (partial, MethodType, staticmethod, classmethod):
-        value = value.func if type(value) is partial else value.__func__
-    if type(value) is FunctionType or isinstance(value, type):
-        return fingerprint(value)
-    return Fingerprint(b"") if is_library(module_of(type(value))) else fingerprint(type(value))

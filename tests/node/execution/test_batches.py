@@ -1,6 +1,7 @@
 """An item late in a batch is guarded like a single call, although the thread is prepared only once."""
 
 import decimal
+import functools
 import os
 import random
 import textwrap
@@ -84,6 +85,15 @@ def test_a_batch_that_has_ended_uses_neither_its_file_nor_a_generator(define, sh
 
 def test_a_generator_that_a_late_item_and_another_thread_seed_is_named(define, shown):
     call_during_late_item(define, "random.seed(item)", random=random)
+
+    assert "seed the global generator of random" in shown()
+
+
+@pytest.mark.parametrize("wrap", [functools.cache, functools.partial])
+def test_seeding_is_found_in_a_wrapped_helper(define, shown, wrap):
+    helper = define("def work(item): random.seed(item)", random=random)
+
+    call_during_late_item(define, "helper(item)", helper=wrap(helper))
 
     assert "seed the global generator of random" in shown()
 
