@@ -129,6 +129,15 @@ def test_a_change_of_a_global_variable_arrives_or_is_named(loop):
     assert len(loop.notebook[f"collected_{loop.number}"]) == len(ITEMS) or "collected" in loop.shown()
 
 
+@promise()
+def test_a_change_that_only_one_late_item_makes_arrives_or_is_named(loop):
+    loop.notebook.update(value=value, BAD=BAD)
+
+    loop(loop.define("odd_ones = []\ndef work(item): return value(item) == BAD and odd_ones.append(1)"), ITEMS)
+
+    assert loop.notebook["odd_ones"] == [1] or "'odd_ones'" in loop.shown()
+
+
 @promise(clusters=IN_PROCESSES)
 def test_a_notice_appears_once_in_each_loop_and_not_at_a_line_of_the_package(loop):
     work = loop.define(FILLS_A_LIST)

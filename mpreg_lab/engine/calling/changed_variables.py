@@ -10,11 +10,13 @@ from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.comparing.fingerprint import CONSTANTS, Fingerprint, ReadOnce, fingerprint, only_references
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS, LARGE, Fingerprint, ReadOnce, fingerprint, only_references
 from mpreg_lab.values.comparing.parts import DEFAULTS, Part, Parts
+from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.comparing.variables import record
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.step_warnings import warn_of_step
+from mpreg_lab.values.inspection.bytecode import written_by
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.steps.notices import NoticeKind
 from mpreg_lab.workflow.steps.wrappers import layers_of, user_function
@@ -29,9 +31,10 @@ _MOST_RUNS = 16
 def watch_variables(
     called: Any, known: Known, run: RunId, step: StepName, *, only_sent: bool
 ) -> Callable[[], None] | None:
-    """Return what compares the variables of a function after its 1st, 2nd, 4th, 8th... call. Large ones only once.
+    """Note the variables of a function before a call or a batch. Return what compares them afterwards.
 
-    The count begins anew in each run only for a function that has changed a variable, so others pay once.
+    Any item may be the only one that changes a variable, so none is left out. Reading a large variable each time would
+    take longer than the calls. After the first time, only its size counts, unless the code visibly writes into it.
     """
     function = user_function(called)
     if type(function) is not FunctionType:
@@ -43,24 +46,40 @@ def watch_variables(
         known.calls = 0
         known.large.clear()
     calls = known.calls = known.calls + 1
-    if calls & (calls - 1):
+    is_thorough = not calls & (calls - 1)  # The 1st, 2nd, 4th, 8th... time.
+    if known.constant_in == run and not is_thorough:
         return None
-    parts = Parts(_without_data).follow(function)
+    variables, written = _variables_of(called, partial(_without_data, known, is_thorough), only_sent=only_sent)
+    variables = [part for part in variables if part.name not in known.changed.get(run, ())]
+    can_change = any(type(part.value) not in CONSTANTS or part.attribute in written for part in variables)
+    known.constant_in = None if can_change else run
+    by_size, whole = [], []
+    for part in variables:
+        if part.attribute not in written and (part.name, _size(part.value)) in known.large:
+            by_size.append(part)
+        else:
+            whole.append(part)
+    read = ReadOnce()
+    changed = record(whole, _digest, found=lambda part: read(_state(part.value)).digest)
+    known.large.update((part.name, _size(part.value)) for part in whole if id(part.value) in read.known)
+    resized = record(by_size, _size)
+    return (lambda: _warn(function, known, run, changed() + resized())) if variables else None
+
+
+def _variables_of(called: Any, read: Callable[[Any], Fingerprint], *, only_sent: bool) -> tuple[list[Part], set[str]]:
+    """Return the variables that a callable can reach, and the names into which its code writes."""
+    parts = Parts(read).follow(user_function(called))
     for layer in layers_of(called):
         if type(layer) is MethodType:  # It can call other methods, and functions in the attributes of its object.
-            parts.follow(*_without_data(layer.__self__).references)
+            parts.follow(*read(layer.__self__).references)
     found = [part for part in parts.found if not (only_sent and is_of_module(part.owner))]
     found += [each for part in found if part.attribute == DEFAULTS for each in _variables_in(part)]
-    watched = [part for part in found if part.is_variable and _is_watched(part.value) and part.name not in known.large]
-    watched = [part for part in watched if part.name not in known.changed.get(run, ())]
-    read = ReadOnce()
-    changed = record(watched, _digest, found=lambda part: read(_state(part.value)).digest)
-    known.large.update(part.name for part in watched if id(part.value) in read.known)
-    return partial(_warn, function, known, run, changed) if watched else None
+    written = {name for each in parts.references if type(each) is FunctionType for name in written_by(each.__code__)}
+    return [part for part in found if _is_of_user(part) and _is_watched(part.value)], written
 
 
-def _warn(function: FunctionType, known: Known, run: RunId, changed: Callable[[], list[str]]) -> None:
-    for name in changed():
+def _warn(function: FunctionType, known: Known, run: RunId, changed: list[str]) -> None:
+    for name in changed:
         warned = _changed_in(known, run)
         if name not in warned:
             warned.add(name)
@@ -115,6 +134,11 @@ def _state(value: Any) -> Any:
         return value
 
 
+def _is_of_user(part: Part) -> bool:
+    """Whether a part is a variable, other than the tables that dataclasses and pydantic keep in a class."""
+    return part.is_variable and not (isinstance(part.owner, type) and part.attribute.startswith("__"))
+
+
 def _is_watched(value: Any) -> bool:
     return _is_data(value) or rules_of(type(value)).modifications is not None
 
@@ -125,5 +149,20 @@ def _is_data(value: Any) -> bool:
     return (kind in CONSTANTS and value is not None) or issubclass(kind, _CONTAINERS) or kind.__name__ in _TABLES
 
 
-def _without_data(value: Any) -> Fingerprint:
-    return Fingerprint(b"") if _is_data(value) else only_references(value)
+def _size(value: Any) -> object:
+    kind = type(value)
+    if issubclass(kind, _CONTAINERS):
+        return len(value)
+    return getattr(value, "shape", None) if kind.__name__ in _TABLES else None
+
+
+def _without_data(known: Known, is_thorough: bool, value: Any) -> Fingerprint:
+    """Lead to the code in a value. The attributes of a large object, such as a model, are rarely searched again."""
+    if _is_data(value):
+        return Fingerprint(b"")
+    if not is_thorough and id(type(value)) in known.large:
+        return only_code(value)
+    found = only_references(value)
+    if found.effort > LARGE:
+        known.large.add(id(type(value)))
+    return found

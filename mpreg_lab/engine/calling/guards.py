@@ -31,7 +31,7 @@ class Guards:
 
     Attributes:
         after_each: The check after each call that has returned.
-        after_last: The check after the last call.
+        after_last: The check after the last call, also if that has failed.
     """
 
     __slots__ = ("_release", "_seeding", "after_each", "after_last")

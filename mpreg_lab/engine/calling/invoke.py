@@ -106,8 +106,8 @@ def invoke(
     finally:
         guards.end()
         check_arguments(called, how.run, how.step)
-    del arguments, args, kwargs, called  # Otherwise, `copied_result` would copy a result that is an argument.
-    _check(guards, variables)
+        _check(guards, variables)
+    del arguments, args, kwargs, called, guards  # Otherwise, `copied_result` would copy a result that is an argument.
     if how.share or type(value) in IMMUTABLE:
         return value
     is_held = has_other_holders(value)
@@ -148,8 +148,8 @@ async def invoke_async(
     finally:
         guards.end()
         check_arguments(function, how.run, how.step)
+        _check(guards, variables)
     del arguments, args, kwargs  # as in `invoke`
-    _check(guards, variables)
     if how.share or type(value) in IMMUTABLE:
         return value
     is_held = has_other_holders(value)

@@ -34,9 +34,12 @@ class Known:
     generators_function: weakref.ref[Any] | None = None
     arrivals: int = -1
 
-    # Its calls on copies of variables, the large ones among these, and those that it has changed in its last runs.
+    # Its calls on copies of variables, and the last run in which it had none that it could change.
     calls: int = 0
+    constant_in: RunId | None = None
+    # What takes long to read: variables by name and size, and objects by the address of their class.
     large: set[Hashable] = field(default_factory=set)
+    # The variables that it has changed in its last runs.
     changed: dict[RunId, set[str]] = field(default_factory=dict)
 
 

@@ -270,6 +270,7 @@ def _make_quick_calls(
     todo = calls.todo
     printed = job.printed
     state = caller.process_state
+    memory = caller.memory
     now = runtime.monotonic
     forks = len(_forks)
     tag = tag_of(run)
@@ -284,7 +285,7 @@ def _make_quick_calls(
     prepared = Context()
     meter, job.meter = job.meter, None  # Reading it takes longer than a brief call. The first call was measured.
     following: int | None = position
-    guards = after_each = None
+    guards = after_each = after_last = None
     try:
         while (at := following) is not None and at not in others:
             key = keys[at]
@@ -309,6 +310,7 @@ def _make_quick_calls(
                 if guards is None:
                     guards = Guards(called, run, steps[at], caller.copies(job, entered), takes_turns=False)
                     after_each = guards.after_each
+                    after_last = guards.after_last
                     variables.run(guards.begin)
                 if type(item := items[at]) is tuple:
                     args = first + item
@@ -328,11 +330,19 @@ def _make_quick_calls(
                 finally:
                     if has_objects:
                         check_arguments(called, run, steps[at])
+                    if not is_ours and after_last is not None:  # A failure can end the batch.
+                        variables.run(after_last)
                 if after_each is not None:
                     variables.run(after_each)
                 ended_s = now()
                 if len(_forks) != forks:
                     end_child(None)
+                # Taken now, because a warning needs a step whose outcome has not been stored yet.
+                following = next(todo, None)
+                is_last = following is None or following in others or memory.is_tight
+                has_changes = state is not None and state.has_changes
+                if after_last is not None and (is_last or has_changes or job.dropped):
+                    variables.run(after_last)
                 is_plain = printed.is_empty and not (holding and (run, steps[at], 1) in holding)
                 if is_plain and (brief := brief_of(value, any_class=job.pack)) is not ...:
                     if journal is not None:
@@ -344,16 +354,17 @@ def _make_quick_calls(
                     del args, kwargs, item  # Otherwise, a result that is an argument would be copied.
                     value = copied_result(value)
                     put(job, caller.returned(job, calls.without_arguments(at), value, began_s, printed, None))
-                    if caller.memory.is_tight:
-                        return next(todo, None)
             except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
                 call = calls.without_arguments(at)
                 put(job, caller.raised(job, call, error, began_s, printed, None, __file__, is_ours=is_ours))
-            if state is not None and state.has_changes:
+                following = next(todo, None) if following == at else following
+                is_last = False
+                has_changes = state is not None and state.has_changes
+            if has_changes:
                 # The next call is made like any other, which restores the process before it.
                 caller.leave(job, calls.without_arguments(at))
-                return next(todo, None)
-            following = next(todo, None)
+            if is_last or has_changes:
+                break
         return following
     finally:
         job.meter = meter

@@ -1,4 +1,4 @@
-"""The names that the code of a function mentions. Nothing here says what the code does with their values."""
+"""The names that the code of a function mentions."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ _IMPORT = ("import_module", "__import__")
 _BY_TEXT = ("eval", "exec", "globals")
 _CONSTANT_USE = re.compile(r"(CALL LOAD_(ATTR|METHOD) )?LOAD_CONST CALL\b|CALL LOAD_CONST (BINARY_SUBSCR|BINARY_OP)")
 ATTRIBUTE = ("LOAD_ATTR", "LOAD_METHOD")
+_WRITING_METHODS = ("append", "appendleft", "extend", "insert", "add", "update", "pop", "remove", "discard", "clear")
 
 
 class Mentions(NamedTuple):
@@ -94,6 +95,37 @@ def mentions(code: CodeType) -> Mentions:
         computes_names,
         frozenset(names),
     )
+
+
+@functools.lru_cache(4096)
+def written_by(code: CodeType) -> frozenset[str]:
+    """Return the outer variables into which some code visibly writes, and the attributes on the way.
+
+    Examples are `counts[key] += 1` and `log.rows[key].append(x)`. A write through a local name is not found.
+    """
+    written: set[str] = set()
+    for inner in with_inner(code):
+        # All links of such a chain begin at the same place in the source.
+        chains: dict[object, list[dis.Instruction]] = {}
+        for each in dis.get_instructions(inner):
+            if each.positions is not None:
+                chains.setdefault((each.positions.lineno, each.positions.col_offset), []).append(each)
+        for chain in chains.values():
+            if any(map(_writes, chain)) and any(_is_outer(each, code) for each in chain):
+                written.update(each.argval for each in chain if type(each.argval) is str)
+    return frozenset(written)
+
+
+def _writes(instruction: dis.Instruction) -> bool:
+    if instruction.opname in ATTRIBUTE:
+        return instruction.argval in _WRITING_METHODS
+    return instruction.opname.startswith(("STORE_", "DELETE_"))
+
+
+def _is_outer(instruction: dis.Instruction, code: CodeType) -> bool:
+    if instruction.opname.endswith("DEREF"):
+        return instruction.argval in code.co_freevars
+    return instruction.opname.endswith("_GLOBAL")
 
 
 def with_inner(code: CodeType) -> Iterator[CodeType]:

@@ -4,6 +4,7 @@ import decimal
 import functools
 import os
 import random
+import sys
 import textwrap
 import threading
 import warnings
@@ -176,3 +177,43 @@ def test_each_item_has_its_own_copy_of_the_object_of_a_method(process, define):
     """
 
     assert set(in_one_batch(process, define(source))) == {101}
+
+
+CHANGES = {
+    "list": ("[]", "kept.append(item)"),
+    "before a failure": ("set()", "kept.add(item); raise KeyError"),
+    "before a change of the process": ("[]", "kept.append(item); os.environ['SET_LATE'] = 'yes'"),
+    "through another name": ("{'bad': 0}", "same = kept; same['bad'] += 1"),
+    "large, through another name": ("list(range(100_000))", "same = kept; same.append(item)"),
+    "large, of the same size": ("[0] * 100_000", "kept[item] += 1"),
+    "deep in a large one": ("{key: [] for key in range(10_000)}", "kept[item].append(1)"),
+}
+
+
+@pytest.mark.parametrize("options", [{}, {"limit": 1}], ids=["batched", "singly"])
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_variable_that_only_one_late_item_changes_is_named_once(process, define, shown, change, options):
+    value, line = CHANGES[change]
+    work = define(f"kept = {value}\ndef work(item):\n    if item == LATE - 1: {line}", os=os)
+
+    in_one_batch(process, work, range(LATE - 1), **options)
+    assert shown() == ""
+    in_one_batch(process, work, on_error=None, **options)
+    assert shown().count("'kept' has changed") == 1
+
+
+def test_a_large_variable_that_is_only_read_is_not_compared_for_each_call(process, define):
+    source = """
+        class Probe:
+            def __reduce__(self):
+                sys.reads_of_probe = getattr(sys, "reads_of_probe", 0) + 1
+                return Probe, ()
+        table = [Probe(), *range(100_000)]
+        def helper(table): table[0] = 1
+        def work(item): helper(table[:2]); return sys.reads_of_probe
+    """
+    process.register(define(source, sys=sys), name="reads_table")
+
+    reads = in_one_batch(process, "reads_table", limit=1)
+
+    assert reads[1] == reads[-1]
