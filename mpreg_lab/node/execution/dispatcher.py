@@ -47,7 +47,7 @@ class Dispatcher:
 
     def __init__(self, workers: WorkerThreads, lock: StateLock) -> None:
         self.lock, self.workers = lock, workers
-        self.brief: Batch | None = None
+        self.brief: ThreadWork | None = None
         """The brief jobs. None: there are none."""
         self._long: dict[FunctionName, float] = {}
         """The share of the recent calls of each function that were not brief."""
@@ -88,12 +88,12 @@ class Dispatcher:
 
     def start(self, executor: Slots, job: Job) -> None:
         """Execute a job on a thread of its own, which uses a slot of the node."""
-        self.workers.put(Batch(self, executor, job))
+        self.workers.put(ThreadWork(self, executor, job))
 
     def add_brief(self, executor: Slots) -> bool:
         """Execute the waiting brief jobs of a node. Return whether the caller must use a slot of the node for this."""
         if self.brief is None:
-            self.brief = Batch(self, executor)
+            self.brief = ThreadWork(self, executor)
             self.workers.put(self.brief)
         elif executor in self.brief.slots:
             return False
@@ -112,7 +112,7 @@ class Dispatcher:
     def forget(self, executor: Slots) -> None:
         """Stop observing a node, because it was stopped."""
         self._busy.pop(executor, None)
-        self.brief = None  # This batch may never start, because the threads end when the last node stops.
+        self.brief = None  # This work may never start, because the threads end when the last node stops.
 
     def _tick_later(self, delay_s: float = TICK_S) -> None:
         self.lock.loop.call_later(delay_s, self._tick)
@@ -136,7 +136,7 @@ class Dispatcher:
                 self._tick_later(_CALM_TICK_S if calm and all(calm) else TICK_S)
 
 
-class Batch:
+class ThreadWork:
     """Jobs that a thread executes one after the other. Implements Task.
 
     Attributes:
@@ -164,7 +164,7 @@ class Batch:
         job = self.job or self._next()
         end_s = self._began_s + (_SENT_TOGETHER_S if job is not None and job.pack else _TOGETHER_S)
         while job is not None:
-            job.printed, job.meter, job.batch = printed, meter, self
+            job.printed, job.meter, job.work = printed, meter, self
             executor = job.executor
             if not self._used or self._used[-1] is not executor:
                 self._used.append(executor)

@@ -203,7 +203,7 @@ class Executor:
             if job.task is not None:
                 self._lock.send(job.task.cancel)
             else:
-                job.batch.free_slots()
+                job.work.free_slots()
                 if self.caller.interrupts:
                     interrupting = partial(self._interrupt, attempt_of(job.run, running[0]))
                     self._lock.send(partial(self._loop.call_soon_threadsafe, interrupting))

@@ -42,7 +42,7 @@ class Slots(Protocol):
 
 
 class SlotUser(Protocol):
-    """The `Batch` in which a thread executes a job."""
+    """The `ThreadWork` in which a thread executes a job."""
 
     def free_slots(self) -> None:
         """Let other threads use its slots."""
@@ -81,7 +81,7 @@ class Job(msgspec.Struct, eq=False):
     ahead: LookAhead | None = None  # while a thread makes the calls of a batch that uses the cache
     arrived_s: float = _SET_LATER
     executor: Slots = _SET_LATER
-    batch: SlotUser = _SET_LATER
+    work: SlotUser = _SET_LATER
     printed: Printed = _SET_LATER
 
     @property
