@@ -6,10 +6,23 @@ import difflib
 import itertools
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
-from typing import TYPE_CHECKING, Any, Generic, Literal, Never, ParamSpec, TypeVar, Unpack, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Generic,
+    Literal,
+    NamedTuple,
+    Never,
+    ParamSpec,
+    Protocol,
+    TypeVar,
+    Unpack,
+    overload,
+)
 
 from mpreg_lab import runtime
 from mpreg_lab.public import public_dir
+from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.types import Fallback, Result
 from mpreg_lab.values.blocks import Parts
 from mpreg_lab.workflow.model import Step, Workflow
@@ -17,7 +30,7 @@ from mpreg_lab.workflow.steps.step_options import RELEASED_IN_CALLS, SKIP, SPELL
 
 from .blocking import checking_arguments, hide_internal_frames
 from .calls.futures import CallFuture
-from .calls.submitter import Submitting
+from .calls.submitter import Submitter, Submitting
 from .keywords import KEYWORDS, MapArguments, NoResult, Options, lists_options
 from .loop.mapping import Mapping as MapCalls
 from .loop.mapping import MapResults
@@ -31,6 +44,22 @@ T = TypeVar("T")
 Item = TypeVar("Item")
 
 
+class _Host(Submitting, Protocol):
+    """A cluster or a client. See Verbs."""
+
+    def _jobs_for(self, function: str | Callable[..., Any], n_jobs: int | None) -> int | None: ...
+
+    def _on_threads(self, function: str | Callable[..., Any]) -> tuple[Submitter, str | Callable[..., Any]]: ...
+
+
+class _Place(NamedTuple):
+    """Where the calls of a function run, and how many at once. None: as many as the cluster takes."""
+
+    submitter: Submitter
+    function: str | Callable[..., Any]
+    jobs: int | None
+
+
 class CallOptions(Executor, Generic[Result]):
     """An executor whose calls have options, such as a limit or retries. `options` of a cluster or client returns it.
 
@@ -40,7 +69,7 @@ class CallOptions(Executor, Generic[Result]):
 
     __dir__ = public_dir
 
-    def __init__(self, client: Submitting, options: Mapping[str, Any], check: Callable[[], object]) -> None:
+    def __init__(self, client: _Host, options: Mapping[str, Any], check: Callable[[], object]) -> None:
         self._client, self._check = client, check
         self._options, self._settings = _checked(options)
         self._key = f"n_jobs {runtime.token_hex(4)}"
@@ -81,12 +110,11 @@ class CallOptions(Executor, Generic[Result]):
             for name in ("desc", "progress", "star"):
                 if getattr(self._settings, name) != LoopSettings._field_defaults[name]:
                     raise TypeError(f"{name}= is an option of map() and apply(). Leave it out for submit()")
-        self._check()
-        self._client.submitter.check_accepts_calls()
-        options = self._with_jobs_as_limit()
+        place = self._place(fn)
+        options = self._with_jobs_as_limit(place.jobs)
         if options.get("seed") is not None and options.get("seed_position") is None:
             options = options | {"seed_position": next(self._positions)}
-        return self._client.submitter.submit_call(fn, args, kwargs, options)
+        return place.submitter.submit_call(place.function, args, kwargs, options)
 
     @overload  # type: ignore[override]  # as for `submit`
     def map(
@@ -169,18 +197,14 @@ class CallOptions(Executor, Generic[Result]):
         The arguments are those of `Client.map`. So `timeout` here is for all items together, whereas that of `options`
         is for each item. Calls with a limit or a rate are sent singly, so `chunksize` has no effect on them.
         """
-        options, settings = self._for_loop(is_buffered=buffersize is not None)
-        return MapCalls(
-            self._client.submitter,
+        return self._start(
             fn,
             iterables,
             timeout=timeout,
             chunksize=chunksize,
             buffersize=buffersize,
             return_exceptions=return_exceptions,
-            options=options,
-            settings=settings,
-        ).start()
+        )
 
     @hide_internal_frames
     def apply(self, data: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -200,47 +224,48 @@ class CallOptions(Executor, Generic[Result]):
     @hide_internal_frames
     def _all(self, function: str | Callable[..., Any], iterables: Sequence[Iterable[Any]], **more: Any) -> list[Any]:
         """Return the list of the results of `map`. The caller waits, so large arguments need no copies."""
-        options, settings = self._for_loop(is_buffered=False)
-        loop = MapCalls(
-            self._client.submitter, function, iterables, options=options, settings=settings, waits=True, **more
-        )
-        return loop.start().rest()
+        return self._start(function, iterables, waits=True, **more).rest()
 
     def _start_parts(self, function: Callable[..., Any], parts: Parts) -> MapResults:
-        options, settings = self._for_loop(is_buffered=False)
-        return MapCalls(self._client.submitter, function, parts, options=options, settings=settings, waits=True).start()
+        return self._start(function, parts, waits=True)
 
-    def _for_loop(self, *, is_buffered: bool) -> tuple[dict[str, Any], LoopSettings]:
-        """Return the options of the steps of a loop that begins now, and its settings."""
-        self._check()
-        self._client.submitter.check_accepts_calls()
+    def _start(
+        self, function: str | Callable[..., Any], items: Sequence[Iterable[Any]] | Parts, **how: Any
+    ) -> MapResults:
+        """Start a loop. The keywords are those of its Mapping."""
         with checking_arguments():
             if self._options.get("seed_position") is not None:
                 raise TypeError("seed_position= would give all items the same numbers. Use it with submit()")
+        submitter, function, jobs = self._place(function)
+        options = self._options
         # The entry node counts the jobs of a run, so the loop must have exactly one, and have it to itself.
-        if is_buffered or self._client.submitter.open_run() is not None:
-            return self._with_jobs_as_limit(), self._settings._replace(n_jobs=None)
-        return self._options, self._settings._replace(n_jobs=self._jobs())
+        if how.get("buffersize") is not None or submitter.open_run() is not None:
+            options = self._with_jobs_as_limit(jobs)
+            jobs = None
+        settings = self._settings._replace(n_jobs=jobs)
+        return MapCalls(submitter, function, items, options=options, settings=settings, **how).start()
 
-    def _jobs(self) -> int | None:
-        """Return how many calls may run at once. None: as many as the cluster takes."""
+    def _place(self, function: str | Callable[..., Any]) -> _Place:
+        self._check()
+        self._client.submitter.check_accepts_calls()
         n_jobs = self._settings.n_jobs
-        if n_jobs is None or n_jobs == -1:
-            return None
-        if n_jobs > 0:
-            return n_jobs
-        slots: int | None = getattr(self._client, "_max_workers", None)
-        with checking_arguments():
-            if slots is None:
-                raise ValueError(f"n_jobs={n_jobs} needs the size of the cluster. A Client takes -1 or more")
-        return jobs_among(n_jobs, slots)
+        if not self._settings.threads:
+            return _Place(self._client.submitter, function, self._client._jobs_for(function, n_jobs))
+        if n_jobs is None:
+            # Without a limit, as many threads as ThreadPoolExecutor has.
+            n_jobs = self._options.get("limit") or min(32, usable_processors() + 4)
+        elif n_jobs < 0:
+            n_jobs = jobs_among(n_jobs, usable_processors())
+        submitter, function = self._client._on_threads(function)
+        return _Place(submitter, function, n_jobs)
 
-    def _with_jobs_as_limit(self) -> dict[str, Any]:
-        jobs = self._jobs()
-        if jobs is None:
+    def _with_jobs_as_limit(self, jobs: int | None) -> dict[str, Any]:
+        has_limit = self._options.get("limit") is not None
+        is_default = self._settings.n_jobs in (None, -1)
+        if jobs is None or (has_limit and is_default):
             return self._options
         with checking_arguments():
-            if self._options.get("limit") is not None:
+            if has_limit:
                 raise TypeError("n_jobs= and limit= cannot be combined for these calls. Remove one")
         return self._options | {"limit": jobs, "limit_key": self._key}
 
@@ -262,6 +287,9 @@ def _checked(options: Mapping[str, Any]) -> tuple[dict[str, Any], LoopSettings]:
     with checking_arguments():
         given = _spelled(options)
         settings = settings_in(given)
+        for name in ("node", "resources"):
+            if settings.threads and given.get(name):
+                raise TypeError(f"threads=True runs the calls in this process, so {name}= cannot hold. Remove one")
     of_steps = {keyword: value for keyword, value in given.items() if keyword in VALUES}
     # `map` with `return_exceptions` needs no `on_error` for `max_failures`.
     checked = Step("options()", "function", **{"on_error": SKIP, **of_steps})

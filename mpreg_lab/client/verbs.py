@@ -17,7 +17,7 @@ from mpreg_lab.workflow.model import GrowingWorkflow, Keep, Step, Workflow
 
 from .aio import result_of_call
 from .arguments import keeping
-from .blocking import async_variant, hide_internal_frames, in_a_thread, wait, wait_async
+from .blocking import async_variant, checking_arguments, hide_internal_frames, in_a_thread, wait, wait_async
 from .cache.cache_check import CacheCheck, check_cache
 from .cache.outdated import mark_when_awaited, predict
 from .cache.prediction import Prediction
@@ -30,6 +30,7 @@ from .calls.starter import CancelledByInterrupt, Starter
 from .history import Runs
 from .keywords import MapArguments, NoResult, Options, lists_options
 from .loop.mapping import Mapping, MapResults
+from .loop.settings import jobs_among
 from .options import CallOptions
 from .runs.run import Run, in_coroutine, started_run
 
@@ -58,6 +59,28 @@ class Verbs(Executor, ABC):
         """Prepare for a use by this thread. Raise ClusterStoppedError if this is a cluster that was stopped."""
         if unfinished_imports.running_imports:
             unfinished_imports.note()
+
+    def _jobs_for(self, function: str | Callable[..., Any], n_jobs: int | None) -> int | None:
+        """Prepare for calls of a function. Return how many may run at once. None: as many as the cluster takes."""
+        if n_jobs is None or n_jobs == -1:
+            return None
+        slots: int | None = getattr(self, "_max_workers", None)
+        with checking_arguments():
+            if n_jobs < 0 and slots is None:
+                raise ValueError(f"n_jobs={n_jobs} needs the size of the cluster. A Client takes -1 or more")
+        return jobs_among(n_jobs, slots or 0)
+
+    def _on_threads(self, function: str | Callable[..., Any]) -> tuple[Starter, str | Callable[..., Any]]:
+        """Return what submits the calls that have `threads=True`, and the function to give it."""
+        with checking_arguments():
+            raise TypeError(
+                "threads=True runs calls in this process, but a Client sends them to its cluster. "
+                "Use mpreg_lab.options(threads=True) or mpreg_lab.parallel_map(..., threads=True)"
+            )
+
+    def _submitters(self) -> list[Starter]:
+        """Return its own submitter, and that of its threads if they have started."""
+        return [self.submitter]
 
     @hide_internal_frames
     def run(
@@ -345,7 +368,8 @@ class Verbs(Executor, ABC):
     def clear_cache(self) -> None:
         """Delete the results that nodes store for steps with `cache`."""
         self._check_running()
-        self.submitter.call(self.submitter.aio.clear_cache(), "clear_cache()")
+        for submitter in self._submitters():
+            submitter.call(submitter.aio.clear_cache(), "clear_cache()")
 
     # --- async variants, for any event loop ---
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, Unpack, overload
 from mpreg_lab import runtime
 from mpreg_lab.client.blocking import checking_arguments, hide_internal_frames
 from mpreg_lab.client.keywords import NoResult, Options, lists_options
-from mpreg_lab.client.loop.settings import jobs_among, settings_in
+from mpreg_lab.client.loop.settings import LoopSettings, settings_in
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings import unfinished_imports
 from mpreg_lab.step_context import is_in_step, release_slot
@@ -18,6 +18,7 @@ from mpreg_lab.system import IN_BROWSER, after_fork
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.types import Fallback
 
+from .automatic_size import AutomaticSize, nodes_for
 from .node_start import early_template
 from .spec import MAX_NODES
 
@@ -29,10 +30,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Item = TypeVar("Item")
 
-_kept: list[LocalCluster] = []
-"""The cluster that was started here. It would stop if nothing referred to it."""
-_size = [0]
-"""The most nodes that a loop has asked of it. It grows only beyond that, so that `scale` by the user stays."""
+_kept: dict[str, LocalCluster] = {}
+"""The clusters that were started here, by name. They would stop if nothing referred to them."""
 _starting = runtime.Lock()
 
 
@@ -223,7 +222,7 @@ def apply(data: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any)
     so options come first: `options(retries=2).apply(...)`.
     """
     with ExitStack() as afterwards:
-        return _cluster(afterwards).apply(data, function, *args, **kwargs)
+        return _executor(afterwards, {}).apply(data, function, *args, **kwargs)
 
 
 @overload
@@ -242,50 +241,46 @@ def options(**options: Any) -> CallOptions:
 
 def _executor(afterwards: ExitStack, options: dict[str, Any]) -> CallOptions:
     with checking_arguments():
-        n_jobs = settings_in(options).n_jobs
-    cluster = _cluster(afterwards, n_jobs)
-    if n_jobs is not None and n_jobs < -1 and cluster in _kept:
-        # It can have fewer or more nodes than there are processors.
-        options = options | {"n_jobs": jobs_among(n_jobs, usable_processors())}
-    return cluster.options(**options)
+        settings = settings_in(options)
+    return _cluster(afterwards, settings).options(**options)
 
 
-def _cluster(afterwards: ExitStack, n_jobs: int | None = None) -> Launched:
-    """Return the cluster for a loop. The automatic one gets a node for each job. `afterwards` ends with the loop."""
+def _cluster(afterwards: ExitStack, settings: LoopSettings) -> Launched:
+    """Return the cluster for a loop. `afterwards` ends with the loop."""
     processors = usable_processors()
-    nodes = min(jobs_among(n_jobs or -1, processors), MAX_NODES)
+    # Further nodes are added when the loop begins, and its function is known to need them.
+    nodes = min(nodes_for(settings.n_jobs, processors), processors)
     if program.is_here:
         unfinished_imports.note()  # Also for the file of a job, which is executed without an import.
     else:
         unfinished_imports.warn_of_repetition()
     has_processors = not IN_BROWSER and not is_in_step() and program.is_here  # On a node, they are in use already.
+    needs_processes = has_processors and not settings.threads
     with ExitStack() as starting:
         with release_slot():  # The step that is starting the cluster may need the turn of this one: see `seed=`.
             starting.enter_context(_starting)
-        if has_processors and nodes == processors and "mpreg_lab.cluster.base_cluster" not in sys.modules:
+        if needs_processes and nodes == processors and "mpreg_lab.cluster.base_cluster" not in sys.modules:
             # No cluster can be running. The nodes import the package while this process does.
             starting.enter_context(early_template())
-        from .local import AUTOMATIC, LocalCluster, running_clusters
+        from .local import AUTOMATIC, AUTOMATIC_THREADS, LocalCluster, running_clusters
 
-        for cluster in reversed(running_clusters()):
-            if cluster._is_inherited:
-                continue
-            if has_processors and cluster in _kept and nodes > _size[0]:
-                if nodes > len(cluster.nodes):
-                    cluster.scale(nodes)
-                _size[0] = nodes
-            return cluster
-        if has_processors:
+        running = [cluster for cluster in running_clusters() if not cluster._is_inherited]
+        if running and (settings.threads or running[-1].name != AUTOMATIC_THREADS):
+            return running[-1]
+        if needs_processes:
             # The slots of a cluster of full size, because nodes can be added later.
             slots = max(1, processors // MAX_NODES)
-            _kept[:] = [LocalCluster(nodes, name=AUTOMATIC, processes=True, slots=slots)]
-            _size[0] = nodes
+            started = LocalCluster(nodes, name=AUTOMATIC, processes=True, slots=slots)
+            started._fit = AutomaticSize(started, processors).fit
         else:
-            _size[0] = MAX_NODES
-            _kept[:] = [LocalCluster(1, name=AUTOMATIC)]
+            started = LocalCluster(1, name=AUTOMATIC_THREADS if settings.threads else AUTOMATIC)
+        if running:
+            # What earlier loops on threads have cached stays within reach.
+            started._threads = running[-1]._threads
+        _kept[started.name] = started
         if runtime.is_exiting():  # Nothing else would stop it, and save its runs.
-            afterwards.callback(_kept[0].stop)
-        return _kept[0]
+            afterwards.callback(started.stop)
+        return started
 
 
 def _renew_lock() -> None:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, cast, overload
 from mpreg_lab import runtime
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.blocking import async_variant, hide_internal_frames, in_a_thread
+from mpreg_lab.client.calls.starter import Starter
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.history import Runs, add_other_run
 from mpreg_lab.client.sync import Client
@@ -25,13 +26,12 @@ from mpreg_lab.client.verbs import Verbs
 from mpreg_lab.client.watch import StatusWatch
 from mpreg_lab.engine.per_node import PerNode, clear_here, family_to_clear, per_node
 from mpreg_lab.engine.settings import unfinished_imports
-from mpreg_lab.errors import ClusterSpecError, ClusterStoppedError, ConnectError
+from mpreg_lab.errors import ClusterSpecError, ClusterStoppedError
 from mpreg_lab.loop_thread import LoopThread
-from mpreg_lab.node.functions import BUILTINS, function_name
+from mpreg_lab.node.functions import BUILTINS, function_name, is_async
 from mpreg_lab.protocol.messages import Described, Member, is_mpreg_server
 from mpreg_lab.system import after_fork
 from mpreg_lab.transport.auth import TokenFile
-from mpreg_lab.transport.base import Connection
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource
 from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.view.formats.style import counted
@@ -41,7 +41,8 @@ from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.steps.names import normal_name
 from mpreg_lab.workflow.steps.text import plain
 
-from .launcher import Handle, Launcher, ListenConfig, all_done
+from .launcher import EntryDialer, Launcher, ListenConfig, all_done
+from .loop_threads import LoopThreads
 from .sending.functions import FunctionRegistry
 from .sending.sent_functions import Registration
 from .spec import resource_names
@@ -71,6 +72,8 @@ class BaseCluster(Verbs):
     _launcher: Launcher
     _is_inherited = False
     """Whether this process is a fork of the one that has launched the cluster, and lacks its threads."""
+    _fit: Callable[..., int | None] | None = None
+    """Only the automatic cluster has it: see `AutomaticSize.fit`."""
 
     def __init_subclass__(cls) -> None:
         cls._clusters = weakref.WeakValueDictionary()
@@ -84,6 +87,7 @@ class BaseCluster(Verbs):
         self.cluster_id = ClusterId(cluster_id or f"{name}-{runtime.token_hex(4)}")
         """The id that nodes from elsewhere must have to join."""
         self._stored_runs = stored_runs
+        self._threads = LoopThreads(self.store)
         self._number = next(_launches)
         self._other_runs = Runs()
         self._stopping = runtime.Lock()
@@ -110,7 +114,7 @@ class BaseCluster(Verbs):
         self._registry = FunctionRegistry(self._launcher, self._loop, by_code=by_code)
         self._token_file = TokenFile(self.cluster_id, listen.token)
         self._watch = watch
-        parts = self._loop, self._launcher, self._token_file, watch, self._stored_runs
+        parts = self._loop, self._launcher, self._token_file, watch, self._stored_runs, self._threads
         self._finalizer = weakref.finalize(self, _shut_down, *parts)
         with ExitStack() as cleanup:
             cleanup.callback(self._finalize)
@@ -269,6 +273,8 @@ class BaseCluster(Verbs):
         if nodes:
             steps = [Step(f"clear_{i}", SENT_FUNCTION, (clear_here, family), node=name) for i, name in enumerate(nodes)]
             self.run(Workflow(steps, name="clear_per_node")).print_output()
+        if self._threads.client is not None:
+            self._threads.client.options(cache=False).submit(clear_here, family).result()
 
     # --- how it is ---
 
@@ -381,6 +387,21 @@ class BaseCluster(Verbs):
     def _check_placement(self, function: FunctionName, held: frozenset[Resource], only: frozenset[str] | None) -> None:
         """Raise an MpregError if a function cannot be registered with these resources and on these nodes."""
 
+    def _jobs_for(self, function: str | Callable[..., Any], n_jobs: int | None) -> int | None:
+        if self._fit is None or self._loop.here:
+            return super()._jobs_for(function, n_jobs)
+        called = self._registry.latest(FunctionName(function)) if isinstance(function, str) else function
+        return self._fit(n_jobs, is_async=callable(called) and is_async(called))
+
+    def _on_threads(self, function: str | Callable[..., Any]) -> tuple[Starter, str | Callable[..., Any]]:
+        if isinstance(function, str):
+            function = self._registry.latest(FunctionName(normal_name(function))) or function
+        return self._threads.submitter_for(self.submitter), function
+
+    def _submitters(self) -> list[Starter]:
+        clients = self, self._threads.client
+        return [client.submitter for client in clients if client is not None]
+
     def _keep_token(self) -> None:
         nodes = dict.fromkeys((*self._launcher.entries, *self._launcher.alive))
         self._token_file.write(handle.member.url for handle in nodes if handle.member.url.startswith("ws"))
@@ -447,10 +468,11 @@ def _shut_down(
     token_file: TokenFile,
     watch: StatusWatch,
     stored_runs: StoredRuns | None,
+    threads: LoopThreads,
 ) -> None:
     if loop.here:
         # The last reference was released on the loop, which cannot wait for its own end.
-        arguments = (loop, launcher, token_file, watch, stored_runs)
+        arguments = (loop, launcher, token_file, watch, stored_runs, threads)
         runtime.Thread(target=_shut_down, args=arguments, daemon=True).start()
         return
     token_file.remove()
@@ -460,6 +482,7 @@ def _shut_down(
         loop.call_soon(watch.close)
         # Before the nodes end, because they have the results.
         saves = stored_runs is not None and stored_runs.finish(_SAVE_S)
+        threads.stop()
         handles = dict.fromkeys((*launcher.entries, *launcher.handles.values()))
         loop.call(all_done(handle.stop() for handle in handles))
         loop.call(launcher.close())
@@ -468,40 +491,6 @@ def _shut_down(
             handle.join_threads(_THREADS_END_S)
         if stored_runs is not None and saves:
             stored_runs.finish(_SAVE_S)
-
-
-class EntryDialer:
-    """Connects to the first node that answers, and to the next one when that node has ended. Implements Dialer.
-
-    It has no reference to the cluster, because a client must not keep the cluster alive.
-
-    Attributes:
-        handle: The node of the last connection.
-    """
-
-    def __init__(self, launcher: Launcher) -> None:
-        self._launcher = launcher
-        self.handle: Handle | None = None
-
-    async def reconnect(self) -> Connection:
-        assert self.handle is not None
-        return await self._launcher.connect(self.handle)
-
-    def ended(self) -> bool:
-        return self.handle is not None and not self.handle.alive
-
-    async def dial(self) -> Connection:
-        for handle in self._launcher.entries:
-            if not handle.alive:
-                continue
-            try:
-                connection = await self._launcher.connect(handle)
-            except ConnectError:
-                continue
-            self.handle = handle
-            return connection
-        names = ", ".join(handle.spec.name for handle in self._launcher.entries)
-        raise ConnectError(f"no node that can coordinate runs answers: {names}. Restart one: cluster.restart('name')")
 
 
 _BUILTIN_NAMES = frozenset(function.__name__ for function in BUILTINS)

@@ -16,7 +16,7 @@ import msgspec
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.settings import process_settings
-from mpreg_lab.errors import ClusterSpecError
+from mpreg_lab.errors import ClusterSpecError, ConnectError
 from mpreg_lab.node.entry.client_runs import RunObserver
 from mpreg_lab.node.execution.module_copies import Differences
 from mpreg_lab.node.mpreg.mpreg_servers import MpregServers
@@ -337,6 +337,40 @@ class ListenConfig:
 
     def __post_init__(self) -> None:
         websocket.listen_options(self.url, token=self.token, guests=self.guests, tls=self.tls)
+
+
+class EntryDialer:
+    """Connects to the first node that answers, and to the next one when that node has ended. Implements Dialer.
+
+    It has no reference to the cluster, because a client must not keep the cluster alive.
+
+    Attributes:
+        handle: The node of the last connection.
+    """
+
+    def __init__(self, launcher: Launcher) -> None:
+        self._launcher = launcher
+        self.handle: Handle | None = None
+
+    async def reconnect(self) -> Connection:
+        assert self.handle is not None
+        return await self._launcher.connect(self.handle)
+
+    def ended(self) -> bool:
+        return self.handle is not None and not self.handle.alive
+
+    async def dial(self) -> Connection:
+        for handle in self._launcher.entries:
+            if not handle.alive:
+                continue
+            try:
+                connection = await self._launcher.connect(handle)
+            except ConnectError:
+                continue
+            self.handle = handle
+            return connection
+        names = ", ".join(handle.spec.name for handle in self._launcher.entries)
+        raise ConnectError(f"no node that can coordinate runs answers: {names}. Restart one: cluster.restart('name')")
 
 
 def cluster_token(given: str | None = None) -> Secret:

@@ -15,7 +15,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any
 from urllib.parse import urlsplit
 
-from mpreg_lab.cluster.local import AUTOMATIC, running_clusters
+from mpreg_lab.cluster.local import AUTOMATIC, AUTOMATIC_THREADS, running_clusters
 from mpreg_lab.frames import current_frames
 from mpreg_lab.system.sockets import open_sockets
 
@@ -122,7 +122,8 @@ class Watch:
                 server.close()
         for cluster in running_clusters():
             if cluster not in self._clusters:
-                if cluster.name != AUTOMATIC:  # The test has not asked for that of `parallel_map`.
+                # The test has not asked for those of `parallel_map`.
+                if cluster.name not in (AUTOMATIC, AUTOMATIC_THREADS):
                     yield f"cluster {cluster.name!r} was never stopped: cluster.stop(), or `with LocalCluster(...)`"
                 cluster.stop()
 

@@ -96,10 +96,22 @@ class Submitter:
         """Returns whether items of these classes must stay out of blocks, because the cluster places them itself."""
         self.cluster: Callable[[], object] = lambda: None
         """Returns the cluster that stops when nothing refers to it. Calls keep it, as with other executors."""
+        self._releases_on = loop
+        """The loop of that cluster."""
         self.outputs: deque[list[str]] = deque(maxlen=_MOST_OUTPUTS)
         """The output of the last calls that have printed. Those whose result is never requested print it at the end."""
         self.unfetched = WeakSet[CallFuture]()
         """The futures whose results were left on their nodes."""
+
+    def act_for(self, other: Submitter) -> None:
+        """Let further calls count as those of another client: it lists and saves their runs, and waits for them."""
+        self.aio.runs = other.aio.runs
+        self.calls = other.calls
+        self.outputs = other.outputs
+        self.unfetched = other.unfetched
+        self.caches = other.caches
+        self.cluster = other.cluster
+        self._releases_on = other.loop
 
     def check_accepts_calls(self) -> None:
         """Raise ClusterStoppedError after `shutdown`."""
@@ -132,7 +144,7 @@ class Submitter:
     def keep_cluster_for(self, run: Run) -> None:
         """Keep the cluster running until a run has ended."""
         # It is released on the loop, because a thread of a node cannot wait for the end of that node.
-        run.at_end(partial(self.loop.call_soon, [self.cluster()].clear))
+        run.at_end(partial(self._releases_on.call_soon, [self.cluster()].clear))
 
     def forget(self, run: Run, *steps: StepName) -> None:
         """Let the nodes release results."""

@@ -15,15 +15,19 @@ class LoopSettings(NamedTuple):
         desc: The name in the progress line. None: that of the function.
         progress: Whether the progress line and the advice after a slow loop may appear.
         star: Whether each item is a tuple of arguments.
+        threads: Whether the calls run on threads of the caller's process, instead of the nodes.
     """
 
     n_jobs: int | None = None
     desc: str | None = None
     progress: bool = True
     star: bool = False
+    threads: bool = False
 
 
 DEFAULT_SETTINGS = LoopSettings()
+MOST_THREADS = 1024
+"""How many sync calls with `threads=True` can run at once."""
 
 _HINTS = {
     "processes max_workers nb_workers num_workers n_workers workers num_cpus ncores": "Write n_jobs= instead.",
@@ -34,7 +38,7 @@ _HINTS = {
     "initializer initargs": "To set something up once on each node, use mpreg_lab.per_node.",
     "maxtasksperchild max_tasks_per_child": "Nodes keep running. cluster.restart(name) restarts one.",
     "backend prefer require mp_context context use_memory_fs shm_size_mb": (
-        "The cluster decides how calls run: LocalCluster(4) has threads, LocalCluster(4, processes=True) processes."
+        "To run the calls on threads of this process, write threads=True. Otherwise, the cluster decides how they run."
     ),
     "chunksize chunk_size batch_size": "Items are grouped automatically. map and parallel_map also take chunksize=.",
     "starmap unpack": "To unpack each item into arguments, write star=True.",
@@ -54,9 +58,10 @@ def hint_for(keyword: str) -> str | None:
 def settings_in(options: Mapping[str, Any]) -> LoopSettings:
     """Return those options that concern the loop. Raises TypeError or ValueError if one is invalid."""
     settings = LoopSettings(**{name: options[name] for name in LoopSettings._fields if name in options})
-    for name in ("progress", "star"):
+    for name in ("progress", "star", "threads"):
         if not isinstance(value := getattr(settings, name), bool):
-            raise TypeError(f"{name} must be True or False, not {value!r:.40}")
+            hint = ". For a number of threads, write threads=True, n_jobs=..." if name == "threads" else ""
+            raise TypeError(f"{name} must be True or False, not {value!r:.40}{hint}")
     if not isinstance(settings.desc, str | None):
         raise TypeError(f"desc must be a string, not {settings.desc!r:.40}")
     n_jobs: object = settings.n_jobs
@@ -66,6 +71,11 @@ def settings_in(options: Mapping[str, Any]) -> LoopSettings:
         raise TypeError(f"n_jobs must be a whole number or None, not {n_jobs!r:.40}")
     if not n_jobs:
         raise ValueError("n_jobs must not be 0. Write a positive number, -1 for all processors, or -2 for all but one")
+    if settings.threads and int(n_jobs) > MOST_THREADS:
+        raise ValueError(
+            f"threads=True has at most {MOST_THREADS} threads, not n_jobs={n_jobs}. "
+            "For more calls at once, use an async function without threads=True"
+        )
     return settings._replace(n_jobs=int(n_jobs))
 
 

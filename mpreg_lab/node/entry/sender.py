@@ -11,6 +11,7 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import (
+    UNSENDABLE_REMEDY,
     MpregError,
     ProtocolError,
     RemoteError,
@@ -325,7 +326,7 @@ class Sender:
             own = error
             if isinstance(cause := _obstacle(chain) or error.__cause__, CannotTravelError):
                 text = str(cause).replace("value[0][0]", "its function", first.function == SENT_FUNCTION)
-                text = f"step {first.step!r}: {text}. Create such objects inside the function"
+                text = f"step {first.step!r}: {text}. {UNSENDABLE_REMEDY}"
                 own = UnserialisableArgumentError(text, step=first.step)
             outcomes += failed_calls(Calls(calls.run, (chain,)), own)
         self.runs.take_outcomes(calls.run, name, outcomes)
