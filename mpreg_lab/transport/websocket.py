@@ -252,7 +252,9 @@ class Listener:
         )
 
     async def close(self) -> None:
-        """Stop accepting connections. Open connections are not affected."""
+        """Stop accepting connections. Open connections are not affected. May be called twice."""
+        if self._socket.fileno() < 0:
+            return
         if self._server is None:
             self._loop.remove_reader(self._socket)
             self._socket.close()

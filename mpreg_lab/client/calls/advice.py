@@ -7,7 +7,7 @@ import sys
 from mpreg_lab import terminal
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.system.machine import usable_processors
-from mpreg_lab.view.summaries.slowness import SHORTEST_S, why_not_faster
+from mpreg_lab.view.summaries.slowness import SHORTEST_S, mostly_waited, why_not_faster
 from mpreg_lab.workflow.record import RunRecord
 
 from .progress import is_wanted
@@ -15,11 +15,17 @@ from .progress import is_wanted
 _said: set[tuple[str, str]] = set()
 
 
-def advise(record: RunRecord, packed_s: float = 0.0) -> None:
-    """Write the cause to standard error, unless it was given for the same function before."""
+def advise(record: RunRecord, packed_s: float = 0.0, *, may_use_threads: bool = False) -> None:
+    """Write the cause to standard error, unless it was given for the same function before.
+
+    Args:
+        may_use_threads: Whether it is a loop that `threads=True` would let run more items at once.
+    """
     if record.now_s + packed_s < SHORTEST_S or is_in_step() or not is_wanted():
         return
     found = why_not_faster(record, usable_processors(), packed_s)
+    if found is None and may_use_threads:
+        found = mostly_waited(record)
     if found is not None and (found.kind, found.function) not in _said:
         _said.add((found.kind, found.function))
         terminal.say(found.text, sys.stderr)

@@ -280,13 +280,17 @@ class Mapping:
                 self._rows.popleft()
                 self._passed += len(keys)
                 if isinstance(run, MapRun) and not self._rows and self._settings.progress:
-                    advise(run.record, self._packed_s)
+                    advise(run.record, self._packed_s, may_use_threads=self._may_use_threads())
             if self._error is not None:
                 raise self._error
         finally:
             self._unread = self._error = None
             if self._rows:
                 self.owner.call_soon(self.cancel)  # The garbage collector may be the caller.
+
+    def _may_use_threads(self) -> bool:
+        is_bound = any(self._options.get(name) for name in ("limit", "rate", "node", "resources"))
+        return not (self._settings.threads or is_bound or self._client.cluster() is None)
 
     def close(self) -> None:
         """Add no more calls."""

@@ -17,6 +17,8 @@ SHORTEST_S = 1.0
 """A shorter run leaves too little to gain."""
 _PARALLEL = 1.5
 """From this average number of running steps, a run counts as parallel."""
+_WAITING_SHARE = 0.1
+"""An item that computes for less than this share of its time counts as waiting."""
 _LEAST_BYTES = 10_000_000
 _PLOTS = re.compile(r"plot|chart|figure|savefig|scatter|heatmap|\b(plt|sns|hist)\b", re.IGNORECASE)
 _MOST_ROWS = 20_000
@@ -53,6 +55,25 @@ def why_not_faster(record: RunRecord, processors: int, packed_s: float = 0.0) ->
     if len(table) > _MOST_ROWS:
         return None
     return _moved_data(table, ran_s, packed_s) or (None if is_parallel else _one_step(table, span_s))
+
+
+def mostly_waited(record: RunRecord) -> Slowness | None:
+    """Return advice if the items of a loop hardly used a processor, while others waited for their slots."""
+    table = record.table
+    # Async calls are not measured, and need no threads.
+    cpu_s = {row: usage.cpu_s for row, usage in table.usage.items() if usage.cpu_s is not None}
+    ran_s = sum(_ran_s(table, row) for row in cpu_s)
+    if record.now_s < SHORTEST_S or len(cpu_s) < 2 or sum(cpu_s.values()) >= _WAITING_SHARE * ran_s:
+        return None
+    if max(_ran_s(table, row) for row in cpu_s) > record.now_s / 2:
+        return None  # The longest item would take as long on a thread.
+    if ran_s / len(cpu_s) * len(table) < record.now_s / 2:
+        return None  # The time went into something else than the items.
+    text = (
+        "The items of this loop mostly waited, and hardly used a processor. If they call a service and are "
+        "thread-safe, run more of them at once with the options threads=True, n_jobs=32"
+    )
+    return Slowness("waiting", table.functions[0], text)
 
 
 def _known(times_s: Iterable[float | None]) -> Iterator[float]:

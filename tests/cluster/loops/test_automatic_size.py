@@ -62,4 +62,4 @@ def test_threads_start_no_processes_and_keep_their_cache_when_a_later_loop_does(
 
     assert os.getpid() not in parallel_map(process_of, range(2))
     assert parallel_map(draw, range(3), threads=True, cache=True) == first
-    assert find_cluster().runs[-1]["draw[0]"] == first[0]
+    assert [run.record.name for run in find_cluster().runs] == ["process_of", "draw"]

@@ -12,6 +12,7 @@ import pytest
 
 import mpreg_lab
 from mpreg_lab import Client, LocalCluster, parallel_map, per_node
+from mpreg_lab.client.calls import advice
 from mpreg_lab.client.loop.settings import MOST_THREADS
 from mpreg_lab.testing.leaks import Watch
 
@@ -130,6 +131,19 @@ def test_a_loop_on_threads_can_run_another(processes):
     rows = parallel_map(row, range(3), threads=True, n_jobs=2)
 
     assert list(itertools.chain(*rows)) == list(itertools.product(range(3), repeat=2))
+
+
+def test_a_loop_that_mostly_waits_is_told_about_threads(processes, monkeypatch, capsys):
+    monkeypatch.setenv("MPREG_PROGRESS", "on")
+    monkeypatch.setattr(advice, "_said", set())
+
+    def said(**options):
+        parallel_map(time.sleep, [0.11] * 10, **options)
+        return capsys.readouterr().err
+
+    assert "threads=True" not in said(threads=True, n_jobs=1)
+    assert "threads=True" not in said(limit=1)
+    assert "threads=True" in said()
 
 
 def test_options_that_cannot_hold_are_refused(processes):
