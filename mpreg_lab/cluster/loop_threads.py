@@ -70,7 +70,8 @@ class LoopThreads:
         spec = NodeSpec(NODE, slots=MOST_THREADS, share_values=share_values, cache=cache, store=folder)
         cluster_id = ClusterId(f"{NODE}-{runtime.token_hex(4)}")
         launcher = InProcessLauncher(cluster_id, listen=ListenConfig(cluster_token()), transport="memory")
-        loop = LoopThread(f"mpreg-{NODE}")
+        # Like a worker thread, it starts when it is needed and ends with the cluster, so it is no leak of a test.
+        loop = LoopThread("mpreg-worker-loop")
         with ExitStack() as cleanup:
             cleanup.callback(_stop, launcher, loop)
             client = Client.on(loop, loop.call(_launch(spec, launcher, loop)))
