@@ -324,3 +324,6 @@ def _on_piece(function: Function, piece: Any, _label: Hashable) -> Any:
 def _on_group(function: Function, group: Any, label: Hashable) -> Any:
     object.__setattr__(group, "name", label)  # As pandas does. Pickles and copies leave it out.
     return function(group)
+
+
+vars(_on_group)["takes_groups"] = True  # See `values/adapters/pandas_groups.py`.

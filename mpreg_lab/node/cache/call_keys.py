@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from types import FunctionType, MappingProxyType
 from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.program import program
@@ -24,6 +25,7 @@ from mpreg_lab.engine.tracking import Inputs
 from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
 from mpreg_lab.protocol.messages import Caching, Call
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.adapters.pandas_groups import Sight, sight_of, visible_part
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, ReadOnce, combined, fingerprint
 from mpreg_lab.values.comparing.indirect_parts import add_indirect, names_in_arguments
 from mpreg_lab.values.comparing.parts import CODE, DEFAULTS, NAMES, Part, Parts
@@ -94,6 +96,7 @@ _Slot = tuple[bytes, int, str]
 _lock = runtime.Lock()
 _variables: OrderedDict[_Slot, _Used] = OrderedDict()
 _readings: OrderedDict[tuple[RunId, tuple[int, ...]], _Reading] = OrderedDict()
+_sights = WeakKeyDictionary[Payload, Sight]()
 _changed: dict[_Slot, Part] = {}
 """The variables that functions change themselves, of the runs for which the program is waiting."""
 
@@ -314,6 +317,8 @@ class ReadArguments(NamedTuple):
     found: dict[str, Fingerprint]
     values: list[Any]
     described: tuple[KeyArgument, ...]
+    is_narrowed: bool
+    """Whether a group of `apply` counts without the labels of other groups."""
 
 
 def key_of(
@@ -338,7 +343,7 @@ def key_of(
     Raises:
         NotComparableError: If a part of the call has no digest.
     """
-    found, values, described = arguments or read_arguments(call, function, results, shared=shared)
+    found, values, described, _ = arguments or read_arguments(call, function, results, shared=shared)
     caching = call.caching or Caching()
     apart = {
         "the configuration of libraries": settings,
@@ -349,10 +354,19 @@ def key_of(
 
 
 def read_arguments(
-    call: Call, function: Callable[..., Any], results: Mapping[StepName, Payload], *, shared: bool
+    call: Call, function: Callable[..., Any], results: Mapping[StepName, Payload], *, shared: bool, narrows: bool = True
 ) -> ReadArguments:
-    """Read the arguments of a call for its key. Results among them are not loaded if they have their fingerprints."""
+    """Read the arguments of a call for its key. Results among them are not loaded if they have their fingerprints.
+
+    Args:
+        narrows: False: a group counts with the labels of all groups, as in the keys of 0.4.0.
+    """
     args, kwargs = call.arguments.value()
+    is_narrowed = False
+    if narrows and call.function == SENT_FUNCTION and len(args) == 3:
+        sent, group, label = args
+        args = sent, visible_part(group, functools.partial(_sight_of, sent, results)), label
+        is_narrowed = args[1] is not group
     first = 0 if call.function == SENT_FUNCTION else 1
     named = {f"argument {i}" if i else _SENT: value for i, value in enumerate(args, first)}
     shown = parameter_names(function, len(args)) if first else [_SENT, *parameter_names(args[0], len(args) - 1)]
@@ -381,7 +395,17 @@ def read_arguments(
         values.append(value)
         digests = [(step, each.digest) for step, each in inputs]
         described.append(key_argument(title, given, value, found[name].digest, digests))
-    return ReadArguments(found, values, tuple(described))
+    return ReadArguments(found, values, tuple(described), is_narrowed)
+
+
+def _sight_of(function: Any, results: Mapping[StepName, Payload]) -> Sight:
+    if type(function) is not Ref:
+        return sight_of(function)
+    payload = results[function.step]
+    if payload not in _sights:
+        # Not the value that the payload would keep: calls would then share its variables.
+        _sights[payload] = sight_of(payload.value() if payload.is_loaded else payload.copy())
+    return _sights[payload]
 
 
 def _form_of(

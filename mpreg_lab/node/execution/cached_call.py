@@ -92,8 +92,11 @@ class CachedCall:
         """The key of the call, or of its draw if a fan-out has several equal calls."""
         self._function, self._settings, self._shared = function, settings, shared
         self._incomparable = ""
+        read = None if job.ahead is None else job.ahead.take_arguments(call)
+        read = read or read_arguments(call, function, job.values, shared=shared)
+        self._is_narrowed = read.is_narrowed
         try:
-            self._key = self._key_of(job.run, call, None if job.ahead is None else job.ahead.take_arguments(call))
+            self._key = self._key_of(job.run, call, read)
             self._cache_key = self._key.key
         except NotComparableError as error:
             self._incomparable, self._reasons = str(error), (Reason(ReasonKind.INCOMPARABLE, error.reason),)
@@ -190,8 +193,17 @@ class CachedCall:
         return found or self._missing()
 
     def _earlier_key(self) -> str:
-        """Return the key that 0.2.0 gave the call, in which lazy attributes count. Empty: it is the same."""
-        if not were_left_out() or self._key is None or self._key.key != self._cache_key:
+        """Return the key that an earlier release gave the call. Empty: it is the same.
+
+        For 0.4.0, the unused labels of a group count. For 0.2.0, lazy attributes do.
+        """
+        if self._key is None or self._key.key != self._cache_key:
+            return ""
+        if self._is_narrowed:
+            read = read_arguments(self._call, self._function, self._job.values, shared=self._shared, narrows=False)
+            with suppress(NotComparableError):
+                return self._key_of(self._job.run, self._call, read).key
+        if not were_left_out():
             return ""
         with keeping_lazy_attributes(), suppress(NotComparableError):
             key = self._key_of(RunId(f"{self._job.run}/0.2.0"), self._call).key
