@@ -25,6 +25,7 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, NodeName, StepName
+from mpreg_lab.workflow.steps.latest import latest_version
 
 from .model import SENT_FUNCTION as SENT_FUNCTION
 from .model import (
@@ -147,7 +148,7 @@ def _keys_of_throttles(step: Step) -> dict[str, str | None]:
 
 
 def with_latest_functions(workflow: W) -> W:
-    """Let expressions call the latest functions and classes of the notebook or main program.
+    """Let steps and expressions call the latest functions and classes of the notebook or main program.
 
     The function that evaluates an expression has a parameter for each variable in it.
     """
@@ -157,10 +158,18 @@ def with_latest_functions(workflow: W) -> W:
         found = program.get(name)
         return found if isinstance(value, (type, FunctionType)) and type(found) is type(value) else value
 
+    sent: dict[int, Any] = {}  # The items of a loop share their function, so that it is sent once.
+
+    def with_latest_sent(step: Step) -> Step:
+        function, *args = step.args
+        if id(function) not in sent:
+            sent[id(function)] = latest_version(function)
+        return replace(step, args=(sent[id(function)], *args))
+
     def updated(step: Step) -> Step:
         function = expression_of(step)
         if function is None:
-            return step
+            return with_latest_sent(step) if step.function == SENT_FUNCTION and step.args else step
         return replace(step, args=(function, *map(latest, function.__code__.co_varnames, step.args[1:])))
 
     return map_steps(workflow, updated)

@@ -18,10 +18,11 @@ from mpreg_lab.values.comparing.fingerprint import CONSTANTS, Fingerprint, combi
 from mpreg_lab.values.comparing.parts import CODE, Part, Parts
 from mpreg_lab.values.copies.reducers import attributes_of
 from mpreg_lab.values.inspection.libraries import is_library, module_of
+from mpreg_lab.values.stand_in import StandIn
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, function_name
 from mpreg_lab.workflow.steps.attributes import attribute_of
-from mpreg_lab.workflow.steps.wrappers import name_of
+from mpreg_lab.workflow.steps.wrappers import name_of, user_function
 
 Version = dict[tuple[str, bool], tuple[bytes, int]]
 """The parts of a function, by their names and whether they are code: a digest, and the address of what holds the data.
@@ -70,6 +71,8 @@ def functions_of(step: Step) -> Iterator[tuple[str, object]]:
 
 def version_of(function: object, latest: Latest) -> Version:
     """Return the version of a function, or of the one with this name. Empty if it is not in this process."""
+    if isinstance(function, StandIn):  # Its large values are packed, so only its code can be compared.
+        return {part: state for part, state in version_of(function.code[0], latest).items() if part[1]}
     name = function if isinstance(function, str) else None
     found = function if name is None else latest(FunctionName(name))
     try:
@@ -104,7 +107,10 @@ def note_unmodified(known: Versions, latest: Latest) -> None:
 
 def parts_without_data(function: object) -> Parts:
     """Return the code that a function can reach, and its small constants. Objects of the user can raise exceptions."""
-    return Parts(_read) if function is None else Parts(_read).add("the function", function)
+    if function is None:
+        return Parts(_read)
+    # `_read` does not reach through all wrappers of an `apply`.
+    return Parts(_read).add("the function", function).follow(*_read(user_function(function)).references)
 
 
 def what_changed(then: Version, now: Version) -> str:
