@@ -11,7 +11,13 @@ from mpreg_lab.client.sync import Client
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line
 from mpreg_lab.workflow.cache_notes import CacheNote
-from mpreg_lab.workflow.record import RunRecord
+from mpreg_lab.workflow.record import RunRecord, RunStatus
+
+
+def is_refused(run: Run) -> bool:
+    """Return whether a run has failed before any of its steps started."""
+    record = run.record
+    return record.status is RunStatus.FAILED and not record.failed and not any(record.table.attempts)
 
 
 def hint_for(name: str, variables: Mapping[str, object], records: Iterable[RunRecord]) -> str:

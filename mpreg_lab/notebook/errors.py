@@ -28,6 +28,7 @@ from mpreg_lab.workflow.record import StepRecord
 from mpreg_lab.workflow.steps.text import plain
 
 from .shell import notebook_shell
+from .step_output import line_of
 
 _RED, _BOLD, _END = "\x1b[31m", "\x1b[1m", "\x1b[0m"
 _SHOWN = 5
@@ -130,9 +131,8 @@ def _cell_of(frame: Frame) -> int | None:
 def _mark(cell: str, lines: Mapping[StepName, int], step: str) -> list[str]:
     """Return the line of the cell that defines a step."""
     text = cell.split("\n")
-    # The steps of a fan-out over a result were unknown when the cell was parsed.
-    line = lines.get(StepName(step), lines.get(StepName(step.rpartition("[")[0])))
-    if line is None or not 1 <= line <= len(text):
+    line = line_of(step, lines)
+    if not 1 <= line <= len(text):
         return []
     return [f"  line {line}: {plain(text[line - 1].strip())[:200]}"]
 

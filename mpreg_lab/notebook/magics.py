@@ -140,7 +140,6 @@ class WorkflowCell:
                 raise
             watched = watch(notebook, run, out, detach=detach, cell=(self._text, self._lines), shown=shown)
         if not notebook.silent:
-            run.show_figures()
             advise(run.record)
         return watched
 
@@ -368,7 +367,7 @@ OPTIONS
   report, scores          The last line names the results to return. Default:
                           the results that no step uses. The last one is shown
                           below the graph
-  ;                       At the end: run the workflow, but show nothing
+  ;                       At the end: run the workflow, but show no view
 
 Afterwards, with -o run:
 

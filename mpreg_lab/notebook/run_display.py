@@ -42,7 +42,9 @@ from mpreg_lab.workflow.plan import levels, validate
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 
 from . import settings
+from .earlier_runs import is_refused
 from .errors import displayed_as, error_lines
+from .step_output import StepOutput
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -515,18 +517,18 @@ def watch(
         Exception: The exception of the run, shown with the line of its step and without our own frames.
     """
     run.plain, run.cell = notebook.plain, cell
-    if out:
-        notebook.names[out] = run
+    undo_if_refused = _keep_in(notebook.names, out, run) if out else lambda: None
     live = next(iter(shown), None)
     try:
         if live:
             live.follow(run)
-        is_rejected = run.join(_AT_ONCE_S) and run.status is RunStatus.FAILED and not run.record.failed
+        is_rejected = run.join(_AT_ONCE_S) and is_refused(run)
         if not (live or is_rejected or notebook.silent or notebook.plain):
             live = RunDisplay(run, out or "", notebook.names)
             live.display()
         if not detach:
-            _join(run, live)
+            with StepOutput(run, has_view=live is not None).following():
+                _join(run, live)
         elif run.flush is not None:
             run.flush(_SAVED_S)
     except KeyboardInterrupt as interrupt:
@@ -539,6 +541,10 @@ def watch(
             if not notebook.silent:
                 show_end(run, live)
         raise displayed_as(interrupt, error_lines(interrupt, *cell, run)) from None
+    if run.done:
+        undo_if_refused()
+    else:
+        run.at_end(undo_if_refused)
     if run.done and (error := run.exception):
         if not notebook.silent and (run.record.failed or run.status is RunStatus.CANCELLED):
             show_end(run, live)
@@ -546,6 +552,20 @@ def watch(
     if run.done and live:
         live.wait(LAST_LOOK_S)
     return None if settings.current.view == "none" else run
+
+
+def _keep_in(names: dict[str, Any], out: str, run: Run) -> Callable[[], None]:
+    """Assign a run to a variable. Return a function that undoes this if the cluster has refused the run."""
+    before = {out: names[out]} if out in names else {}
+    names[out] = run
+
+    def undo_if_refused() -> None:
+        if is_refused(run) and names.get(out) is run:
+            del names[out]
+            names.update(before)
+        before.clear()
+
+    return undo_if_refused
 
 
 def _join(run: Run, live: RunDisplay | None) -> None:

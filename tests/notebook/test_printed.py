@@ -68,8 +68,8 @@ def run(kernel: BlockingKernelClient, code: str) -> str:
             return printed
 
 
-def test_the_output_of_a_step_is_only_in_its_record(kernel: BlockingKernelClient):
-    assert run(kernel, "%%mpreg_workflow -o one\na = noisy(1)") == ""
+def test_the_output_of_a_step_is_under_its_cell_and_in_its_record(kernel: BlockingKernelClient):
+    assert run(kernel, "%%mpreg_workflow -o one\na = noisy(1)") == NOISE.format(1)
     assert run(kernel, "print(one.record.steps['a'].printed, end='')") == NOISE.format(1)
 
 
@@ -144,7 +144,8 @@ def test_the_notebook_bars_of_tqdm_are_text_in_steps_and_widgets_elsewhere(kerne
     """
     run(kernel, bars)
 
-    assert run(kernel, "%%mpreg_workflow -o barred\na = loops()\nb = awaits()") == ""
+    shown = run(kernel, "%%mpreg_workflow -o barred\na = loops()\nb = awaits()")
+    assert [line.partition(":")[0] for line in shown.splitlines()] == ["outer", "rows", "half", "async"]
 
     shown = "print([line.split('|')[0] for step in 'ab' for line in barred.record.steps[step].printed.splitlines()])"
     assert run(kernel, shown) == "['outer: 100%', 'rows: 100%', 'half:  50%', 'async: 100%']\n"

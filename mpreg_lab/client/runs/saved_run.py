@@ -336,7 +336,9 @@ class SavedRun:
 
         A result that cannot be loaded here is replaced by an object that shows the cause.
         """
-        return {str(name): self._shown(name) for name in self._names_here()}
+        shown = {str(name): self._shown(name) for name in self._names_here()}
+        # A line such as `print(x)` is a step that is named after its code. A notebook does not show its None either.
+        return {name: value for name, value in shown.items() if value is not None or "(" not in name}
 
     def _names_here(self) -> Iterable[str]:
         """Return the steps and fan-outs whose results views show."""

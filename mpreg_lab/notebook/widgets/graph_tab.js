@@ -61,6 +61,8 @@ export class GraphTab {
     this.failureKey = "";
     /** @type {Set<number>} The steps whose results of an earlier run are outdated. */
     this.outdated = new Set();
+    /** @type {Set<number>} */
+    this.warned = new Set();
     this.hoverTimer = 0;
 
     this.arrows = arrowHeads(
@@ -510,6 +512,7 @@ export class GraphTab {
     const alone = this.scene.nodes.flatMap((node) => (node.tiles ? [] : node.steps));
     this.longest_s = longest(this.run.state.steps.ran_s, alone, TIMED_FROM_S);
     this.outdated = new Set(this.run.state.outdated);
+    this.warned = new Set(this.run.state.warned);
     this.scene.nodes.forEach((node, i) => {
       this.updateBox(node, i);
     });
@@ -535,7 +538,9 @@ export class GraphTab {
     if (counts) this.updateTiles(index);
     const progress = counts ? null : state.progress[node.steps[0]];
     const look = this.lookOf(status, counts ? box.squares.map(({ step }) => step) : node.steps);
-    const text = `${node.name}: ${counts ? countsText(counts) : look}${progress?.text ? `, ${progress.text}` : ""}`;
+    const hasWarned = this.warned.has(node.steps[0]);
+    const facts = [counts ? countsText(counts) : look, progress?.text, hasWarned ? "has warned" : ""];
+    const text = `${node.name}: ${facts.filter(Boolean).join(", ")}`;
     const shade = counts ? 0 : (ran_s[node.steps[0]] ?? 0) / this.longest_s;
     const key = `${look} ${text} ${progress?.share} ${shade.toFixed(2)}`;
     if (box.key === key) return;
@@ -549,6 +554,8 @@ export class GraphTab {
       box.mark.setAttribute("d", this.scene.marks[look]);
       box.look = look;
     }
+    box.group.querySelector(".mpreg-warned")?.remove();
+    if (hasWarned) box.group.append(warningSign(node));
     setText(box.title, text);
     box.group.setAttribute("aria-label", box.canUnfold ? `${text}. F unfolds` : text);
     if (counts) {
@@ -704,5 +711,19 @@ function foldSign(path, x, y, title, action) {
     svgElement("title", {}, title),
     svgElement("rect", { x: -8, y: -8, width: 16, height: 16, rx: 4 }),
     svgElement("path", { d: path }),
+  );
+}
+
+/**
+ * An exclamation mark on the corner of a box.
+ *
+ * @param {PictureNode} node
+ */
+function warningSign({ x, y }) {
+  return svgElement(
+    "g",
+    { class: "mpreg-warned", transform: `translate(${x + 3} ${y + 3})` },
+    svgElement("circle", { r: 7, fill: "#e69f00" }),
+    svgElement("path", { d: "M0 -4V1M0 2.5V4.5", stroke: "#000", "stroke-width": 2 }),
   );
 }

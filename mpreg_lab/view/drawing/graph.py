@@ -15,6 +15,7 @@ from mpreg_lab.types import FunctionName
 from mpreg_lab.view.formats.style import BOLD, counted, function_colours, line, shorten_end, state_css, text_width, wrap
 from mpreg_lab.view.formats.values import Argument, arguments
 from mpreg_lab.view.summaries.outlook import Freshness
+from mpreg_lab.view.summaries.row_texts import warned_rows
 from mpreg_lab.view.summaries.step_states import MOST_LISTED
 from mpreg_lab.view.summaries.stretches import has_dependencies, value_counts
 from mpreg_lab.workflow.model import Workflow
@@ -541,6 +542,7 @@ def svg(scene: Scene, record: RunRecord, *, title: str = "Workflow", states: Seq
     has_results = [all(map(_has_result, count)) for count in counts]
     # With `on_error`, a step can succeed although some of its inputs have failed.
     is_partial = record.partial
+    warned = set(warned_rows(record.table))
     waits = [not (has_results[edge.source] or (is_partial and has_results[edge.target])) for edge in scene.edges]
     parts = [
         '<svg xmlns="http://www.w3.org/2000/svg" role="img" aria-labelledby="t d" '
@@ -551,6 +553,7 @@ def svg(scene: Scene, record: RunRecord, *, title: str = "Workflow", states: Seq
         f'markerUnits="userSpaceOnUse" orient="auto"><path d="M0 .5L7.5 4L0 7.5Z" fill="{EDGE}"/></marker></defs>',
         *(f'<path class="e{" w" * w}" d="{edge.path}"/>' for edge, w in zip(scene.edges, waits, strict=True)),
         *(_svg_node(node, count, record, states) for node, count in zip(scene.nodes, counts, strict=True)),
+        *(_svg_warning(node) for node in scene.nodes if warned and not warned.isdisjoint(node.steps)),
         *legend,
         "</svg>",
     ]
@@ -603,6 +606,14 @@ def _svg_node(node: PictureNode, counts: Counter[State], record: RunRecord, stat
 def box_tally(counts: Mapping[Any, int], width: float) -> str:
     """Return the text above a box of this width whose steps have different states."""
     return tally(counts, width + _NARROW_GAP / 2, SUBLABEL_PX)
+
+
+def _svg_warning(node: PictureNode) -> str:
+    """Draw an exclamation mark on the corner of a box, as graph_tab.js does."""
+    return (
+        f'<g transform="translate({_at((node.x + 3, node.y + 3))})"><title>{escape(node.name)} has warned</title>'
+        '<circle r="7" fill="#e69f00"/><path d="M0 -4V1M0 2.5V4.5" stroke="#000" stroke-width="2"/></g>'
+    )
 
 
 def _svg_mark(state: State, corner: Point) -> str:

@@ -31,7 +31,7 @@ from mpreg_lab.view.formats.tracebacks import TracePart, own_frame, trace_parts
 from mpreg_lab.view.formats.values import PICTURES, Argument, Preview, arguments, call_text, is_picture, result_preview
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
 from mpreg_lab.view.summaries.reasons import cache_texts, changed_lines, reason_of, reasons_line
-from mpreg_lab.view.summaries.row_texts import alignment_warnings
+from mpreg_lab.view.summaries.row_texts import alignment_warnings, warned_rows
 from mpreg_lab.view.summaries.step_pages import StepPage, StepQuery, instead, step_page
 from mpreg_lab.view.summaries.step_states import MOST_LISTED, Square, StepColumns, step_columns
 from mpreg_lab.view.summaries.stretches import Stretch, has_dependencies, slowest, stretches, value_counts
@@ -154,6 +154,8 @@ class RunState(msgspec.Struct, frozen=True):
     squares: dict[str, list[Square]]
     outdated: list[int]
     """The rows of results of earlier runs that are outdated."""
+    warned: list[int]
+    """The rows of the steps that have warned. For a box of several steps, its first row."""
 
 
 class AttemptDetail(msgspec.Struct, frozen=True):
@@ -326,9 +328,19 @@ def state(
             members={str(box): {status.value: n for status, n in inside.items()} for box, inside in boxes.items()},
             squares=squares or {},
             outdated=outdated_results(record),
+            warned=_warned(record, folded or {}),
             tallies={str(box): box_tally(inside, widths[box]) for box, inside in boxes.items() if widths},
         )
     )
+
+
+def _warned(record: RunRecord, folded: Mapping[int, Sequence[int]]) -> list[int]:
+    rows = set(warned_rows(record.table))
+    for inside in folded.values():
+        if rows and not rows.isdisjoint(inside):
+            rows.difference_update(inside)
+            rows.add(inside[0])
+    return sorted(rows)
 
 
 def detail(

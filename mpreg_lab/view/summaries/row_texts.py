@@ -1,4 +1,4 @@
-"""Finds the warnings about lists that may not match in the rows of a record."""
+"""Finds the warnings in the rows of a record."""
 
 from __future__ import annotations
 
@@ -6,9 +6,17 @@ import re
 
 from mpreg_lab.workflow.record import StepTable
 from mpreg_lab.workflow.steps.notices import NOTICE_MARK, NoticeKind, notices_in
+from mpreg_lab.workflow.steps.text import ERROR_MARK
 
 _MISALIGNED = re.compile(r"[\d,]+ of [\d,]+ results were left out of a list, .*")
 """Only for the runs in old stores, whose output has no notices."""
+_WARNING = re.compile(f"{re.escape(ERROR_MARK)}(?:{NOTICE_MARK}|[^\n\x1b]*(?:Warning: |WARNING))")
+"""Only the warnings that Python does not repeat are notices. Others, and those of logs, are plain standard error."""
+
+
+def warned_rows(table: StepTable) -> list[int]:
+    """Return the rows of the steps that have warned."""
+    return [key for key, printed in table.printed.copy().items() if ERROR_MARK in printed and _WARNING.search(printed)]
 
 
 def alignment_warnings(table: StepTable) -> list[str]:
