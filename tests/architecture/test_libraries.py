@@ -38,7 +38,7 @@ MAY_NAME = {
     # They recognize a public class, usually the array of NumPy.
     *("client.cache.cache_check", "client.calls.kept_arguments", "cluster.joblib_backend", "cluster.sending.variables"),
     *(
-        "node.execution.batches",
+        "node.execution.sent_function",
         "protocol.codec",
         "values.comparing.fingerprint",
         "values.mappings",

@@ -117,14 +117,11 @@ def call_seeded(function: Callable[..., Any], seed: Seed, warns: bool, /, *args:
     Args:
         warns: Whether other steps can run on other threads.
     """
-    give_seed(seed.narrow("own"))
-    if warns and program.is_here:
-        _warn_once("threads", _ON_THREADS)
-    turn = _Turn(seed)
+    turn = Turn(warns=warns)
     # The interrupt of a timeout can arrive anywhere, also in the first `end`. The turn must not stay taken.
     try:
         try:
-            turn.begin()
+            turn.begin(seed)
             return function(*args, **kwargs)
         finally:
             turn.end()
@@ -135,10 +132,9 @@ def call_seeded(function: Callable[..., Any], seed: Seed, warns: bool, /, *args:
 @contextmanager
 def seeded(seed: Seed) -> Iterator[None]:
     """Same as `call_seeded`, for a step that is repeated in the debugger."""
-    give_seed(seed.narrow("own"))
-    turn = _Turn(seed)
+    turn = Turn(warns=False)
     try:
-        turn.begin()
+        turn.begin(seed)
         yield
     finally:
         turn.end()
@@ -216,17 +212,25 @@ _LIBRARIES = {
     "torch": _Library(_seed_torch, _torch_state, _set_torch_state),
 }
 
-_holder: dict[None, _Turn] = {}
+_holder: dict[None, Turn] = {}
 """The step whose turn it is. With a lock, an interrupted step could not tell whether it has acquired it."""
-_lending: set[_Turn] = set()
+_lending: set[Turn] = set()
 """The steps that have passed their turn on, and need it again."""
+_waiting: set[Turn] = set()
 
 
-class _Turn:
-    """The use of the global generators by one step. It passes them on while it waits for other steps."""
+class Turn:
+    """The use of the global generators by a step. It passes them on while it waits for other steps.
 
-    def __init__(self, seed: Seed) -> None:
-        self._seed = seed
+    The items of a batch can keep one turn, because saving and restoring the generators takes longer than seeding them.
+
+    Args:
+        warns: See `call_seeded`.
+    """
+
+    def __init__(self, *, warns: bool = True) -> None:
+        self._warns = warns
+        self._seed = Seed(0, 0)
         self._found: dict[str, Any] = {}
         """The states to restore, by library."""
         self._own: dict[str, Any] = {}
@@ -238,23 +242,38 @@ class _Turn:
         """Where its thread was when a waiting step last looked, and since when."""
         self._unsaid = {"stuck": True}
 
-    def begin(self) -> None:
-        _watch_imports()
-        self._lend_slot = lend_while_waiting(self._lend)
-        self._has_begun = True
+    @property
+    def is_awaited(self) -> bool:
+        """Whether another step waits for its turn."""
+        return bool(_waiting)
+
+    def begin(self, seed: Seed) -> None:
+        """Seed the generators for the current step, as soon as it is its turn."""
+        give_seed(seed.narrow("own"))
+        if self._warns and program.is_here:
+            _warn_once("threads", _ON_THREADS)
+        self._seed = seed
+        self._own = {}
+        if not self._has_begun:
+            _watch_imports()
+            self._lend_slot = lend_while_waiting(self._lend)
+            self._has_begun = True
         self._take()
 
     def end(self) -> None:
         """Restore the generators. May be called repeatedly."""
         if self._has_begun:
             lend_while_waiting(self._lend_slot)
+            self._has_begun = False
+        _waiting.discard(self)
         _lending.discard(self)
         self._pass_on()
 
     def use(self, name: str, module: Any) -> None:
         """Give the generator of a library the state of this step."""
         library = _LIBRARIES[name]
-        self._found.setdefault(name, library.get_state(module))
+        if name not in self._found:
+            self._found[name] = library.get_state(module)
         if name in self._own:
             library.set_state(module, self._own[name])
         else:
@@ -277,14 +296,18 @@ class _Turn:
         began_s = runtime.monotonic()
         pause_s = _FIRST_PAUSE_S
         while _holder.setdefault(None, self) is not self:
+            _waiting.add(self)
             runtime.sleep(pause_s)
             pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
             if not program.is_here and runtime.monotonic() - began_s > _PATIENCE_S:
                 _warn_once("slots", _IN_SLOTS)
             if _lending and (holder := _holder.get(None)) is not None:
                 holder.warn_if_stuck()
+        _waiting.discard(self)
         for name in _LIBRARIES:
-            if name in sys.modules:
+            if name in self._found:
+                self.use(name, sys.modules[name])
+            elif name in sys.modules:
                 self.use(name, importlib.import_module(name))  # It waits if another thread is importing it.
 
     def _pass_on(self) -> None:

@@ -12,7 +12,6 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from operator import sub
-from types import BuiltinFunctionType, FunctionType, MethodDescriptorType, ModuleType, WrapperDescriptorType
 from typing import Any, overload
 
 from msgspec.structs import replace
@@ -23,6 +22,7 @@ from mpreg_lab.engine.calling.interrupt import interruptible_on
 from mpreg_lab.engine.calling.invoke import end_child
 from mpreg_lab.engine.set_ups.per_node_values import holding
 from mpreg_lab.engine.settings.caller_context import context_of, contexts_by_key
+from mpreg_lab.engine.settings.seeds import Turn, seed_of
 from mpreg_lab.errors import MpregError
 from mpreg_lab.node.functions import Function
 from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, CallFailed, CallReturned, Chain, spans_of
@@ -32,13 +32,12 @@ from mpreg_lab.types import RunId
 from mpreg_lab.values.blocks import Block, BlockKind, Blocks, InBlock, arguments_of, for_call, items_in
 from mpreg_lab.values.copies.copying import (
     Memo,
-    are_immutable,
     copied,
     copied_arguments,
     copied_result,
-    is_handle_class,
 )
 from mpreg_lab.values.copies.differences import check_arguments, received
+from mpreg_lab.values.copies.originals import Originals
 from mpreg_lab.values.items import Brief, Item, ToCopy, arguments_in, brief_of, may_have_objects
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.ranges import pack_offsets
@@ -48,9 +47,9 @@ from .jobs import Job
 from .journal import Journal, tag_of
 from .loading import LoadedBlocks
 from .look_ahead import LookAhead
+from .sent_function import SentFunction
 
 _NO_ARGUMENTS = Payload(((), {}))
-_UFUNC = "numpy", "ufunc"
 _forks: list[None] = []
 """It grows in each fork of this process. Asking for the process id would take as long as the rest of a call."""
 after_fork(partial(_forks.append, None))
@@ -66,7 +65,6 @@ class BatchCalls(Sequence[Call]):
         of_cache: The outcomes of those among them that have used the cache, by their keys.
         items: The arguments of the calls. None until `load` has succeeded.
         began_s: When a thread began with its calls. Infinite until then, and while its blocks are loaded.
-        needs_copies: Whether the function that is sent has turned out to be an object, of which each call has a copy.
     """
 
     def __init__(self, first: Call, batch: CallBatch) -> None:
@@ -81,7 +79,7 @@ class BatchCalls(Sequence[Call]):
         self.of_cache: dict[int, CallReturned] = {}
         self.items: Sequence[Item] | None = None
         self.began_s = math.inf
-        self.needs_copies = False
+        self._sent: SentFunction | None = None
         self._first = first
         self._thread: object = None
         self._blocks = Blocks(batch.blocks)
@@ -151,6 +149,13 @@ class BatchCalls(Sequence[Call]):
         with suppress(MpregError):
             self.items = self._blocks.items(range(start, start + len(self)), load_block)
         self.began_s = runtime.monotonic()
+
+    def sent_function(self, job: Job) -> SentFunction | None:
+        """Return the function that precedes each item. None: there is none, or each call must load it."""
+        if self._sent is None and self.batch.shared is not None:
+            with suppress(KeyError, MpregError):  # Each call fails with the reason.
+                self._sent = SentFunction(job.values[self.batch.shared])
+        return None if self._sent is None or self._sent.function is None else self._sent
 
     def following(self, job: Job, loaded: LoadedBlocks, count: int) -> list[Call]:
         """Return those of so many calls after the current one that are items, as far as they are safe to read."""
@@ -256,14 +261,16 @@ def _make_quick_calls(
     The loop runs once for each item of a `map`. It is one piece with local variables, because a further call or
     attribute would cost as much as a brief item.
     """
-    if calls.seed is not None:
-        return position  # Seeding takes longer than the preparation of a call.
     items = calls.items
-    if items is None or calls.needs_copies or (first := _shared_function(job, calls.batch)) is None:
-        calls.needs_copies = True
-        return position
     run = job.run
+    sent = calls.sent_function(job)
+    if items is None or (sent is None and calls.batch.shared is not None):
+        return position
+    first = () if sent is None else (sent.function,)
+    originals = None if sent is None else sent.originals
     called = first[0] if first else function
+    seed = calls.seed
+    turn = None if seed is None else Turn()
     keys = calls.keys
     steps = calls.steps = list(calls.steps)
     others = calls.batch.calls
@@ -308,18 +315,20 @@ def _make_quick_calls(
                 variables = context.enter(prepared)
                 variables.run(set_step, (run, steps[at], 1, caller.node, printed))
                 if guards is None:
-                    guards = Guards(called, run, steps[at], caller.copies(job, entered), takes_turns=False)
+                    guards = Guards(called, run, steps[at], caller.copies(job, entered), takes_turns=turn is not None)
                     after_each = guards.after_each
                     after_last = guards.after_last
                     variables.run(guards.begin)
-                if type(item := items[at]) is tuple:
+                if type(item := items[at]) is tuple and originals is None:
                     args = first + item
                     kwargs = no_keywords
                     has_objects = False
-                elif has_objects := may_have_objects(item):
-                    args, kwargs = received(_arguments, item, first)
+                elif has_objects := originals is not None or may_have_objects(item):
+                    args, kwargs = received(_arguments, item, first, originals)
                 else:
                     args, kwargs = arguments_in(item, *first)
+                if seed is not None and turn is not None:
+                    variables.run(turn.begin, seed_of(*seed, steps[at]))
                 try:
                     is_ours = False
                     if thread is None:
@@ -328,6 +337,8 @@ def _make_quick_calls(
                         value = interruptible_on(thread, (run, key, 1), variables.run, (function, *args), kwargs)
                     is_ours = True
                 finally:
+                    if turn is not None and turn.is_awaited:
+                        turn.end()
                     if has_objects:
                         check_arguments(called, run, steps[at])
                     if not is_ours and after_last is not None:  # A failure can end the batch.
@@ -368,47 +379,19 @@ def _make_quick_calls(
         return following
     finally:
         job.meter = meter
+        if turn is not None:
+            turn.end()
         if guards is not None:
             guards.end()
         caller.leave(job, entered)
 
 
-def _shared_function(job: Job, batch: CallBatch) -> tuple[Any, ...] | None:
-    """Return the arguments that precede those of each item. None: each call needs its own copy, or fails to get it."""
-    if batch.shared is None:
-        return ()
-    try:
-        # Not the value that the payload would keep: batches on other threads would modify the same variables.
-        payload = job.values[batch.shared]
-        function = payload.value() if payload.is_loaded else payload.copy()
-    except (KeyError, MpregError):
-        return None
-    return (function,) if _has_no_state(function) else None
-
-
-def _has_no_state(function: object) -> bool:
-    """Whether a copy of a callable would be the same object. A built-in method, such as `[].append`, has its object."""
-    kind = type(function)
-    if kind is FunctionType:
-        return True
-    if type(function) is partial:
-        values = (*function.args, *function.keywords.values())
-        return _has_no_state(function.func) and all(map(_is_own_copy, values))
-    if kind is BuiltinFunctionType:
-        return isinstance(getattr(function, "__self__", None), ModuleType | type | None)
-    return (
-        issubclass(kind, (type, MethodDescriptorType, WrapperDescriptorType))
-        or (kind.__module__, kind.__name__) == _UFUNC
-    )
-
-
-def _is_own_copy(value: object) -> bool:
-    if type(value) is BuiltinFunctionType:
-        return _has_no_state(value)
-    return are_immutable((value,)) or is_handle_class(type(value))
-
-
-def _arguments(memo: Memo, item: Item, first: tuple[Any, ...]) -> tuple[Any, dict[str, Any]]:
+def _arguments(
+    memo: Memo, item: Item, first: tuple[Any, ...], originals: Originals | None
+) -> tuple[Any, dict[str, Any]]:
+    if originals is not None:
+        originals.begin_copy(memo)
+        first = (copied(first[0], memo),)
     if type(item) is ToCopy:
         return first + copied_arguments(tuple(item), {}, memo)[0], {}
     return arguments_in(item, *first)

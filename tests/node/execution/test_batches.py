@@ -168,15 +168,31 @@ def test_each_item_draws_what_it_would_with_its_seed_as_a_single_call(process, d
     assert in_one_batch(process, work, seed=5) == singly
 
 
-def test_each_item_has_its_own_copy_of_the_object_of_a_method(process, define):
-    source = """
+BOUND = {
+    "method": "work = Counter(list(range(100))).add",
+    "object": "work = Counter(list(range(100)))",
+    "nested": "work = Counter([[] for _ in range(100)])",
+    "large": "work = Counter(list(range(100))); work.weights = bytearray(5 << 20)",
+    "partial": "work = functools.partial(lambda item, rows: rows.append(item) or len(rows), rows=[0] * 100)",
+    "closure in a list": "work = functools.partial(lambda item, add: add[0](item), add=[adder([0] * 100)])",
+    "built-in method": "work = functools.partial(lambda item, pop: pop(), pop=list(range(102)).pop)",
+    "with __del__": "Counter.__del__ = lambda self: None; work = Counter(list(range(100)))",
+}
+
+
+@pytest.mark.parametrize("options", [{}, {"limit": 1}], ids=["batched", "singly"])
+@pytest.mark.parametrize("form", BOUND)
+def test_each_item_has_its_own_copy_of_what_its_function_binds(process, define, form, options):
+    source = f"""
         class Counter:
-            def __init__(self): self.seen = self.same = list(range(100))
+            def __init__(self, seen): self.seen = self.same = seen
             def add(self, item): self.seen.append(item); return len(self.same)
-        work = Counter().add
+            __call__ = add
+        def adder(rows): return lambda item: rows.append(item) or len(rows)
+        {BOUND[form]}
     """
 
-    assert set(in_one_batch(process, define(source))) == {101}
+    assert set(in_one_batch(process, define(source, functools=functools), **options)) == {101}
 
 
 CHANGES = {
