@@ -308,8 +308,26 @@ def cached_map(store="written/store"):
         return list(cluster.options(cache=True).map(square, [*range(17), 3])), cluster.runs[-1]
 
 
+def loops():
+    """Save a run for each way in which `apply` and joblib make items, from 0.4.0 on."""
+    import joblib
+    import numpy as np
+    import pandas as pd
+
+    sales = pd.DataFrame({"count": [1, 2, 3], "price": [10, 20, 30]}, index=[7, 8, 9])
+    with launched(store="written/store") as cluster:
+        cluster.apply(pd.Series(range(40)), lambda x: x * x)
+        cluster.apply(pd.Series(["ash", np.nan], dtype=object), lambda name: name is np.nan)
+        cluster.apply(sales, lambda row, fee: int(row["count"] * row["price"]) + fee, axis=1, fee=1)
+        cluster.apply(sales, lambda column: int(column.sum()))
+        cluster.apply(sales.groupby([0, 1, 0]), lambda group: (int(group.name), int(group["price"].sum())))
+        with cluster.open_run("joblib"):
+            joblib.Parallel(backend="mpreg", n_jobs=2)(joblib.delayed(pow)(x, exp=2) for x in range(5))
+
+
 PARTS = {
-    part.__name__: part for part in (values, errors, code, json, failure, cached, maps, ranges, applies, cached_map)
+    part.__name__: part
+    for part in (values, errors, code, json, failure, cached, maps, ranges, applies, cached_map, loops)
 }
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The runs of `map` and `apply` that 0.3.0 has saved can be read whole, and run again. See program.py."""
+"""The runs of `map` and `apply` that releases have saved can be read whole, and run again. See program.py."""
 
 from __future__ import annotations
 
@@ -185,12 +185,13 @@ def test_the_cached_items_of_a_map_are_used_after_an_upgrade(tmp_path):
         assert statuses == ["cached"] * 18
 
 
-def test_the_ranges_of_store_4_can_be_read_and_run_again(tmp_path):
-    with LocalCluster(1, store=copy_of_store("format-4-ranges", tmp_path)) as cluster:
+@pytest.mark.parametrize("fixture", ["format-4-ranges", "66c23634-loops"])
+def test_the_ranges_of_store_4_can_be_read_and_run_again(fixture, tmp_path):
+    with LocalCluster(1, store=copy_of_store(fixture, tmp_path)) as cluster:
         cluster.register(lambda x: x * x, name="square")
         cluster.register(lambda model, x: model.predict(x), name="predict")
         cluster.register(invert)
-        numbers, objects, lists, tolerant = cluster.runs[:]
+        numbers, objects, lists, tolerant = cluster.runs[:4]
 
         assert numbers["square"] == numbers.rerun()["square"] == squares(40)
         assert objects["predict"] == [x * x + 3 for x in range(20)]
@@ -202,3 +203,13 @@ def test_the_ranges_of_store_4_can_be_read_and_run_again(tmp_path):
         assert all(0 <= step.ran_s < 60 for step in numbers.record.steps.values())
         if HAS_THIS_PYTHON:
             assert objects.rerun()["predict"] == objects["predict"]
+
+
+def test_the_items_of_apply_and_joblib_can_be_read_and_run_again(tmp_path):
+    saved = [squares(40), [False, True], [11, 41, 91], [6, 60], [(0, 40), (1, 20)], [[0], [1], [4], [9], [16]]]
+    with LocalCluster(1, store=copy_of_store("66c23634-loops", tmp_path)) as cluster:
+        for run, results in zip(cluster.runs[4:], saved, strict=True):
+            assert [run[name] for name in run.record.steps] == results
+            if HAS_THIS_PYTHON:
+                again = run.rerun()
+                assert [again[name] for name in again.record.steps] == results
