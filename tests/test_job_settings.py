@@ -143,15 +143,18 @@ def test_a_variable_of_the_same_name_in_another_module_keeps_its_value(job, conf
 
 
 @pytest.mark.parametrize(
-    "first",
-    [
-        "from string import digits as LIMIT",
-        "from library import *",
-        "LIMIT = 1\ndef reset():\n    global LIMIT\n    LIMIT = 0",
-    ],
+    ("first", "words"),
+    [("from math import pi as LIMIT\nfrom library import limit", ["--processes"]), ("from library import *", [])],
 )
-def test_a_name_that_cannot_be_set_everywhere_is_refused_before_the_module_uses_it(job, tmp_path, first):
-    modules = {"site-packages/library.py": "LIMIT = 1", "steps.py": f"{first}\nopen('used', 'w')"}
+def test_a_name_from_a_library_is_set_only_in_the_module_and_a_message_says_so(job, first, words):
+    ended = job({"site-packages/library.py": LOGGING, "steps.py": first + USING}, "--set", "LIMIT=5", *words)
+
+    assert result(ended) == [0, 5]
+    assert ended.stderr.count("--set LIMIT holds for the module 'steps'") == 1
+
+
+def test_a_name_that_is_declared_as_global_is_refused_before_the_module_uses_it(job, tmp_path):
+    modules = {"steps.py": "LIMIT = 1\ndef reset():\n    global LIMIT\n    LIMIT = 0\nopen('used', 'w')"}
 
     ended = job(modules, "--set", "LIMIT=5")
 

@@ -67,6 +67,8 @@ def _run(options: argparse.Namespace, answers: list[object]) -> int:
     """Run the job, and return its exit code. With `--json`, add its results to `answers`."""
     text, settings = _text_of(options.file), dict(options.set or ())
     offered = load_offered(options.functions, settings, for_job=True) if options.functions else None
+    for note in dict.fromkeys(assignments.notes):
+        complain(note)
     with _as_program(offered) as variables, _terminating_like_ctrl_c():
         workflow = _parsed(text, options.file, variables, settings)
         workflow = with_cache(workflow) if options.cache else workflow

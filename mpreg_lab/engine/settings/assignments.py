@@ -37,10 +37,12 @@ class Assignments:
 
     Attributes:
         texts: The texts of the values, by module and variable.
+        notes: Messages about the variables that are set in a module, but not where it imports them from.
     """
 
     def __init__(self) -> None:
         self.texts: dict[str, dict[str, str]] = {}
+        self.notes: list[str] = []
         self._values: list[tuple[str, object]] = []
         """The texts that have replaced a value, with the result."""
         self._unfound: dict[str, list[Callable[[], None]]] = {}
@@ -56,6 +58,7 @@ class Assignments:
             sys.meta_path = others
             self._values.clear()
             self._unfound.clear()
+            self.notes.clear()
 
     def prepare(self, name: str) -> None:
         """Set the variables that a module imports where they come from. Its package may import those modules first."""
@@ -87,6 +90,11 @@ class Assignments:
         local = _Variables(variables, texts, assigned, self._values)
         exec(code, variables, local)  # noqa: S102  # the user's own file
         local.check()
+        self.notes += [
+            f"--set {name} holds for the module {module.__name__!r}, but not for the module that it imports {name} "
+            "from. The functions there keep their own value"
+            for name in sorted(local.only_here)
+        ]
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
         """Let the other finders find a module, and execute it with the values that are set."""
@@ -136,7 +144,7 @@ class Assignments:
                     self._set_in(origin, {alias.name: texts[bound]}, spec, by_star=False)
 
     def _set_in(self, name: str, texts: dict[str, str], importer: ModuleSpec, *, by_star: bool) -> None:
-        # It is too late for a module that has been executed. `_Variables` refuses what comes from it.
+        # It is too late for a module that has been executed. `_Variables` notes what comes from it.
         if not texts or name in sys.modules:
             return
         if (spec := self._find(name)) is None:
@@ -179,6 +187,9 @@ class _Variables(UserDict[str, Any]):
     Args:
         assigned: The variables that the module does not only import.
         values: See `Assignments._values`.
+
+    Attributes:
+        only_here: The variables that come from a module in which they cannot be set, such as a library.
     """
 
     def __init__(
@@ -189,6 +200,7 @@ class _Variables(UserDict[str, Any]):
         self._assigned = assigned
         self._values = values
         self._replaced: dict[str, object] = {}
+        self.only_here: set[str] = set()
 
     def __setitem__(self, name: str, value: Any) -> None:
         if name in self._texts:
@@ -208,10 +220,7 @@ class _Variables(UserDict[str, Any]):
             return value  # It comes from a module in which it is set, and both must have the same object.
         result = value_of(name, text, value)
         if name not in self._assigned:
-            raise AssignmentError(
-                f"--set {name}: module {self.data['__name__']!r} only imports it, from a module in which it cannot be "
-                f"set, such as a library. That module would keep its own value. Assign {name} in your module instead"
-            )
+            self.only_here.add(name)
         self._values.append((text, result))
         return result
 
