@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import sqlite3
 from collections.abc import Iterator
@@ -14,7 +15,7 @@ import msgspec
 from mpreg_lab.errors import StoreError
 from mpreg_lab.system.permissions import create_file
 
-from .files import make_private
+from .files import files_in, make_private
 from .locks import exclusive
 
 FILE_NAME = "runs.sqlite3"
@@ -71,6 +72,8 @@ MIGRATIONS = {
 """The statements that lead to each format from the previous one. A new one needs a fixture in tests/stored."""
 FORMAT = max(MIGRATIONS)
 
+_logger = logging.getLogger(__name__)
+
 
 class BrokenStoreError(StoreError):
     """The database is damaged, has a newer format, or has no space left. `Store.clear` deletes it."""
@@ -121,10 +124,17 @@ def _migrate(db: sqlite3.Connection, folder: Path) -> None:
         db.execute("PRAGMA journal_mode = WAL")
     with transaction(db):
         # Another program may have been faster.
-        for number in range(_format(db, folder) + 1, FORMAT + 1):
+        before = _format(db, folder)
+        for number in range(before + 1, FORMAT + 1):
             for statement in MIGRATIONS[number].split(";"):
                 db.execute(statement)
             db.execute(f"PRAGMA user_version = {number}")
+    if 0 < before < 4 and files_in(folder / "cache"):
+        _logger.warning(
+            "the store %r was written by mpreg_lab 0.3.0 or earlier. What was cached through apply() or joblib is "
+            "computed once more, because each row and task has its own entry now",
+            str(folder),
+        )
 
 
 @contextmanager
