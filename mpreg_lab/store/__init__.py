@@ -4,6 +4,7 @@
 - `values/RUN/KEY` is a larger value.
 - `cache/KEY` is a cached result, and `cache/KEY.DIGEST` its value if that is large.
 - `by-digest/DIGEST` is the file that equal large values share: see `shared.py`.
+- `cache-counts-blocks` is empty. With it, the limit of the cache applies to the space that its files take.
 - `lock` and `WRITER.lock` are empty files for locks.
 """
 

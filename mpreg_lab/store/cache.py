@@ -19,12 +19,12 @@ from pathlib import Path
 from mpreg_lab import runtime
 from mpreg_lab.errors import MpregError, StoreError
 from mpreg_lab.system.files import remove, remove_folder
-from mpreg_lab.system.permissions import make_folder
+from mpreg_lab.system.permissions import create_file, make_folder
 from mpreg_lab.values.payload import Packed, Payload
 
 from .files import LARGE_BYTES, check_private, content_of, make_private, split, write
 from .foreign_code import PYTHON, without_foreign_code
-from .shared import LargeValue, SharedFiles, identity, size_once
+from .shared import BLOCK_BYTES, LargeValue, SharedFiles, identity, length_of, size_once, space_of
 
 _TITLE = f"mpreg_lab cache, format 3, Python {PYTHON}"
 _KNOWN_TITLES = re.compile(
@@ -46,6 +46,9 @@ class CacheFolder:
         self._store = folder.parent
         self._prefix = f"{folder}{os.sep}"  # Making a Path takes longer than the system call.
         self.shared = SharedFiles(self._store)
+        self._counts_blocks = self._store / "cache-counts-blocks"
+        """Releases up to 0.4.0 limited the lengths of the files. Their caches keep that limit, so they lose nothing."""
+        self._may_be_new = True
         self._unchecked_bytes = max_bytes
         """How much was written since the size was last checked."""
 
@@ -98,6 +101,9 @@ class CacheFolder:
             else:
                 make_private(self._store)
                 make_folder(self.folder)
+                self._may_be_new = True
+            if self._may_be_new:
+                self._mark_if_new()
             replaced = self._digest(key) if self.has(key) else None
             digest = None
             try:
@@ -109,7 +115,7 @@ class CacheFolder:
                 if replaced not in (None, digest):
                     remove(self.folder / f"{key}.{replaced}")
                     self.shared.remove_unused([str(replaced)])
-            self._unchecked_bytes += len(packed[0]) + sum(map(len, packed[1]))
+            self._unchecked_bytes += len(packed[0]) + sum(map(len, packed[1])) + BLOCK_BYTES
             if self._unchecked_bytes > self.max_bytes // 20:
                 self._remove_oldest()
             return True
@@ -126,6 +132,13 @@ class CacheFolder:
             with suppress(OSError):  # Another node has removed it.
                 found.append((path, path.stat()))
         return found
+
+    def _mark_if_new(self) -> None:
+        """Let the limit count blocks if there are no results. The log of file digests can precede the first one."""
+        with os.scandir(self.folder) as entries:
+            if all(entry.name.startswith("file_digests") for entry in entries):
+                create_file(self._counts_blocks).close()
+        self._may_be_new = False
 
     def _write(self, key: str, packed: Packed, notes: int) -> str | None:
         """Write a result. Return the digest of its value if that has its own file."""
@@ -164,7 +177,8 @@ class CacheFolder:
     def _remove_oldest(self) -> None:
         self._unchecked_bytes = 0
         files = self.files()
-        total_bytes = size_once(state for _, state in files)
+        size_of = space_of if self._counts_blocks.exists() else length_of
+        total_bytes = size_once((state for _, state in files), size_of)
         links = Counter(identity(state) for _, state in files)
         results: dict[str, list[tuple[Path, os.stat_result]]] = defaultdict(list)
         for path, state in sorted(files, key=lambda file: file[0].name):
@@ -176,7 +190,7 @@ class CacheFolder:
                 with suppress(PermissionError):  # Another program has it open.
                     remove(path)
                 links[identity(state)] -= 1
-                total_bytes -= 0 if links[identity(state)] else state.st_size
+                total_bytes -= 0 if links[identity(state)] else size_of(state)
         self.shared.remove_unused()
 
 

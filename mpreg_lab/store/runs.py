@@ -145,7 +145,7 @@ class Store:
 
     @property
     def size_bytes(self) -> int:
-        """The size of all runs and cached results. A value that several of them share counts once."""
+        """The space that all runs and cached results take. A value that several of them share counts once."""
         size_bytes, files = 0, [status for _, status in self.cache.files()]
         with self._existing() as db:
             if db is not None:

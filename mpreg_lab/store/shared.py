@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -21,6 +21,8 @@ from mpreg_lab.values.payload import Packed
 
 from .files import LARGE_BYTES, StoredFile, content_of, files_in, split, write
 
+BLOCK_BYTES = 4096
+"""The unit in which the common file systems give space to a file."""
 _ALIGNMENT = 64
 """Each part begins at a multiple of this, so that arrays can be mapped."""
 _SHORT_HEAD_BYTES = 16 << 10
@@ -110,9 +112,20 @@ class SharedFiles:
             return False
 
 
-def size_once(statuses: Iterable[os.stat_result]) -> int:
+def length_of(status: os.stat_result) -> int:
+    """Return the length of a file."""
+    return status.st_size
+
+
+def space_of(status: os.stat_result) -> int:
+    """Return the space that a file takes: whole blocks, which is 16 times the length of a cached number."""
+    # Not `st_blocks`: Windows lacks it, and some file systems update it only seconds after a write.
+    return status.st_size + -status.st_size % BLOCK_BYTES
+
+
+def size_once(statuses: Iterable[os.stat_result], size_of: Callable[[os.stat_result], int] = space_of) -> int:
     """Return the size of files, of which several may be links to the same one."""
-    return sum({identity(status): status.st_size for status in list(statuses)}.values())
+    return sum({identity(status): size_of(status) for status in list(statuses)}.values())
 
 
 def identity(status: os.stat_result) -> object:

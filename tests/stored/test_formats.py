@@ -109,3 +109,35 @@ def test_a_failure_file_names_its_format_and_a_newer_one_is_refused(tmp_path):
     path.write_bytes(msgspec.msgpack.encode(file | {"format": 3, "call": "of another kind"}))
     with pytest.raises(DebugError, match=r"has format 3.*Upgrade mpreg_lab"):
         Run.load_failure(path)
+
+
+def test_small_cached_results_count_with_the_space_that_they_take(tmp_path):
+    store = Store(tmp_path / "store", max_bytes=10 * 4096)
+
+    for number in range(30):
+        store.cache.put(str(number), Payload(number).pack())
+
+    assert len(store.cache.files()) == 10
+    assert store.size_bytes == 10 * 4096
+
+
+def test_the_cache_of_an_earlier_release_loses_nothing_that_fitted_its_limit(tmp_path):
+    folder = copy_of_store("3793f42e-loops", tmp_path)
+    before = set((folder / "cache").iterdir())
+    cache = Store(folder, max_bytes=sum(file.stat().st_size for file in before) + 1000).cache
+
+    cache.put("new", Payload(1).pack())
+
+    assert set(cache.folder.iterdir()) == {*before, cache.folder / "new"}
+    assert cache.size_bytes == 4096 * (len(before) + 1)
+    cache.put("too much", Payload(bytes(2000)).pack())
+    assert not before <= set(cache.folder.iterdir())
+
+
+@pytest.mark.parametrize(("fixture", "count"), [("3793f42e", 1), ("3639fcc9", 0), ("66c23634", 0)])
+def test_the_migration_of_a_cache_says_once_what_is_computed_again(fixture, count, tmp_path, caplog):
+    folder = copy_of_store(fixture, tmp_path)
+
+    assert Store(folder).runs == Store(folder).runs
+
+    assert caplog.text.count("apply() or joblib") == count

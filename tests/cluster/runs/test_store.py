@@ -441,9 +441,9 @@ def test_clearing_the_cache_of_a_cluster_removes_the_stored_results(tmp_path: Pa
 
 
 def test_the_cache_keeps_the_results_that_were_used_last(tmp_path: Path):
-    cache = CacheFolder(tmp_path / "store" / "cache", 2500)
+    cache = CacheFolder(tmp_path / "store" / "cache", 25_000)
     for number in range(3):
-        cache.put(str(number), Payload(bytes([number]) * 1000).pack())
+        cache.put(str(number), Payload(bytes([number]) * 10_000).pack())
         assert cache.get("0", None) is not None
     assert [cache.get(str(number), None) is not None for number in range(3)] == [True, False, True]
 
@@ -473,7 +473,8 @@ def test_runs_can_be_listed_sized_and_removed(tmp_path: Path, here: Functions):
     first, second, third = store.runs
     assert list(store.frame()["name"]) == ["first", "second", "third"]
     assert 8 * ROWS < first.size_bytes < 9 * ROWS
-    assert store.size_bytes == sum(run.size_bytes for run in store.runs) - 2 * 8 * ROWS  # They share their result.
+    shared_bytes, rest_of_block = 8 * ROWS, -8 * ROWS % 4096
+    assert store.size_bytes == sum(run.size_bytes for run in store.runs) - 2 * shared_bytes + rest_of_block
 
     store.remove(second)
     assert store.runs == (first, third)
