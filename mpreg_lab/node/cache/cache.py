@@ -31,7 +31,7 @@ from mpreg_lab.protocol.messages import (
     Recalled,
 )
 from mpreg_lab.transport.peer import Peer
-from mpreg_lab.types import NodeName
+from mpreg_lab.types import NodeName, RunId
 from mpreg_lab.values.packing.moved_values import use_existing_files
 from mpreg_lab.values.payload import Packed, Payload
 
@@ -163,7 +163,7 @@ class Cache:
         self._folder = folder
         self._loop = asyncio.get_running_loop()
         self._results = KeptResults()
-        self._unsent: deque[tuple[str, Packed]] = deque()
+        self._unsent: deque[tuple[str, Packed, RunId | None]] = deque()
         self.history = StepHistory(folder)
         self.serves_folder = self.sends_at_once = False
         self.limit_bytes = _LARGEST_BYTES if folder is None else max(_LARGEST_BYTES, folder.max_bytes)
@@ -274,7 +274,7 @@ class Cache:
             return reply.result(2 * self.answer_s)
         return None
 
-    def keep(self, key: str, packed: Packed) -> str | None:
+    def keep(self, key: str, packed: Packed, run: RunId | None = None) -> str | None:
         """Cache an encoded result, whose last buffer is a note about it. Return why that is not possible, or None."""
         head, buffers = packed
         size_bytes, folder = _size_of(packed), self._folder
@@ -291,7 +291,7 @@ class Cache:
         if folder is not None and size_bytes > _LARGEST_BYTES:
             return "its result cannot be written to the store"
         # Copy the buffers: they can belong to arrays that are modified later.
-        self._unsent.append((key, (bytes(head), tuple(map(bytes, buffers)))))
+        self._unsent.append((key, (bytes(head), tuple(map(bytes, buffers))), run))
         return None
 
     def send_kept(self, lock: StateLock) -> None:
@@ -314,22 +314,22 @@ class Cache:
 
     def _send_unsent(self) -> None:
         while self._unsent:
-            for node, values in self._take_unsent().items():
+            for (node, run), values in self._take_unsent().items():
                 key, value = values.popitem()
-                self._peers.tell(node, Keep(key, value, values))
+                self._peers.tell(node, Keep(key, value, values, run))
 
-    def _take_unsent(self) -> dict[NodeName, dict[str, Payload]]:
-        """Return results for one message to each of the other nodes. Store those that belong to this node."""
-        by_node: dict[NodeName, dict[str, Payload]] = {}
+    def _take_unsent(self) -> dict[tuple[NodeName, RunId | None], dict[str, Payload]]:
+        """Return results for one message for each other node and run. Store those that belong to this node."""
+        by_node: dict[tuple[NodeName, RunId | None], dict[str, Payload]] = {}
         nodes = self._keepers()
         size_bytes = 0
         with contextlib.suppress(IndexError):  # It is empty. On Dask, several threads take from it.
             while size_bytes < _MESSAGE_BYTES:
-                key, packed = self._unsent.popleft()
+                key, packed, run = self._unsent.popleft()
                 if (node := keeper(key, nodes)) == self._name:
                     self._results.put(key, packed, runtime.monotonic())
                 else:
-                    by_node.setdefault(node, {})[key] = Payload.packed(*packed)
+                    by_node.setdefault((node, run), {})[key] = Payload.packed(*packed)
                     size_bytes += _size_of(packed)
         return by_node
 

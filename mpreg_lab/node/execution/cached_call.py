@@ -17,7 +17,7 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.calling.invoke import Arguments
 from mpreg_lab.engine.tracking import FileWatch, file_changes
 from mpreg_lab.errors import MpregError, NotCachedError
-from mpreg_lab.node.cache.cache import Cache
+from mpreg_lab.node.cache.cache import Answer, Cache
 from mpreg_lab.node.cache.cached_results import loading_for, pack_result, unpack_result
 from mpreg_lab.node.cache.call_keys import CallKey, NotComparableError, ReadArguments, key_of, read_arguments
 from mpreg_lab.node.cache.draws import key_of_draw
@@ -133,11 +133,7 @@ class CachedCall:
         if self._key is None or self._caching.fresh:
             return self._missing()
         key, cache, ttl_s = self._cache_key, self._cache, self._caching.ttl_s
-        began_s = runtime.monotonic()
-        packed = cache.find_now(key, ttl_s, answer)
-        if answer is None:
-            self.asking_s += runtime.monotonic() - began_s
-        found = self._current(packed)
+        found = self._look_up_now(answer)
         if found is None and (earlier := self._earlier_key()):
             found = self._current(cache.find_now(earlier, ttl_s))
             self._cache_key = key if found is None else earlier
@@ -145,7 +141,9 @@ class CachedCall:
             return found or self._missing()
         first = claimed = self._claim_now(self._claim(key)) if answer is None else answer.claimed
         if not first.other:
-            return self._missing()
+            if answer is None:  # An equal call and its run may have ended between the lookup and the claim.
+                found = self._look_up_now(None)
+            return found or self._missing()
         with ExitStack() as waiting:
             if claimed.running:
                 waiting.enter_context(release_slot())  # The other call may need it for calls of its own.
@@ -158,6 +156,13 @@ class CachedCall:
             runtime.sleep(_KEEP_S)
             found = self._current(cache.find_now(key, ttl_s))
         return found or self._missing()
+
+    def _look_up_now(self, answer: Answer | None) -> Payload | None:
+        began_s = runtime.monotonic()
+        packed = self._cache.find_now(self._cache_key, self._caching.ttl_s, answer)
+        if answer is None:
+            self.asking_s += runtime.monotonic() - began_s
+        return self._current(packed)
 
     def _claim_now(self, claim: Claim) -> Claimed:
         began_s = runtime.monotonic()
@@ -187,7 +192,8 @@ class CachedCall:
                 break
             await asyncio.sleep(pause_s)
             claimed = await cache.claim(self._job.origin, self._claim(key))
-        if first.other and (found := self._current(await cache.find(key, ttl_s))) is None:
+        found = self._current(await cache.find(key, ttl_s))
+        if found is None and first.other:
             await asyncio.sleep(_KEEP_S)
             found = self._current(await cache.find(key, ttl_s))
         return found or self._missing()
@@ -306,7 +312,7 @@ class CachedCall:
             self.problem = f"{exc.culprit} at {exc.path} cannot be stored"
             return
         text = json.dumps(msgspec.to_builtins(self._about)).encode()  # msgspec cannot encode every file name.
-        self.problem = self._cache.keep(self._cache_key, (head, (*buffers, text))) or ""
+        self.problem = self._cache.keep(self._cache_key, (head, (*buffers, text)), self._job.run) or ""
 
     def end(self) -> None:
         """Stop observing, whatever the outcome."""

@@ -13,7 +13,6 @@ from mpreg_lab.errors import NodeLostError
 from mpreg_lab.node.cache import cache
 from mpreg_lab.node.cache.step_history import StepHistory
 from mpreg_lab.workflow.record import StepStatus
-from tests.cluster.ledger import until
 
 ITEMS = 300
 
@@ -88,9 +87,24 @@ def test_equal_loops_at_the_same_time_share_their_results(cluster):
     with ThreadPoolExecutor(2) as threads:
         loops = [threads.submit(cached_map, cluster, noisy, range(ITEMS)) for _ in range(2)]
 
-    # A call is computed again if the equal one ends between its lookup and its claim, or if that result is late.
-    shared = [one for one, other in zip(loops[0].result(), loops[1].result(), strict=True) if one == other]
-    assert len(shared) > 0.9 * ITEMS
+    assert loops[0].result() == loops[1].result()
+
+
+def test_a_call_finds_the_result_of_an_equal_run_that_ends_between_its_lookup_and_its_claim(monkeypatch):
+    claim_now = cache.Cache.claim_now
+    workflow = Workflow([Step("drawn", "draw", cache=True)])
+    others = []
+
+    def claim_late(*args):
+        monkeypatch.setattr(cache.Cache, "claim_now", claim_now)
+        others.append(threads.submit(cluster.run, workflow).result()["drawn"])
+        return claim_now(*args)
+
+    with LocalCluster(1, slots=2) as cluster, ThreadPoolExecutor(1) as threads:
+        cluster.register(lambda: os.urandom(8), name="draw")
+        monkeypatch.setattr(cache.Cache, "claim_now", claim_late)
+
+        assert [cluster.run(workflow)["drawn"]] == others
 
 
 def test_each_call_depends_on_its_own_file(cluster, tmp_path):
@@ -127,8 +141,6 @@ def test_results_that_exceed_one_message_are_all_found(cluster):
         return random.randbytes(cache._MESSAGE_BYTES // 20)
 
     first = cached_map(cluster, page, range(100))
-    # Large results can still be on their way to the node that keeps them, and a lookup can overtake them.
-    until(lambda: None not in cached_map(cluster, page, range(100), cache_only=True, on_error=None))
 
     assert cached_map(cluster, page, range(100)) == first
 
