@@ -614,8 +614,8 @@ async def test_calls_that_wait_behind_a_batch_of_brief_calls_stay(monkeypatch):
 
     # Brief calls of a batch are reported together, so the number of outcomes varies.
     outcomes = await bench.ended()
-    while type(outcomes[-1]) is not CallReturned or outcomes[-1].key != behind.key:
+    while type(outcomes[-1]) not in (CallReturned, CallHandedBack) or outcomes[-1].key != behind.key:
         outcomes += await bench.ended()
-        assert CallHandedBack not in map(type, outcomes)
+    assert CallHandedBack not in map(type, outcomes)
     assert bench.executor.ended == 3
     bench.executor.stop()
