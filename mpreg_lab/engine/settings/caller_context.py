@@ -29,7 +29,7 @@ for each step, by its key."""
 
 _OWN_VARIABLES = "mpreg_"
 """The prefix of the context variables of this package. They describe the caller, such as its step or its open run."""
-_PER_THREAD = ("torch", "sklearn")
+_PER_THREAD = ("torch", "sklearn", "jax")
 """The libraries that keep settings for each thread. Their order is part of cache keys."""
 _DECIMAL_FIELDS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp")
 _NONE: Options = types.MappingProxyType({})

@@ -1,4 +1,4 @@
-"""The settings of the program that its node processes follow: logging, warnings, matplotlib, `display` and `--set`.
+"""The settings of the program that its node processes follow: logging, warnings, libraries, `display` and `--set`.
 
 Unlike those of `caller_context`, they belong to a whole process, and are sent only when they change.
 """
@@ -11,12 +11,12 @@ import logging
 import re
 import sys
 import warnings
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from types import FrameType
 from typing import Any
 
 from mpreg_lab.engine.figures import painter
-from mpreg_lab.patches import after_import
+from mpreg_lab.patches import Patch, Patches, after_import
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import imported
@@ -42,7 +42,8 @@ def read() -> str:
         len(vars(logging).get("_handlerList", ())),
     )
     imports = assignments.texts, len(unfinished_imports.withheld)
-    sources = list(warnings.filters), handlers, parameters, hasattr(builtins, "display"), imports
+    of_jax = {} if imported("jax") is None else adapter("jax").options()
+    sources = list(warnings.filters), handlers, parameters, hasattr(builtins, "display"), imports, of_jax
     if not has_same_levels or sources != _last[0]:
         root.isEnabledFor(_UNUSED_LEVEL)
         settings = {
@@ -50,6 +51,7 @@ def read() -> str:
             "disabled": root.manager.disable,
             "warnings": [_read_filter(*each) for each in sources[0]],
             "matplotlib": {} if matplotlib is None else adapter("matplotlib").changed_parameters(parameters),
+            "jax": of_jax,
             "display": sources[3],
             "assignments": assignments.texts,
             "withheld": unfinished_imports.withheld.copy(),
@@ -107,10 +109,15 @@ class Follower:
     """Applies the settings in a node process."""
 
     def __init__(self) -> None:
-        self._settings: dict[str, Any] = {"loggers": {}, "matplotlib": {}, "assignments": {}}
+        self._settings: dict[str, Any] = {"loggers": {}, "matplotlib": {}, "jax": {}, "assignments": {}}
         self._parameters: Iterable[str] = ()
         self._matplotlib: Any = None
         after_import("matplotlib", self._set_parameters)
+        self._jax: Any = None
+        self._of_jax: dict[str, Any] = {}
+        # At once, because arrays lose their precision if they are unpickled before.
+        after_import("jax", self._set_jax)
+        _filters_of_imports.hold(self)
 
     def apply(self, text: str) -> None:
         """Apply the parts of a result of `read` that have changed. Others stay as steps have left them."""
@@ -129,6 +136,8 @@ class Follower:
             _set_filters(now["warnings"])
         if now["matplotlib"] != before["matplotlib"] and self._matplotlib is not None:
             self._set_parameters(self._matplotlib)
+        if self._jax is not None:
+            self._set_jax(self._jax)
         painter.knows_caller = True
         if now["display"]:
             vars(builtins).setdefault("display", display)
@@ -137,6 +146,13 @@ class Follower:
         self._matplotlib, wanted = matplotlib, self._settings["matplotlib"]
         adapter("matplotlib").use_parameters(matplotlib, wanted, self._parameters)
         self._parameters = wanted
+
+    def _set_jax(self, jax: Any) -> None:
+        self._jax = jax
+        before = self._of_jax or adapter("jax").options()
+        wanted = self._settings["jax"]
+        adapter("jax").use_options(jax, wanted, before)
+        self._of_jax = before | wanted
 
 
 def display(*values: object, **_: object) -> None:
@@ -195,6 +211,34 @@ def _set_filters(filters: list[Any]) -> None:
         module = module or (r"(?!mpreg_lab\.)" if action == "error" else "")
         warnings.filterwarnings(action, message or "", category, module, line, append=True)
     warnings.filters.extend(others)  # type: ignore[attr-defined]  # It is a list.
+
+
+class _InImports(type):
+    """Matches the warnings of a category, but only in imports."""
+
+    category: Any
+
+    def __subclasscheck__(cls, kind: type) -> bool:
+        return issubclass(kind, cls.category) and is_importing()
+
+
+def _add_behind_program(add: Callable[..., None]) -> Callable[..., None]:
+    """Let the filters of the program outrank those that an import adds: the program has made that import earlier."""
+
+    def add_filter(action: str, message: Any, category: Any, *place: Any, append: bool) -> None:
+        if not append and is_importing():
+            filters: Any = warnings.filters
+            ends = [end for end, each in enumerate(filters, 1) if isinstance(each[2], _Category)]
+            if ends:
+                filters.insert(ends[-1], (action, message, category, *place))
+                # The import may silence its own warnings, which a filter of the step must not raise.
+                category = _InImports("Category", (Warning,), {"category": category})
+        add(action, message, category, *place, append=append)
+
+    return add_filter
+
+
+_filters_of_imports = Patches({"warnings": lambda module: [Patch(module, "_add_filter", _add_behind_program)]})
 
 
 def is_importing() -> bool:

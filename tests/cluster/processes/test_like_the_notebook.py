@@ -151,3 +151,28 @@ def test_a_node_keeps_its_own_variables_from_its_start_on(monkeypatch):
 def test_wrong_variables_are_refused(env, processes, said):
     with pytest.raises(ClusterSpecError, match=said):
         LocalCluster(1, processes=processes, env=env)
+
+
+def test_filters_outrank_those_that_an_import_adds_on_the_node(cluster, tmp_path, monkeypatch):
+    (tmp_path / "opinionated.py").write_text(
+        "import warnings\n"
+        "warnings.simplefilter('always', FutureWarning)\n"
+        "warnings.filterwarnings('error', 'its own')\n"
+        "with warnings.catch_warnings(action='ignore'): warnings.warn('hidden')"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+
+    def raises(message, category):
+        warnings.filterwarnings("error", "hidden")
+        __import__("OPINIONATED".lower())
+        try:
+            warnings.warn(message, category, stacklevel=1)
+        except category:
+            return True
+        return False
+
+    with warnings.catch_warnings():
+        warnings.resetwarnings()
+        warnings.simplefilter("error", FutureWarning)
+        assert cluster.submit(raises, "late", FutureWarning).result()
+        assert cluster.submit(raises, "its own", UserWarning).result()

@@ -1,0 +1,28 @@
+"""Steps compute with the precision that their caller has chosen. `make check-long` installs JAX."""
+
+import pytest
+
+from mpreg_lab import LocalCluster
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("processes", [False, True])
+def test_steps_follow_the_switch_for_64_bits(processes):
+    jax = pytest.importorskip("jax")
+
+    def kinds():
+        return set(cluster.map(lambda size: str(jax.numpy.ones(size).dtype), [1] * 8, chunksize=4))
+
+    with LocalCluster(1, processes=processes, slots=1) as cluster:
+        jax.config.update("jax_enable_x64", True)
+        try:
+            exact = jax.numpy.array(1 + 1e-12)
+            assert cluster.submit(lambda: float(exact)).result() == 1 + 1e-12
+            assert kinds() == {"float64"}
+        finally:
+            jax.config.update("jax_enable_x64", False)
+        assert kinds() == {"float32"}
+        with jax.enable_x64(True):
+            assert kinds() == {"float64"}
+        assert kinds() == {"float32"}
