@@ -22,6 +22,7 @@ from mpreg_lab.workflow.model import Ref
 
 from .comparing.fingerprint import is_plain
 from .items import BRIEF_TYPES, FlatArguments, Item, ToCopy, as_payload
+from .packing.nans import NAN, dump_plain
 from .payload import CannotTravelError, Payload, check_serialisable
 
 MOST_ITEMS = 4096
@@ -202,7 +203,7 @@ PackObjects = Callable[[list[tuple[Any, ...]]], Payload | None]
 
 def block_of(items: Sequence[Item]) -> Block:
     """Return items of plain data as a block."""
-    return Block(len(items), Payload.packed(pickle.dumps(items, 5)))
+    return Block(len(items), Payload.packed(dump_plain(items)))
 
 
 def blocks_of(calls: FlatArguments, pack_objects: PackObjects) -> list[Block] | None:
@@ -253,7 +254,10 @@ def _block(calls: FlatArguments, pack_objects: PackObjects) -> Block | None:
         return block_of(calls)
     if is_plain(calls.values):
         # One pickle for each item, so that items never share a list or a dict on their node.
-        return block_of(list(map(pickle.dumps, zip(calls, repeat(_NO_KEYWORDS)), repeat(5))))
+        items = list(map(pickle.dumps, zip(calls, repeat(_NO_KEYWORDS)), repeat(5)))
+        if NAN in b"".join(items):
+            items = list(map(dump_plain, zip(calls, repeat(_NO_KEYWORDS))))
+        return block_of(items)
     value = pack_objects(list(calls))
     return None if value is None else Block(len(calls), value, BlockKind.OBJECTS)
 

@@ -9,6 +9,7 @@ from typing import Any, overload
 
 from .comparing.fingerprint import is_plain
 from .copies.copying import copied_arguments
+from .packing.nans import dump_plain
 from .packing.pickling import pack_value
 from .payload import Payload
 from .unpickling import load_plain, loads
@@ -78,7 +79,13 @@ def _as_tuples(values: Sequence[Any], width: int) -> list[tuple[Any, ...]]:
 def brief_of(value: Any, *, any_class: bool) -> Any:
     """Return a result as a Brief. Ellipsis if it is large. See `small_pickle`."""
     kind = type(value)
-    if kind is float or value is None or kind is bool or (kind is int and _LEAST <= value <= _MOST):
+    # A NaN is pickled, because msgpack would lose its identity.
+    if (
+        (kind is float and value == value)
+        or value is None
+        or kind is bool
+        or (kind is int and _LEAST <= value <= _MOST)
+    ):
         return value
     if kind is str and value.isascii() and len(value) < _PROBED:
         return value
@@ -126,7 +133,7 @@ def small_pickle(value: Any, *, any_class: bool = False) -> bytes | None:
     """
     kind = type(value)
     if kind in SCALARS or ((kind is str or kind is bytes) and len(value) < MOST_BYTES // 4):
-        return pickle.dumps(value, 5)
+        return dump_plain(value)
     if any_class:
         try:
             head, buffers = pack_value(value, inline_bytes=MOST_BYTES)
@@ -134,7 +141,7 @@ def small_pickle(value: Any, *, any_class: bool = False) -> bytes | None:
             return None
         return None if buffers or len(head) > MOST_BYTES else bytes(head)
     if kind in _CONTAINERS and len(value) < _PROBED and is_plain(value):
-        return head if len(head := pickle.dumps(value, 5)) <= MOST_BYTES else None
+        return head if len(head := dump_plain(value)) <= MOST_BYTES else None
     return None
 
 

@@ -10,7 +10,7 @@ from mpreg_lab.parsing import parse_module
 from tests.architecture.imports import read_tree
 
 ROOT = Path(__file__).parents[2] / "mpreg_lab"
-LIBRARY = r"(duckdb|matplotlib|numpy|pandas|pint|polars|pyarrow|sklearn|torch)"
+LIBRARY = r"(duckdb|jax|matplotlib|numpy|pandas|pint|polars|pyarrow|sklearn|torch)"
 ABOUT_LIBRARIES = ("values.adapters.", "engine.tracking.duckdb.", "engine.tracking.native.", "engine.pyplot.")
 """These may use internals. Tracking needs the ledger, which is above the level of the adapters."""
 USERS = ("view.", "notebook.", "examples.", "testing.", "cluster.pandas_apply.", "client.runs.saved_run.")
@@ -31,6 +31,7 @@ MAY_NAME = {
         "engine.calling.generators",
         "engine.output",
         "values.comparing.indirect_parts",
+        "values.packing.nans",
         "values.payload",
     ),
     *("values.inspection.lazy_attributes", "values.copies.reducers", "engine.settings.seeds"),

@@ -19,6 +19,7 @@ from mpreg_lab.values.inspection.libraries import is_of_library
 from mpreg_lab.values.mappings import Region, place_of
 from mpreg_lab.values.unpickling import Packed
 
+from .nans import NAN, KeepsNans, with_names
 from .pickling import ValuePickler
 
 Write = Callable[[Sequence[bytes | memoryview]], Region]
@@ -142,11 +143,18 @@ class LocalPickle:
     def __init__(self, value: Any) -> None:
         self.head: list[bytes | memoryview] = []
         self.buffers: list[bytes | memoryview] = []
+        self._has_nan = False
         pickler = _LocalPickler(SimpleNamespace(write=self._write), 5, buffer_callback=self._add_buffer)
         pickler.dump(value)
+        if self._has_nan:
+            self.head, self.buffers = [], []
+            pickler = _WithNans(SimpleNamespace(write=self._write), 5, buffer_callback=self._add_buffer)
+            pickler.dump(value)
+            self.head = [with_names(b"".join(self.head))]
         self.kept, self.is_reliable = pickler.kept, pickler.is_reliable
 
     def _write(self, part: Any) -> None:
+        self._has_nan |= type(part) is bytes and NAN in part
         self.head.append(memoryview(part))
 
     def _add_buffer(self, buffer: pickle.PickleBuffer) -> None:
@@ -175,6 +183,10 @@ class _LocalPickler(ValuePickler):
         self.kept = self.kept or Kept()
         self.kept.objects.append(obj)
         return _kept, (self.kept.number, len(self.kept.objects) - 1)
+
+
+class _WithNans(KeepsNans, _LocalPickler):
+    pass
 
 
 def _stands_for_something(value: Any) -> bool:

@@ -17,6 +17,7 @@ from mpreg_lab.values.unpickling import Packed
 from .blame import LEAVES, blame
 from .code_pickling import code_pickler
 from .error_pickling import reduce_contained_error
+from .nans import NAN, KeepsNans, dump_plain, with_names
 
 
 def pack_value(value: Any, inline_bytes: int = 0) -> Packed:
@@ -26,7 +27,7 @@ def pack_value(value: Any, inline_bytes: int = 0) -> Packed:
         inline_bytes: Buffers up to this size become part of the head.
     """
     if type(value) in LEAVES:
-        return pickle.dumps(value, 5), ()
+        return dump_plain(value), ()
     try:
         packed = _dump(value, _ByName, inline_bytes)
         if max(map(packed[0].find, unimportable)) < 0:
@@ -144,7 +145,13 @@ def _dump(value: Any, pickler: Any, inline_bytes: int = 0) -> tuple[bytes, tuple
     buffers: list[pickle.PickleBuffer] = []
     take = functools.partial(_is_inline, buffers, inline_bytes) if inline_bytes else buffers.append
     pickler(file, 5, buffer_callback=take).dump(value)
-    return file.getvalue(), tuple([buffer.raw() for buffer in buffers]) if buffers else ()
+    head = file.getvalue()
+    if head.find(NAN) >= 0:
+        file = io.BytesIO()
+        buffers.clear()
+        _extended(KeepsNans, pickler)(file, 5, buffer_callback=take).dump(value)
+        head = with_names(file.getvalue())
+    return head, tuple([buffer.raw() for buffer in buffers]) if buffers else ()
 
 
 def _is_inline(buffers: list[pickle.PickleBuffer], inline_bytes: int, buffer: pickle.PickleBuffer) -> bool:

@@ -8,6 +8,8 @@ import ssl
 import sys
 import warnings
 
+import numpy as np
+import pandas as pd
 import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow
@@ -176,3 +178,15 @@ def test_filters_outrank_those_that_an_import_adds_on_the_node(cluster, tmp_path
         warnings.simplefilter("error", FutureWarning)
         assert cluster.submit(raises, "late", FutureWarning).result()
         assert cluster.submit(raises, "its own", UserWarning).result()
+
+
+def test_nan_is_found_in_variables_items_and_results(cluster):
+    names = {np.nan: "missing", "a": "known"}
+    items = ["a", np.nan, float("nan")] * 20
+    expected = list(map(names.get, items))
+
+    assert list(cluster.map(names.get, items, chunksize=10)) == expected
+    assert list(cluster.map(lambda row: names.get(row["x"]), [{"x": item} for item in items])) == expected
+    assert [cluster.submit(names.get, item).result() for item in items[:3]] == expected[:3]
+    assert cluster.apply(pd.Series(items[:2]), lambda item: names[item]).tolist() == expected[:2]
+    assert list(map(names.get, cluster.map(lambda item: item, items, chunksize=10))) == expected
