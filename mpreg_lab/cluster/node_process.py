@@ -19,6 +19,7 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings import pools
 from mpreg_lab.engine.settings.assignments import assignments
 from mpreg_lab.engine.settings.process_settings import Follower
+from mpreg_lab.engine.subprocesses import capture_subprocesses
 from mpreg_lab.errors import MpregError
 from mpreg_lab.node.execution import journal
 from mpreg_lab.node.execution.module_copies import Differences, modules
@@ -68,6 +69,7 @@ async def _live(orders: int, answers: int) -> None:
     state, settings = ProcessState(), Follower()
     program.is_here = False
     pools.send_code()
+    capture_subprocesses()
     websocket.load()  # Otherwise, the first heartbeats would be late.
     setup = await given.get()
     began_s = runtime.thread_time()

@@ -119,12 +119,13 @@ class Printed:
     def write(self, text: str, *, is_error: bool = False) -> None:
         """Add text, up to the limit."""
         self._writes += 1
-        if self._screen is None and self._length < LIMIT and _MOVE.search(text) is not None:
-            self._screen = _Screen()
+        screen = self._screen  # A subprocess can still print while another thread takes the output.
+        if screen is None and self._length < LIMIT and _MOVE.search(text) is not None:
+            screen = self._screen = _Screen()
             for position, part in enumerate(self._parts):
-                self._screen.write(DATA.sub("", part), is_error=position in self._errors)
-        if self._screen is not None:
-            self._screen.write(text, is_error=is_error)
+                screen.write(DATA.sub("", part), is_error=position in self._errors)
+        if screen is not None:
+            screen.write(text, is_error=is_error)
             return
         if self._length < LIMIT:
             if is_error:
@@ -488,6 +489,11 @@ def _redirect(before: TextIO | _StepStream, now: TextIO | _StepStream) -> None:
         for handler in getattr(logger, "handlers", ()):
             if isinstance(handler, logging.StreamHandler) and handler.stream is before:
                 handler.setStream(now)
+
+
+def current_output() -> Printed | None:
+    """Return what captures the output of the current context. None outside of steps."""
+    return _PRINTED.get()
 
 
 def capture_with(printed: Printed | None) -> None:

@@ -152,3 +152,10 @@ def _suspend(pid: int, *, wanted: bool) -> None:
 def is_root() -> bool:
     """Whether this process belongs to the user root, which Windows does not have."""
     return os.name == "posix" and hasattr(os, "geteuid") and os.geteuid() == 0
+
+
+def as_system_status(code: int) -> int:
+    """Convert a return code of `subprocess` to what `os.system` returns."""
+    if sys.platform == "win32":
+        return code - (1 << 32) if code >> 31 else code
+    return -code if code < 0 else code << 8

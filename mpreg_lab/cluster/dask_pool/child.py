@@ -28,6 +28,7 @@ from mpreg_lab.engine.calling.usage import measure_process
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings import pools
 from mpreg_lab.engine.settings.process_settings import Follower
+from mpreg_lab.engine.subprocesses import capture_subprocesses
 from mpreg_lab.engine.tracking import refuse_relative_paths
 from mpreg_lab.errors import ClusterError, MpregError
 from mpreg_lab.node.execution import journal
@@ -63,6 +64,7 @@ def main() -> None:
         os.environ[_OF_THE_NANNY] = threshold
     program.is_here = False
     pools.send_code()
+    capture_subprocesses()
     measure_process()
     pipe = Pipe(os.fdopen(incoming, "rb"), os.fdopen(outgoing, "wb"))
     session, inbox = ChildSession(pipe.send), runtime.SimpleQueue[tuple[Any, ...]]()

@@ -5,6 +5,7 @@ import builtins
 import logging
 import os
 import ssl
+import subprocess
 import sys
 import warnings
 
@@ -190,3 +191,14 @@ def test_nan_is_found_in_variables_items_and_results(cluster):
     assert [cluster.submit(names.get, item).result() for item in items[:3]] == expected[:3]
     assert cluster.apply(pd.Series(items[:2]), lambda item: names[item]).tolist() == expected[:2]
     assert list(map(names.get, cluster.map(lambda item: item, items, chunksize=10))) == expected
+
+
+def test_the_output_of_subprocesses_appears_with_their_items(cluster, capsys):
+    def convert(item):
+        subprocess.run("echo kept", shell=True, check=True, capture_output=True)
+        subprocess.run(f"echo item{item}", shell=True, check=True)
+        return os.system("echo bad codec>&2&& exit 3") if item == 2 else 0
+
+    assert list(cluster.map(convert, range(4), chunksize=2)) == [0, 0, os.system("exit 3"), 0]
+
+    assert capsys.readouterr() == ("item0\nitem1\nitem2\nitem3\n", "bad codec\n")
