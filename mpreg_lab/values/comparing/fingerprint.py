@@ -40,9 +40,12 @@ from mpreg_lab.values.copies.reducers import (
     library_generators,
     loses_attributes,
     lost_attributes,
+    reduce_compiled,
+    reducer_of,
     registered_reducer,
 )
 from mpreg_lab.values.earlier_names import name_in_keys
+from mpreg_lab.values.inspection.compiled import name_of_compiled
 from mpreg_lab.values.inspection.lazy_attributes import without_derived
 from mpreg_lab.values.inspection.libraries import is_library, is_of_library, module_of
 from mpreg_lab.values.stand_in import StandIn
@@ -520,6 +523,10 @@ def _contents(value: Any, kind: type, *, with_lazy: bool) -> Iterable[Any]:
         return ("shared by the process",)
     if (table := contents_of_table(value, kind)) is not None:
         return table
+    if reducer_of(kind) is reduce_compiled and (name := name_of_compiled(value)) is not None:
+        module = name.partition(":")[0]
+        if is_library(module):  # Its version stands for its code.
+            return sys.modules[module], name
     reducer = _reducer_of(kind)
     reduced = reducer(value) if reducer is not None else kind.__reduce_ex__(value, 5)
     if isinstance(reduced, str):

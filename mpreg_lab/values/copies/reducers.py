@@ -23,6 +23,7 @@ from types import FunctionType, MemberDescriptorType, MethodType, SimpleNamespac
 from typing import Any
 from weakref import WeakKeyDictionary, finalize
 
+from mpreg_lab.values.inspection.compiled import may_be_compiled_function, name_of_compiled
 from mpreg_lab.values.inspection.dropped_attributes import is_unknown_to_base, may_drop_attributes
 from mpreg_lab.values.inspection.libraries import is_library, own_variable
 from mpreg_lab.workflow.steps.notices import NoticeKind
@@ -118,6 +119,8 @@ def _find_reducer(kind: type) -> Reducer | None:
         return partial(_reduce_with_dropped, _reduce_generator) if may_drop_attributes(kind) else _reduce_generator
     if (of_library := rules_of(kind).reduce) is not None:
         return of_library
+    if may_be_compiled_function(kind):
+        return reduce_compiled
     if native := next((base for base in kind.__mro__ if base in _NATIVE), None):
         is_changed = native in (Counter, defaultdict) or overrides(kind, native, _CONSTRUCTION)
         if kind is not defaultdict and is_changed and not overrides(kind, native, PICKLING):
@@ -145,6 +148,15 @@ def _reduce_method(method: MethodType) -> Any:
 
 def _bound(function: Any, owner: Any) -> MethodType:
     return MethodType(function, owner)
+
+
+def reduce_compiled(function: Any) -> Any:
+    """Refer to a compiled function by its name, unless pickle can handle it."""
+    if (name := name_of_compiled(function)) is None:
+        return NotImplemented
+    from pkgutil import resolve_name  # Few programs need it.
+
+    return resolve_name, (name,)
 
 
 def _refuse_connection(_: Any) -> Any:

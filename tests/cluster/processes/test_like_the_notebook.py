@@ -202,3 +202,15 @@ def test_the_output_of_subprocesses_appears_with_their_items(cluster, capsys):
     assert list(cluster.map(convert, range(4), chunksize=2)) == [0, 0, os.system("exit 3"), 0]
 
     assert capsys.readouterr() == ("item0\nitem1\nitem2\nitem3\n", "bad codec\n")
+
+
+def test_a_compiled_function_that_pickle_refuses_travels_by_name_and_is_cached(cluster):
+    from scipy.linalg.blas import dasum, dnrm2
+
+    cached = cluster.options(cache=True)
+
+    assert list(cached.map(dnrm2, [[3.0, 4.0]])) == [5]
+    assert list(cached.map(dasum, [[3.0, 4.0]])) == [7]
+    assert list(cached.map(dnrm2, [[3.0, 4.0]])) == [5]
+    assert [step.status for step in cluster.runs[-1].record.steps.values()] == ["cached"]
+    assert cluster.submit(lambda: dasum).result() is dasum
