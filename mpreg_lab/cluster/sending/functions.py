@@ -29,6 +29,7 @@ from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
+from .deleted_variables import DeletedVariables, collect_garbage
 from .early_imports import EarlyImports
 from .joined_nodes import JoinedNodes
 from .large_values import LargeValues
@@ -73,6 +74,7 @@ class FunctionRegistry:
         self._late = LateVariables()
         self._late_location = LateLocation()
         self._joined = JoinedNodes(launcher)
+        self._deleted = DeletedVariables(self._versions, self._release)
 
     @property
     def placed(self) -> Mapping[FunctionName, Registration]:
@@ -148,6 +150,10 @@ class FunctionRegistry:
 
     async def place(self, name: FunctionName, placed: Registration) -> None:
         """Register a function on its nodes, and remove it from all others."""
+        async with self._deleted.sending():
+            await self._place(name, placed)
+
+    async def _place(self, name: FunctionName, placed: Registration) -> None:
         await self._relocate()
         parts = None
         if self._shared is not None:
@@ -155,7 +161,25 @@ class FunctionRegistry:
             await self._shared.update([Use(parts, (name,))])
         await self._send(name, placed, parts, tuple(self._launcher.handles.values()))
         self._versions.forget(name)
-        self._versions.note(name, placed.function, None if parts is None else parts.state())
+        self._versions.note(name, placed.function, parts)
+
+    async def _release(self, name: FunctionName) -> None:
+        """Free the values that the variables of a function no longer have, here and on the nodes."""
+        handles = tuple(self._launcher.handles.values())
+        if self._is_busy(name) or any(handle.paused for handle in handles):
+            return
+        if self._versions.is_followed(name):
+            await self.remove(name)  # Its next call registers it again.
+        elif any(part.is_deleted for part in self._versions.replaced(name)):
+            # Other clients can call what the user has registered, so it stays.
+            placed = replace(self._placed[name], as_sent=None)
+            parts = parts_to_compare(placed.function)
+            self._versions.drop_variables(name)
+            await self._send(name, placed, parts, handles)
+            self._versions.note(name, placed.function, parts)
+        else:
+            return
+        await collect_garbage(self._launcher)
 
     async def _send(
         self, name: FunctionName, placed: Registration, parts: Parts | None, handles: Sequence[Handle]
@@ -264,6 +288,12 @@ class FunctionRegistry:
             The new versions of these functions. Also the methods and objects of the notebook that the workflow calls,
             such as `model.predict`. They are not registered: nodes would keep them, and functions may change them.
         """
+        async with self._deleted.sending():
+            return await self._refresh(workflow, client, uses_earlier=uses_earlier)
+
+    async def _refresh(
+        self, workflow: Workflow, client: AsyncClient, *, uses_earlier: bool
+    ) -> dict[FunctionName, Function]:
         await self._relocate()
         if self._shared is not None:
             await self._shared.update(())  # A reload changes which functions must be sent.
@@ -289,9 +319,7 @@ class FunctionRegistry:
             parts = walked.get(name)
             await self._send(name, replace(placed, function=function), parts, awake)
             if len(awake) == len(handles):
-                self._versions.note(
-                    name, function, None if parts is None else parts.state()
-                )  # Otherwise, it is sent again.
+                self._versions.note(name, function, parts)  # Otherwise, it is sent again.
                 if name in missing:
                     self._versions.follow(name)
         self._joined.check(names, self._placed)

@@ -13,7 +13,7 @@ from typing import Any
 
 from mpreg_lab.deprecation import user_line
 from mpreg_lab.values.comparing.fingerprint import only_references
-from mpreg_lab.values.comparing.parts import Parts, global_names, parts_of
+from mpreg_lab.values.comparing.parts import Part, Parts, global_names, parts_of
 from mpreg_lab.values.copies import copying
 from mpreg_lab.values.copies.differences import OWN_GENERATOR
 from mpreg_lab.values.copies.reducers import is_generator_class, library_generators
@@ -137,9 +137,14 @@ def with_current_variables(
     return result
 
 
+def large_parts(parts: Parts) -> list[Part]:
+    """Return the parts that are worth the effort to save their memory."""
+    return [part for part in parts.found if part.fingerprint.size_bytes > _LARGE_BYTES]
+
+
 def with_small_variables(function: Callable[..., Any], parts: Parts) -> Callable[..., Any]:
     """Like `with_current_variables`, but share large tables and models. Copies would double their memory use."""
-    large = {id(part.value) for part in parts.found if part.fingerprint.size_bytes > _LARGE_BYTES}
+    large = {id(part.value) for part in large_parts(parts)}
     return with_current_variables(function, parts, replaced=lambda value: value if id(value) in large else None)
 
 

@@ -16,10 +16,10 @@ from mpreg_lab.client.sync import Client
 from mpreg_lab.node.functions import Function
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, ReadOnce
-from mpreg_lab.values.comparing.parts import Parts, State, parts_of, variables_of
+from mpreg_lab.values.comparing.parts import Part, Parts, State, parts_of, variables_of
 from mpreg_lab.values.comparing.snapshots import Snapshots
 
-from .variables import FUNCTIONS, namesake, place_of
+from .variables import FUNCTIONS, large_parts, namesake, place_of
 
 
 @dataclass
@@ -35,6 +35,11 @@ class _Known:
     number: int = 0
     snapshots: Snapshots[Fingerprint] | None = None
     """Those of the last check, which can have been one of several functions."""
+    large: tuple[Part, ...] = ()
+    """Its large variables."""
+
+    def replaced(self) -> list[Part]:
+        return [part for part in self.large if part.current() is not part.value]
 
 
 class FunctionVersions:
@@ -49,20 +54,45 @@ class FunctionVersions:
         self._known: dict[str, _Known] = {}
         self._notes = 0
 
-    def note(self, name: str, function: Function, state: State | None = None) -> None:
+    def note(self, name: str, function: Function, parts: Parts | None = None) -> None:
         """Store the state of a function that was sent.
 
         Args:
-            state: Its state when it was copied for sending. None: it is the current one.
+            parts: Its parts when it was copied for sending. None: they are the current ones.
         """
-        if state is None:
-            state = parts_to_compare(function).state() if self._by_code else ()
+        if parts is None and self._by_code:
+            parts = parts_to_compare(function)
+        state = () if parts is None else parts.state()
         known = self._known.get(name)
         if known is None or known.function is not function:
             is_alias = type(function) in FUNCTIONS and _wraps(function, namesake(function))
             known = self._known[name] = _Known(function, state, is_alias, known is not None and known.is_followed)
         self._notes += 1
         known.state, known.number = state, self._notes
+        if parts is not None:
+            known.large = tuple(
+                [part for part in large_parts(parts) if part.is_variable and part.current() is part.value]
+            )
+
+    def with_large_variables(self) -> list[FunctionName]:
+        """Return the functions that were sent with large variables."""
+        return [FunctionName(name) for name, known in self._known.items() if known.large]
+
+    def replaced(self, name: str) -> list[Part]:
+        """Return the large variables of a function that no longer have the objects with which it was sent."""
+        known = self._known.get(name)
+        return [] if known is None else known.replaced()
+
+    def drop_variables(self, name: str) -> None:
+        """Keep no data of a function, and let it count as changed."""
+        known = self._known[name]
+        known.state = ()
+        known.large = ()
+        known.snapshots = None
+
+    def is_followed(self, name: str) -> bool:
+        """See `follow`."""
+        return self._known[name].is_followed
 
     def number(self, name: str) -> int | None:
         """Return a number that changes whenever a function is sent. None if the function is unknown."""
@@ -119,7 +149,8 @@ class FunctionVersions:
             read = ReadOnce(snapshots)
             for name, known in functions.items():
                 parts, known.snapshots = parts_of(found[name], read), snapshots
-                if parts.state() != known.state:
+                # Also if the new value is equal: the nodes are about to lose the function with the old one.
+                if parts.state() != known.state or (known.is_followed and known.replaced()):
                     changed[name] = found[name]
                 if walked is not None:
                     walked[name] = parts

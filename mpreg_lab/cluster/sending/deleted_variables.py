@@ -1,0 +1,82 @@
+"""Notices when the program lets go of a large variable that a registered function has taken to the nodes.
+
+Python does not report `del`. A weak reference would not help, because the copy of the function has the value too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import weakref
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from contextvars import Context
+from typing import Any
+
+from mpreg_lab.cluster.launcher import Launcher
+from mpreg_lab.errors import MpregError
+from mpreg_lab.types import FunctionName
+from mpreg_lab.values.payload import Payload
+
+from .versions import FunctionVersions
+
+_CHECK_S = 1.0
+
+
+class DeletedVariables:
+    """Checks the variables while functions have large ones. Must be used on the loop of the cluster.
+
+    Args:
+        release: A method that is called for each function whose large variables were deleted or replaced.
+    """
+
+    def __init__(self, versions: FunctionVersions, release: Callable[[FunctionName], Awaitable[None]]) -> None:
+        self._versions = versions
+        self._release = weakref.WeakMethod(release)
+        self._releasing = asyncio.Lock()
+        self._senders = 0
+        self._task: asyncio.Task[None] | None = None
+        self._is_due = False
+
+    @asynccontextmanager
+    async def sending(self) -> AsyncIterator[None]:
+        """Release nothing while functions are sent in this context, and watch them afterwards."""
+        async with self._releasing:
+            self._senders += 1
+        try:
+            yield
+        finally:
+            self._senders -= 1
+        self._check_later()
+
+    def _check_later(self) -> None:
+        if not self._is_due and self._versions.with_large_variables():
+            self._is_due = True
+            # The timer must not keep the cluster alive, to which the variables of functions can refer.
+            asyncio.get_running_loop().call_later(_CHECK_S, _start_check, weakref.ref(self), context=Context())
+
+    async def _check(self) -> None:
+        async with self._releasing:
+            release = self._release()
+            for name in self._versions.with_large_variables():
+                if release is not None and not self._senders and self._versions.replaced(name):
+                    with suppress(MpregError):  # The next call of the function reports it.
+                        await release(name)
+        self._is_due = False
+        self._check_later()
+
+
+def _start_check(reference: weakref.ref[DeletedVariables]) -> None:
+    if (variables := reference()) is not None:
+        variables._task = asyncio.create_task(variables._check())
+
+
+async def collect_garbage(launcher: Launcher) -> None:
+    """Free the copies of functions here and on the nodes. A helper is in a cycle with the global variables."""
+    gc.collect()
+    await launcher.on_each({handle: handle.load(Payload(_Collection())) for handle in launcher.alive})
+
+
+class _Collection:
+    def __reduce__(self) -> tuple[Any, ...]:
+        return gc.collect, ()
