@@ -262,8 +262,6 @@ def test_output_appears_once_in_the_order_of_the_items(loop):
     loop(work, ITEMS)
 
     lines = loop.shown().splitlines()
-    if loop.cell.entrance == "joblib":
-        lines.sort()  # As with its other backends, output appears when a task ends.
     assert lines == [f"at {item}" for item in ITEMS if item % 7 == 0]
 
 
