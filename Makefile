@@ -13,7 +13,7 @@ PYTHON ?= python3
 VENV ?= .venv
 RUN := $(VENV)/bin/python -m
 READY := $(VENV)/installed
-# PyTorch and pint are only for the long checks.
+# PyTorch, JAX and pint are only for the long checks.
 LARGE_LIBRARIES := build/long/site-packages
 NODE_READY := node_modules/installed
 BIOME := $(VENV)/bin/node node_modules/@biomejs/biome/bin/biome
@@ -45,7 +45,7 @@ SLOW := $(ORDERED) -n 2 --durations=40 -m "slow or hypothesis" --hypothesis-prof
 # Together, these take six minutes, which CI does not have for each change.
 LONG_TESTS := $(addprefix tests/,test_environments.py::test_clusters_work_with_each_python oracle/test_programs.py \
 	browser/test_site.py browser/test_marimo.py docs/test_exercises.py docs/test_comparison.py conformance examples \
-	cluster/faults/test_load.py cluster/copies/test_torch_and_pint.py benchmarks)
+	cluster/faults/test_load.py cluster/copies/test_torch_and_pint.py cluster/copies/test_jax.py benchmarks)
 
 check-slow: $(READY) $(NODE_READY) notebooks other-ways
 	$(SLOW) $(addprefix --deselect=,$(LONG_TESTS)) tests/test_environments.py tests
@@ -54,7 +54,7 @@ check-long: $(READY) $(NODE_READY) $(LARGE_LIBRARIES)/installed
 	PYTHONPATH=$(abspath $(LARGE_LIBRARIES)) $(SLOW) $(LONG_TESTS)
 
 $(LARGE_LIBRARIES)/installed: $(READY)
-	$(VENV)/bin/pip install --quiet --upgrade --target $(@D) --constraint constraints.txt torch==2.13.0 pint
+	$(VENV)/bin/pip install --quiet --upgrade --target $(@D) --constraint constraints.txt torch==2.13.0 jax pint
 	touch $@
 
 format: $(READY)
