@@ -26,13 +26,10 @@ _REWRITES_MISSING = pd.__version__.startswith("2.")
 
 
 class _WithNans:
-    """Data that has the object `np.nan` in the same places after pickling, because code asks `value is np.nan`."""
+    """Holds the data of a block. Stored runs of 0.4.0 restore it with `_with_nans`, as their pickles lose `np.nan`."""
 
     def __init__(self, data: Any) -> None:
         self.data = data
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return _with_nans, (self.data, places_of_nans(self.data))
 
 
 def _with_nans(data: Any, places: dict[int, list[int]]) -> _WithNans:
