@@ -15,6 +15,7 @@ from typing import Any
 
 from mpreg_lab.cluster.launcher import Launcher
 from mpreg_lab.errors import MpregError
+from mpreg_lab.node.cache.call_keys import forget_all_runs
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.payload import Payload
 
@@ -79,4 +80,9 @@ async def collect_garbage(launcher: Launcher) -> None:
 
 class _Collection:
     def __reduce__(self) -> tuple[Any, ...]:
-        return gc.collect, ()
+        return _collect_on_node, ()
+
+
+def _collect_on_node() -> None:
+    forget_all_runs()  # A run that has ended stays known for its results.
+    gc.collect()

@@ -480,6 +480,12 @@ def forget_run(run: RunId) -> None:
                 del _readings[key]
 
 
+def forget_all_runs() -> None:
+    """Release all values that were read. Runs that are in progress read theirs again."""
+    with _lock:
+        _readings.clear()
+
+
 def _settle() -> None:
     """Note how the runs have left the variables. Other steps may have counted in them too."""
     if not _changed and not _readings:
