@@ -32,7 +32,7 @@ Function = Callable[..., Any]
 Method = Callable[[Function], Any]
 """A method of a pandas object, such as `apply`, with all its arguments except the function."""
 
-_GO_ON = "to get the results for the other {kind}s: options(on_error=None).apply(...)"
+_GO_ON = "to get the results for the other {kind}s: import mpreg_lab; mpreg_lab.options(on_error=None).apply(...)"
 
 
 class PandasEngine:

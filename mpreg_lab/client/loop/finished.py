@@ -2,31 +2,44 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from typing import Any
 
+from mpreg_lab.client.runs.map_run import MapRun
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.errors import MpregError
+from mpreg_lab.types import StepName
+from mpreg_lab.workflow.record import StepTable
 
 
 def finished_results(
     steps: Sequence[tuple[RowRun, range]], first: Sequence[Any], left_out: Iterable[int]
-) -> dict[int, Any]:
-    """Return the results of a loop by the positions of their items.
+) -> Callable[[], dict[int, Any]]:
+    """Return a function that collects the results of a loop by the positions of their items.
 
     Args:
         steps: The keys of all its items.
         first: The results that were yielded, if the caller has not received them. The runs have released large ones.
         left_out: The positions that these lack.
     """
+    readers = [
+        (run.table, run.result_reader() if isinstance(run, MapRun) else run.value_of, keys) for run, keys in steps
+    ]
+    return partial(_collect, readers, first, left_out)
+
+
+def _collect(
+    steps: Sequence[tuple[StepTable, Callable[[StepName], Any], range]], first: Sequence[Any], left_out: Iterable[int]
+) -> dict[int, Any]:
     gaps = set(left_out)
     positions = (position for position in count() if position not in gaps)
     found = dict(zip(positions, first, strict=False))
-    keys = ((run, key) for run, own in steps for key in own)
-    for position, (run, key) in enumerate(keys):
-        if position not in found and run.table.status[key].succeeded:
+    keys = ((table, value_of, key) for table, value_of, own in steps for key in own)
+    for position, (table, value_of, key) in enumerate(keys):
+        if position not in found and table.status[key].succeeded:
             with suppress(MpregError):  # It was released after it had been yielded, or its node is gone.
-                found[position] = run.value_of(run.table.names[key])
+                found[position] = value_of(table.names[key])
     return found

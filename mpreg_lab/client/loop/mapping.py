@@ -30,6 +30,7 @@ from mpreg_lab.client.calls.futures import futures_in
 from mpreg_lab.client.calls.inputs import read_arguments, steady, unpacked
 from mpreg_lab.client.calls.progress import Progress
 from mpreg_lab.client.calls.submitter import Submitter, with_futures_as_references, with_keys
+from mpreg_lab.client.history import keep_failure
 from mpreg_lab.client.runs.failed_items import results_note, set_note
 from mpreg_lab.client.runs.items import Items
 from mpreg_lab.client.runs.map_run import MapRun
@@ -479,7 +480,9 @@ class Mapping:
     def offer_results(self, error: BaseException, first: list[Any]) -> None:
         """Let `results_so_far` find the results in the exception that ends the loop. See `finished_results`."""
         if self._all_rows:
-            set_note(error, results_note(partial(finished_results, self._all_rows, first, self.left_out)))
+            set_note(error, results_note(finished_results(self._all_rows, first, self.left_out)))
+            self._all_rows = []  # The traceback can refer to the iterator.
+        keep_failure(self._client.aio.runs, error)
 
     @hide_internal_frames
     def _wait(self, run: RowRun, key: int) -> None:

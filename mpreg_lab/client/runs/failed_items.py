@@ -1,16 +1,19 @@
 """What the exception of a loop offers: the item that has failed, a debugger for it, and the results so far.
 
 Notes carry these. Attributes would be pickled with the exception, and could clash with those of the user's class.
+The notes of a loop do not keep its run alive, because the run keeps the exception, and the cycle would hold all items.
 """
 
 from __future__ import annotations
 
 import sys
+import weakref
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
+from dataclasses import replace
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar
 
 from mpreg_lab.client.blocking import NoteOfStep, hide_internal_frames
 from mpreg_lab.errors import DebugError
@@ -62,6 +65,31 @@ class ResultsNote(_Note):
 N = TypeVar("N", bound=_Note)
 
 
+class LoopFailure:
+    """The exception that has ended a loop. While the newest one exists, `debug` and `results_so_far` find it."""
+
+    newest: ClassVar[weakref.ref[LoopFailure] | None] = None
+
+    def __init__(self, error: BaseException) -> None:
+        self.error = error
+        self._shown_before = _mark_of(_last_shown())
+        LoopFailure.newest = weakref.ref(self)
+
+    @property
+    def was_caught(self) -> bool:
+        """Whether no exception has been shown since, so that the program must have handled this one."""
+        return _mark_of(_last_shown()) == self._shown_before
+
+
+def _mark_of(error: BaseException | None) -> object:
+    """Tell an exception from later ones, without keeping the variables of its frames alive."""
+    return None if error is None else (id(error), id(error.__traceback__), type(error))
+
+
+def _last_shown() -> BaseException | None:
+    return getattr(sys, "last_value", None)
+
+
 def item_note(step: Step) -> ItemNote | None:
     """Return the note that shows the arguments of a step. None: it has none."""
     args: Sequence[Any] = step.args
@@ -86,7 +114,7 @@ def debug_note(call: Callable[[], StepCall]) -> DebugNote:
 
 def results_note(results: Callable[[], Any]) -> ResultsNote:
     """Return the note that says how to get the results of a loop that has ended early."""
-    return ResultsNote("to get the results that are finished: mpreg_lab.results_so_far()", results)
+    return ResultsNote("to get the results that are finished: import mpreg_lab; mpreg_lab.results_so_far()", results)
 
 
 def set_note(error: BaseException, note: _Note) -> None:
@@ -95,8 +123,8 @@ def set_note(error: BaseException, note: _Note) -> None:
     BaseException.__setattr__(error, "__notes__", [*others, note])
 
 
-def note_of(error: BaseException | None, kind: type[N]) -> N | None:
-    """Return the last note of a kind, of an exception or else of its group or its causes."""
+def note_of(error: BaseException | None, kind: type[N]) -> tuple[N, Any] | None:
+    """Return the last note of a kind, with its exception: this one, or else one of its group or its causes."""
     todo = [error]
     seen = set()
     for each in todo:
@@ -105,7 +133,7 @@ def note_of(error: BaseException | None, kind: type[N]) -> N | None:
         seen.add(id(each))
         for note in reversed(notes_of(each)):
             if isinstance(note, kind):
-                return note
+                return note, each
         if isinstance(each, BaseExceptionGroup):
             todo += each.exceptions
         todo += (each.__cause__, each.__context__)
@@ -117,13 +145,14 @@ def debug(error: BaseException | None = None, *, from_start: bool = False) -> No
     """Call the function of a failed item again, in this process, and start the debugger where it raises.
 
     Args:
-        error: The exception of the item. None: the one that is being handled, or else the last one that was shown.
+        error: The exception of the item. None: the one that is being handled, or else that of the last failed loop.
         from_start: Whether to stop at the first line of the function instead.
 
     Raises:
         DebugError: If the exception is not that of an item.
     """
-    call = _offered(error, DebugNote, "debug", "an item of a loop").get()
+    note, raised = _offered(error, DebugNote, "debug", "an item of a loop")
+    call = replace(note.get(), exception=raised)
     copy_context().run(call.debug, from_start=from_start)  # The wrappers of functions set variables for their step.
 
 
@@ -132,7 +161,7 @@ def results_so_far(error: BaseException | None = None) -> Any:
     """Return the results that `parallel_map`, `map` or `apply` had when an exception or an interrupt ended it.
 
     Args:
-        error: That exception. None: the one that is being handled, or else the last one that was shown.
+        error: That exception. None: the one that is being handled, or else that of the last failed loop.
 
     Returns:
         A dict of results by the positions of their items. For `apply`, a Series with the labels of the items.
@@ -140,18 +169,27 @@ def results_so_far(error: BaseException | None = None) -> Any:
     Raises:
         DebugError: If the exception has not ended such a loop.
     """
-    return _offered(error, ResultsNote, "results_so_far", "an item of parallel_map, map or apply").get()
+    note, _ = _offered(error, ResultsNote, "results_so_far", "an item of parallel_map, map or apply")
+    return note.get()
 
 
-def _offered(error: BaseException | None, kind: type[N], function: str, source: str) -> N:
-    was_given = error is not None
-    if error is None:
-        error = sys.exception() or getattr(sys, "last_value", None)
-    elif not isinstance(error, BaseException):
+def _offered(error: BaseException | None, kind: type[N], function: str, source: str) -> tuple[N, Any]:
+    if not isinstance(error, BaseException | None):
         raise DebugError(f"{function}() needs an exception or no argument, not {type(error).__name__}")
-    note = note_of(error, kind)
-    if note is None:
-        found = "there is none" if error is None else f"this {type(error).__name__} is another one"
-        advice = "" if was_given else f". Pass it: {function}(error)"
-        raise DebugError(f"{function}() needs the exception of {source}, but {found}{advice}")
-    return note
+    errors = _recent_errors() if error is None else [error]
+    for each in errors:
+        if (offer := note_of(each, kind)) is not None:
+            return offer
+    found = f"this {type(errors[0]).__name__} is another one" if errors else "there is none"
+    advice = f". Pass it: {function}(error)" if error is None else ""
+    raise DebugError(f"{function}() needs the exception of {source}, but {found}{advice}")
+
+
+def _recent_errors() -> list[BaseException]:
+    errors = [sys.exception(), _last_shown()]
+    if LoopFailure.newest is not None and (failure := LoopFailure.newest()) is not None:
+        # An earlier loop must not answer for this one, if this one lacks the note.
+        if failure.error is errors[0]:
+            return [failure.error]
+        errors.append(failure.error)
+    return [error for error in errors if error is not None]

@@ -2,15 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any
+import copy
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from mpreg_lab.client.runs.rows import RowOwner, RowRun
 from mpreg_lab.engine.settings.caller_context import CallerContext
-from mpreg_lab.types import StepName
+from mpreg_lab.errors import DebugError, RunCancelledError, StepNotFinishedError
+from mpreg_lab.step_context import CurrentStep
+from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.values.items import Brief, payload_of
 from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.ranges import RangeValues
+from mpreg_lab.workflow.scheduling.results import discarded_result
+
+from .failed_items import debug_note, set_note
+
+if TYPE_CHECKING:
+    from mpreg_lab.client.debug import StepCall
 
 
 class MapRun(RowRun):
@@ -27,6 +40,7 @@ class MapRun(RowRun):
     _has_ranges = True
 
     def __init__(self, owner: RowOwner, name: str, context: CallerContext) -> None:
+        self._given = weakref.WeakValueDictionary[int, RunCancelledError]()
         super().__init__(owner, name)
         self._context = context
         self.briefs = RangeValues(payload_of)
@@ -35,6 +49,21 @@ class MapRun(RowRun):
 
     def __repr__(self) -> str:
         return self._text("Run")
+
+    @property
+    def _refused(self) -> Exception | None:
+        """A failed item cancels the run. If that exception referred to the run, the cycle would keep all items."""
+        if not isinstance(self._cause, RunCancelledError):
+            return self._cause
+        error = copy.copy(self._cause)
+        error.run = self
+        return self._given.setdefault(id(self._cause), error)
+
+    @_refused.setter
+    def _refused(self, error: Exception | None) -> None:
+        if isinstance(error, RunCancelledError):
+            error.run = None
+        self._cause = error
 
     def cancel(self) -> None:
         """Cancel the calls that have not ended, and make no others."""
@@ -52,8 +81,39 @@ class MapRun(RowRun):
             self.briefs.add_range(first, briefs)
             self.queue.end_range(range(first, first + len(briefs)))
 
+    def result_reader(self) -> Callable[[StepName], Any]:
+        """Return a function like `value_of` that does not keep the run and its items alive."""
+        return partial(_result_of, weakref.ref(self), self._payloads)
+
+    def _show_item(self, error: Exception, name: StepName, step: Step) -> None:
+        super()._show_item(error, name, step)
+        record = self.record.steps[name]
+        if step.function != EARLIER_RESULT and not self.table.needs[self.queue.keys[name]]:
+            # This call needs nothing of the run. See `failed_items.py`.
+            place = CurrentStep(self.id, name, max(1, record.attempts), record.node or NodeName("notebook"))
+            set_note(error, debug_note(partial(_call_of, weakref.ref(self), self._owner, place, step)))
+
     def _names_here(self) -> Iterable[str]:
         return [group.name for group in self.record.groups if self._are_here(group.name)]
+
+
+def _result_of(run: weakref.ref[MapRun], payloads: Mapping[StepName, Payload], name: StepName) -> Any:
+    if (found := run()) is not None:
+        return found.value_of(name)
+    if name not in payloads:
+        raise StepNotFinishedError(discarded_result(name), step=name)
+    return payloads[name].copy()
+
+
+def _call_of(run: weakref.ref[MapRun], owner: RowOwner, place: CurrentStep, step: Step) -> StepCall:
+    from mpreg_lab.client.debug import call_of  # It imports pdb.
+
+    if (found := run()) is not None:
+        return found._call_with(step.name, step)
+    function = step.args[0] if step.function == SENT_FUNCTION else owner.function(step.function)
+    if function is None:
+        raise DebugError(f"the function {step.function!r} was not registered by this program", step=step.name)
+    return call_of(place, step, function, {}.__getitem__, None)
 
 
 class _ResultsByName(dict[StepName, Payload]):

@@ -1,8 +1,11 @@
 """The exception of a loop shows its item, leads to a debugger, and has the results so far."""
 
+import gc
 import pickle
 import sys
 import threading
+import weakref
+from contextlib import ExitStack, suppress
 from types import SimpleNamespace
 
 import numpy as np
@@ -14,6 +17,7 @@ from mpreg_lab import LocalCluster, parse_workflow
 from mpreg_lab.client.loop.mapping import Mapping
 from mpreg_lab.errors import DebugError
 from mpreg_lab.notebook import NotebookFrontend
+from tests.cluster.ledger import until
 
 HELD = threading.Event()
 
@@ -194,3 +198,75 @@ def test_an_item_that_fails_before_its_generator_does_is_the_error(cluster):
 def test_map_raises_the_error_of_a_generator_at_once_like_other_executors(cluster):
     with pytest.raises(OSError, match="ends here"):
         cluster.map(invert, broken_after([1]))
+
+
+@pytest.mark.parametrize("entrance", ["parallel_map", "map", "apply"])
+def test_the_hints_work_without_imports_after_other_errors_and_loops(cluster, monkeypatch, entrance):
+    seen = []
+    debugger = SimpleNamespace(get_stack=None, reset=lambda: None, interaction=lambda _, at: seen.append(at.tb_frame))
+    monkeypatch.setattr(NotebookFrontend, "debugger", lambda _: debugger)
+    notes = list(map(str, failure(ENTRANCES[entrance], cluster, [1, 2, 0]).__notes__))
+    monkeypatch.setattr(sys, "last_value", NameError("a typo"), raising=False)
+    mpreg_lab.parallel_map(abs, [1])
+
+    hints = [note.partition(": ")[2] for note in notes if note.endswith("()")]
+    for hint in hints:
+        exec(hint, {})
+
+    assert len(hints) == 2
+    assert [frame.f_locals["number"] for frame in seen] == [0]
+    assert dict(mpreg_lab.results_so_far()) == {0: 6, 1: 3}
+
+
+class Sample:
+    def __init__(self, size):
+        self.size = size
+
+
+def measure(sample):
+    return invert(sample.size)
+
+
+def from_iterator(cluster, items):
+    results = cluster.map(measure, items)
+    return list(results)
+
+
+FAILING = {
+    "parallel_map": lambda _, items: mpreg_lab.parallel_map(measure, items),
+    "iterator": from_iterator,
+    "buffer": lambda cluster, items: list(cluster.map(measure, items, buffersize=2)),
+    "values": lambda cluster, items: cluster.apply(pd.Series(items), measure),
+    "rows": lambda cluster, items: cluster.apply(pd.DataFrame({"a": items}), lambda row: measure(row.a), axis=1),
+    "on_error": lambda _, items: mpreg_lab.parallel_map(measure, items, on_error=None),
+    "return_exceptions": lambda _, items: mpreg_lab.parallel_map(measure, items, return_exceptions=True),
+}
+
+
+@pytest.mark.parametrize("processes", [False, True])
+def test_a_failed_loop_is_freed_without_the_garbage_collector(processes):
+    with LocalCluster(1, processes=processes) as cluster, ExitStack() as afterwards:
+        cluster.apply(pd.Series([1]), abs)
+        gc.disable()
+        afterwards.callback(gc.enable)
+        left = weakref.WeakValueDictionary()
+        for name, loop in FAILING.items():
+            items = [Sample(1), Sample(0), Sample(2)]
+            with suppress(ZeroDivisionError):
+                loop(cluster, items)
+            left.update({(name, "good"): items[0], (name, "bad"): items[1], (name, "run"): cluster.runs[-1]})
+        del items
+        mpreg_lab.parallel_map(abs, [1])
+
+        with suppress(AssertionError):  # The next line names what is left.
+            until(lambda: not left)
+        assert list(left) == []
+
+
+def test_an_exception_has_its_results_after_its_run_is_gone(cluster):
+    error = failure(ENTRANCES["map"], cluster, [1, 2, 0])
+    run = weakref.ref(cluster.runs[-1])
+    cluster.runs.clear()
+    until(lambda: run() is None)
+
+    assert mpreg_lab.results_so_far(error) == {0: 6, 1: 3}
