@@ -196,7 +196,7 @@ def parallel_map(
     The options hold for each item: `timeout` is per item here, whereas that of `Client.map` is for all items together.
 
     Args:
-        function: Any callable, or the name of a registered function.
+        function: Any callable, or the name of a registered function. That runs on the newest cluster that has it.
         items: The argument of each call.
         more_items: Further arguments of the function, as for `map`.
         chunksize: How many calls a node receives together. None: it follows from their durations.
@@ -210,7 +210,7 @@ def parallel_map(
             raise TypeError(f"parallel_map(function, items) needs the function first, not {type(function).__name__}")
     sizes = {} if chunksize is None else {"chunksize": chunksize}
     with ExitStack() as afterwards:
-        executor = _executor(afterwards, options)
+        executor = _executor(afterwards, options, function)
         return executor._all(function, (items, *more_items), return_exceptions=return_exceptions, **sizes)
 
 
@@ -239,10 +239,19 @@ def options(**options: Any) -> CallOptions:
     return _executor(ExitStack(), options)
 
 
-def _executor(afterwards: ExitStack, options: dict[str, Any]) -> CallOptions:
+def _executor(afterwards: ExitStack, options: dict[str, Any], function: object = None) -> CallOptions:
     with checking_arguments():
         settings = settings_in(options)
-    return _cluster(afterwards, settings).options(**options)
+    cluster = _cluster_with(function) if isinstance(function, str) else None
+    return (cluster or _cluster(afterwards, settings)).options(**options)
+
+
+def _cluster_with(function: str) -> Launched | None:
+    """Return the newest cluster on which a name is registered."""
+    from .local import running_clusters
+
+    having = [each for each in running_clusters() if not each._is_inherited and function in each._registry.placed]
+    return having[-1] if having else None
 
 
 def _cluster(afterwards: ExitStack, settings: LoopSettings) -> Launched:

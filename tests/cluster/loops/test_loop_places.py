@@ -297,6 +297,10 @@ def test_the_newest_cluster_can_be_of_either_kind():
     with LocalCluster({"older": []}) as older, DaskCluster(1) as dask:
         assert running_clusters()[-2:] == (older, dask)
         assert parallel_map(lambda _: current_step().node, [1]) == list(dask.nodes)
+        older.register(lambda _: current_step().node, name="where")
+        assert parallel_map("where", [1]) == ["older"]
+        dask.register(lambda _: "on Dask", name="where")
+        assert parallel_map("where", [1]) == ["on Dask"]
         with LocalCluster(1) as newer:
             assert find_cluster() is newer
         assert find_cluster() is dask
