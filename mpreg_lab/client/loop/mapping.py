@@ -37,6 +37,7 @@ from mpreg_lab.client.runs.map_run import MapRun
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.seeds import seed_of_inner_loop
+from mpreg_lab.errors import UnserialisableResultError
 from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, Result, StepName
@@ -508,9 +509,10 @@ class Mapping:
                 add_note(error, f"more calls have failed than max_failures={self._max_failures:g} allows")
                 self.cancel_and_wait()
                 raise run.with_own_traceback(error)
-        if self._returns_exceptions and (
-            fallback is not None or (table.status[key] is StepStatus.SKIPPED and step.max_failures is None)
-        ):
+        is_skipped = table.status[key] is StepStatus.SKIPPED and step.max_failures is None
+        # It has no fallback, which would hide it. Unlike a block that cannot be loaded, it concerns this item alone.
+        is_unsent = isinstance(error, UnserialisableResultError) and error.step == table.names[key]
+        if self._returns_exceptions and (fallback is not None or is_skipped or is_unsent):
             return [error]
         if fallback is not None:
             if self._buffered is None:  # An endless map would collect them forever.

@@ -43,6 +43,12 @@ def test_a_result_that_cannot_be_sent_is_not_replaced(cluster, position):
     with pytest.raises(UnserialisableResultError, match="lock"):
         list(cluster.options(on_error=None).map(lock_for, range(ITEMS)))
 
+    found = list(cluster.map(lock_for, range(ITEMS), return_exceptions=True))
+
+    error = found.pop(position)
+    assert (type(error), error.step) == (UnserialisableResultError, f"lock_for[{position}]")
+    assert found == [item for item in range(ITEMS) if item != position]
+
 
 @pytest.mark.parametrize("cache", [False, True])
 def test_the_same_exception_is_replaced_if_the_function_raises_it(cluster, cache):
