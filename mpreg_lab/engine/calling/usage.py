@@ -10,6 +10,13 @@ from mpreg_lab import runtime
 from mpreg_lab.system.machine import PeakMemory
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 
+from .import_times import measure_imports
+
+LARGE_BYTES = 20_000_000
+"""An item of a batch reports its memory if it has used this much. Others have no outcome of their own."""
+FILLING_S = 0.005
+"""A faster item has no time to fill that much."""
+
 
 class Meter:
     """Measures the steps that a thread runs one after the other.
@@ -49,6 +56,12 @@ class Meter:
         # Since the counter was read, the thread may also have run short steps.
         return Usage(min(ran_s, runtime.thread_time() - self._cpu_s))
 
+    def large_growth(self, now_s: float, *, alone: bool) -> int | None:
+        """Return how much the process has grown since the last reading, if that is large. Measure anew from now on."""
+        grown_bytes = self.usage(0.0, alone=alone).memory_bytes or 0
+        self.read(now_s, alone=alone)
+        return grown_bytes if grown_bytes >= LARGE_BYTES else None
+
 
 class _Process:
     """The counters of this process."""
@@ -82,3 +95,4 @@ def measure_process() -> None:
     global _process
     if _process is None:
         _process = _Process()
+        measure_imports()

@@ -20,6 +20,7 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.calling.guards import Guards
 from mpreg_lab.engine.calling.interrupt import interruptible_on
 from mpreg_lab.engine.calling.invoke import end_child
+from mpreg_lab.engine.calling.usage import FILLING_S
 from mpreg_lab.engine.set_ups.per_node_values import holding
 from mpreg_lab.engine.settings.caller_context import context_of, contexts_by_key
 from mpreg_lab.engine.settings.seeds import Turn, seed_of
@@ -291,6 +292,10 @@ def _make_quick_calls(
     context = None
     prepared = Context()
     meter, job.meter = job.meter, None  # Reading it takes longer than a brief call. The first call was measured.
+    assert meter is not None
+    meter.read(now(), alone=caller.was_alone(now()))
+    filling_s = math.inf if state is None else FILLING_S
+    grown_bytes = None
     following: int | None = position
     guards = after_each = after_last = None
     try:
@@ -355,16 +360,23 @@ def _make_quick_calls(
                 if after_last is not None and (is_last or has_changes or job.dropped):
                     variables.run(after_last)
                 is_plain = printed.is_empty and not (holding and (run, steps[at], 1) in holding)
+                if (ran_s := ended_s - began_s) >= filling_s:
+                    grown_bytes = meter.large_growth(ended_s, alone=caller.was_alone(calls.began_s))
+                    is_plain = is_plain and grown_bytes is None
                 if is_plain and (brief := brief_of(value, any_class=job.pack)) is not ...:
                     if journal is not None:
-                        journal.returned(tag, key, ended_s - began_s, brief)
+                        journal.returned(tag, key, ran_s, brief)
                     job.since_s = None
                     job.told = False
                     calls.done.append((key, began_s, ended_s, brief))
                 else:
                     del args, kwargs, item  # Otherwise, a result that is an argument would be copied.
                     value = copied_result(value)
-                    put(job, caller.returned(job, calls.without_arguments(at), value, began_s, printed, None))
+                    outcome = caller.returned(job, calls.without_arguments(at), value, began_s, printed, None)
+                    if ran_s >= filling_s and outcome.usage is not None:
+                        outcome.usage.memory_bytes = grown_bytes
+                    put(job, outcome)
+                    del outcome
             except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
                 call = calls.without_arguments(at)
                 put(job, caller.raised(job, call, error, began_s, printed, None, __file__, is_ours=is_ours))

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.guards import Copies
+from mpreg_lab.engine.calling.import_times import take_import_s
 from mpreg_lab.engine.calling.invoke import (
     Arguments,
     Invocation,
@@ -67,6 +68,7 @@ from .values import Inputs
 INLINE_BYTES = 64 * 1024
 """Packed results up to this size are sent with their outcome. Larger ones stay on the node until they are fetched."""
 _PLAIN = frozenset((int, float, str, bool, type(None)))
+_NOTABLE_IMPORT_S = 0.02
 _TOO_BRIEF_S = 0.00005
 """A faster step has no time to fill much memory, so its result is not measured."""
 
@@ -125,7 +127,7 @@ class Caller:
         self.blocks = LoadedBlocks()
         self.node = node
         self._lock = lock
-        self._was_alone = was_alone
+        self.was_alone = was_alone
         self._cache = cache
         self.memory = memory
         self.shares_values = share_values
@@ -297,6 +299,12 @@ class Caller:
             end_child(None)
         ran_s = runtime.monotonic() - began_s
         usage = None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s)
+        if usage is not None and (import_s := take_import_s(began_s)) >= _NOTABLE_IMPORT_S:
+            # Whichever step comes first on a node pays for these, so they count as waiting.
+            began_s += import_s
+            ran_s -= import_s
+            if usage.cpu_s is not None:
+                usage.cpu_s = max(usage.cpu_s - import_s, min(usage.cpu_s, ran_s))
         if usage is not None and self.memory.owns_process:
             gc.collect(0)  # It runs rarely by itself in such a process, and a few objects can hold much memory.
         if usage is not None and call.refers and self.memory.keeping_s:
@@ -399,7 +407,7 @@ class Caller:
 
     def _usage(self, job: Job, began_s: float, ran_s: float) -> Usage:
         """Return the processor time and the memory of a step that has just ended, if its function is not async."""
-        return Usage() if job.meter is None else job.meter.usage(ran_s, alone=self._was_alone(began_s))
+        return Usage() if job.meter is None else job.meter.usage(ran_s, alone=self.was_alone(began_s))
 
 
 def _with_fallbacks(function: Function, call: Call, printed: Printed) -> tuple[Function, Call]:

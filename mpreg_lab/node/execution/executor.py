@@ -18,6 +18,7 @@ from msgspec.structs import force_setattr, replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.interrupt import interrupt
+from mpreg_lab.engine.calling.usage import LARGE_BYTES
 from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture, install, uninstall
@@ -541,6 +542,8 @@ class Executor:
         if type(outcome) is not CallReturned or outcome.printed or outcome.value is None or job.since_s is None:
             return False
         if (outcome.usage is not None and outcome.usage.set_ups) or self.caller.shares_values:
+            return False
+        if outcome.usage is not None and (outcome.usage.memory_bytes or 0) >= LARGE_BYTES:
             return False
         if (brief := brief_in(outcome.value, may_repack=outcome.lookup is None)) is ...:
             return False

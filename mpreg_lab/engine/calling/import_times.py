@@ -1,0 +1,88 @@
+"""Measures imports in a node process. The first step that needs a library would otherwise look seconds slower."""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from mpreg_lab import runtime
+from mpreg_lab.patches import Patch, Patches
+
+_KEPT = 64
+
+
+class _Imports(threading.local):
+    """The start and the end of the latest imports of a thread, without those that they contain."""
+
+    def __init__(self) -> None:
+        self.spans: deque[tuple[float, float]] = deque(maxlen=_KEPT)
+        self._depth = 0
+        self._began_s = 0.0
+
+    def begin(self) -> None:
+        if not self._depth:
+            self._began_s = runtime.monotonic()
+        self._depth += 1
+
+    def end(self) -> None:
+        self._depth -= 1
+        if not self._depth:
+            self.spans.append((self._began_s, runtime.monotonic()))
+
+
+_imports = _Imports()
+
+
+def measure_imports() -> None:
+    """Measure from now on, until the process ends."""
+    _PATCHES.hold(_imports)
+
+
+def take_import_s(since_s: float) -> float:
+    """Return how long this thread has imported modules since a time, or has waited for imports of other threads."""
+    spans = _imports.spans
+    total_s = 0.0
+    while spans:
+        began_s, ended_s = spans.pop()
+        if began_s >= since_s:
+            total_s += ended_s - began_s
+    return total_s
+
+
+def _patches(bootstrap: Any) -> Iterator[Patch]:
+    # Python holds this lock around each import. A wrapper of the import itself would appear in tracebacks and warnings.
+    yield Patch(bootstrap, "_ModuleLockManager", _timed_lock)
+    yield Patch(bootstrap, "_lock_unlock_module", _timed_wait)
+
+
+def _timed_lock(manager: Any) -> type:
+    class TimedLock(manager):  # type: ignore[misc]
+        def __enter__(self) -> Any:
+            _imports.begin()
+            try:
+                return super().__enter__()
+            except BaseException:
+                _imports.end()
+                raise
+
+        def __exit__(self, *error: object) -> None:
+            super().__exit__(*error)
+            _imports.end()
+
+    return TimedLock
+
+
+def _timed_wait(wait: Callable[[str], None]) -> Callable[[str], None]:
+    def timed_wait(name: str) -> None:
+        _imports.begin()
+        try:
+            wait(name)
+        finally:
+            _imports.end()
+
+    return timed_wait
+
+
+_PATCHES = Patches({"importlib._bootstrap": _patches})
