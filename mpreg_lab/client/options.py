@@ -24,7 +24,7 @@ from mpreg_lab import runtime
 from mpreg_lab.public import public_dir
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.types import Fallback, Result
-from mpreg_lab.values.blocks import Parts
+from mpreg_lab.values.blocks import TableBlocks
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.steps.step_options import RELEASED_IN_CALLS, SKIP, SPELLINGS, VALUES, exceptions_in
 
@@ -226,11 +226,11 @@ class CallOptions(Executor, Generic[Result]):
         """Return the list of the results of `map`. The caller waits, so large arguments need no copies."""
         return self._start(function, iterables, waits=True, **more).rest()
 
-    def _start_parts(self, function: Callable[..., Any], parts: Parts) -> MapResults:
+    def _start_parts(self, function: Callable[..., Any], parts: TableBlocks) -> MapResults:
         return self._start(function, parts, waits=True)
 
     def _start(
-        self, function: str | Callable[..., Any], items: Sequence[Iterable[Any]] | Parts, **how: Any
+        self, function: str | Callable[..., Any], items: Sequence[Iterable[Any]] | TableBlocks, **how: Any
     ) -> MapResults:
         """Start a loop. The keywords are those of its Mapping."""
         with checking_arguments():

@@ -73,7 +73,7 @@ class InBlock(msgspec.Struct, frozen=True, array_like=True):
         return self.block.value.packed_bytes
 
 
-class Parts(NamedTuple):
+class TableBlocks(NamedTuple):
     """Items that an entrance has cut into blocks of the kind PARTS. It leaves them unchanged until the loop has ended.
 
     Attributes:
@@ -227,7 +227,7 @@ def blocks_of(calls: FlatArguments, pack_objects: PackObjects) -> list[Block] | 
     return blocks
 
 
-def blocks_of_parts(parts: Parts, *, is_pickled: bool) -> list[Block] | None:
+def blocks_of_parts(parts: TableBlocks, *, is_pickled: bool) -> list[Block] | None:
     """Return the blocks that an entrance has cut. None: they cannot be sent.
 
     Args:

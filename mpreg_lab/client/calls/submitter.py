@@ -34,7 +34,7 @@ from mpreg_lab.loop_thread import LoopThread, uninterrupted
 from mpreg_lab.protocol.messages import Each, NewSteps
 from mpreg_lab.step_context import has_seed, is_in_step
 from mpreg_lab.types import FunctionName, StepName
-from mpreg_lab.values.blocks import Block, Parts, blocks_of, blocks_of_parts
+from mpreg_lab.values.blocks import Block, TableBlocks, blocks_of, blocks_of_parts
 from mpreg_lab.values.copies.copying import SubmittedMemo, copied_arguments, is_handle_class
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.payload import CannotTravelError, Payload
@@ -395,7 +395,7 @@ class Submitter:
             return session.sends_bytes
         return functions.by_code or (session.is_connected and session.sends_bytes)
 
-    def pack_items(self, step: Step, calls: FlatArguments | Parts) -> list[Block] | None:
+    def pack_items(self, step: Step, calls: FlatArguments | TableBlocks) -> list[Block] | None:
         """Pack the arguments of the calls of a loop as they are now. None: each call needs a row of its own.
 
         Args:
@@ -410,7 +410,7 @@ class Submitter:
 
         @cache
         def send_classes() -> None:
-            objects = calls.source if isinstance(calls, Parts) else calls.values
+            objects = calls.source if isinstance(calls, TableBlocks) else calls.values
             self._prepare((replace(step, args=(*step.args, objects)),), uses_earlier=False, doing="map()")
 
         def pack_objects(items: list[tuple[Any, ...]]) -> Payload | None:
@@ -419,7 +419,7 @@ class Submitter:
             send_classes()
             return snapshot_of(items, is_pickled=is_pickled)
 
-        if isinstance(calls, Parts):
+        if isinstance(calls, TableBlocks):
             send_classes()
             return blocks_of_parts(calls, is_pickled=is_pickled)
         return blocks_of(calls, pack_objects)

@@ -17,7 +17,7 @@ import pandas as pd
 from pandas.api.typing import DataFrameGroupBy, SeriesGroupBy
 
 from mpreg_lab.client.runs.failed_items import ItemNote, ResultsNote, results_note
-from mpreg_lab.values.blocks import Parts
+from mpreg_lab.values.blocks import TableBlocks
 from mpreg_lab.values.items import Item
 from mpreg_lab.values.packing.error_pickling import notes_of
 from mpreg_lab.workflow.steps.step_options import RELEASED_IN_CALLS, VALUES
@@ -43,7 +43,7 @@ class PandasEngine:
         star: Whether the function receives the parts of each item as its arguments.
     """
 
-    def __init__(self, start: Callable[[Function, Parts], MapResults], *, star: bool = False) -> None:
+    def __init__(self, start: Callable[[Function, TableBlocks], MapResults], *, star: bool = False) -> None:
         self._start = start
         self._star = star
 
@@ -197,7 +197,7 @@ class PandasEngine:
     ) -> TableResults:
         if not parts:
             return TableResults([], [], [])
-        results = self._start(function, Parts(parts, width, data))
+        results = self._start(function, TableBlocks(parts, width, data))
         try:
             values = results.rest(_GO_ON.format(kind=kind))
         except (Exception, KeyboardInterrupt) as error:

@@ -41,7 +41,7 @@ from mpreg_lab.errors import UnserialisableResultError
 from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, Result, StepName
-from mpreg_lab.values.blocks import BlockKind, Blocks, Parts, size_of
+from mpreg_lab.values.blocks import BlockKind, Blocks, TableBlocks, size_of
 from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.payload import add_note
@@ -160,7 +160,7 @@ class Mapping:
         self,
         client: Submitter,
         function: str | Callable[..., Any],
-        iterables: Sequence[Iterable[Any]] | Parts,
+        iterables: Sequence[Iterable[Any]] | TableBlocks,
         *,
         timeout: float | None = None,
         chunksize: int = 1,
@@ -174,7 +174,7 @@ class Mapping:
             _check_size("chunksize", chunksize, least=0)  # as in `len(items) // 100`
             if buffersize is not None:
                 _check_size("buffersize", buffersize)
-            if settings.star and not isinstance(iterables, Parts) and len(iterables) != 1:
+            if settings.star and not isinstance(iterables, TableBlocks) and len(iterables) != 1:
                 raise TypeError(f"star=True needs one iterable of tuples, not {len(iterables)} iterables")
         chunksize = max(1, chunksize)
         self._settings = settings
@@ -233,9 +233,9 @@ class Mapping:
         iterables, self._iterables = self._iterables, []
         try:
             is_pickled = self._client.pickles_arguments()
-            if self._buffered is None or isinstance(iterables, Parts):
-                calls: FlatArguments | Parts
-                if isinstance(iterables, Parts):
+            if self._buffered is None or isinstance(iterables, TableBlocks):
+                calls: FlatArguments | TableBlocks
+                if isinstance(iterables, TableBlocks):
                     calls = iterables
                 else:
                     # `Executor.map` raises the exception of an iterable at once, and its callers expect that there.
@@ -348,7 +348,7 @@ class Mapping:
             self._error = error
             self.close()
 
-    def _add(self, calls: FlatArguments | Parts) -> None:
+    def _add(self, calls: FlatArguments | TableBlocks) -> None:
         if self._settings.star and isinstance(calls, FlatArguments):
             with checking_arguments():
                 groups = unpacked(calls.values, self._count)
@@ -357,9 +357,9 @@ class Mapping:
         else:
             self._add_calls(calls)
 
-    def _add_calls(self, calls: FlatArguments | Parts) -> None:
+    def _add_calls(self, calls: FlatArguments | TableBlocks) -> None:
         if calls and not self._add_items(calls):
-            arguments = calls.arguments() if isinstance(calls, Parts) else calls
+            arguments = calls.arguments() if isinstance(calls, TableBlocks) else calls
             for first in range(0, len(arguments), MAX_STEPS):
                 self._add_rows(arguments[first : first + MAX_STEPS])
 
@@ -371,7 +371,7 @@ class Mapping:
             return Step(name, function, **options)
         return Step(name, SENT_FUNCTION, (function,), **options)
 
-    def _add_items(self, calls: FlatArguments | Parts) -> bool:
+    def _add_items(self, calls: FlatArguments | TableBlocks) -> bool:
         """Add calls as a range. Return False if they need rows of their own."""
         if isinstance(self._function, str) and self.owner.function(self._function) is None:  # type: ignore[arg-type]
             return False  # It may be a function of an MPREG server, which takes no blocks.
@@ -426,7 +426,7 @@ class Mapping:
             self._run = self._open_run = None
         self._added(run, placed.own, calls, MAX_STEPS)
 
-    def _added(self, run: RowRun, keys: range, calls: FlatArguments | Parts, most_described: int) -> None:
+    def _added(self, run: RowRun, keys: range, calls: FlatArguments | TableBlocks, most_described: int) -> None:
         """Let new steps begin, as members of the fan-out."""
         self._rows.append((run, keys))
         if self._buffered is None:
