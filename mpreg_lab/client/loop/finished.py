@@ -8,11 +8,12 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from mpreg_lab.client.runs.map_run import MapRun
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.errors import MpregError
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.record import StepTable
+
+from .loop_runs import is_own
 
 
 def finished_results(
@@ -25,9 +26,7 @@ def finished_results(
         first: The results that were yielded, if the caller has not received them. The runs have released large ones.
         left_out: The positions that these lack.
     """
-    readers = [
-        (run.table, run.result_reader() if isinstance(run, MapRun) else run.value_of, keys) for run, keys in steps
-    ]
+    readers = [(run.table, run.result_reader() if is_own(run) else run.value_of, keys) for run, keys in steps]
     return partial(_collect, readers, first, left_out)
 
 

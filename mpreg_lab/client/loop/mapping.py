@@ -1,7 +1,7 @@
 """`map`: adds the items of a loop to a run, and yields their results in order.
 
 The items are packed into blocks, and added as one range. Their steps are only created when someone asks for them. Calls
-that need more than their arguments, because they wait for futures or have large values, are added as ordinary rows. In
+that need more than their arguments, because they wait for futures or have large values, are added as ordinary steps. In
 both cases, the same queue, batches and routine on the nodes make the calls.
 """
 
@@ -11,21 +11,17 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError
-from contextlib import suppress
 from copy import deepcopy
-from functools import partial
 from itertools import chain, islice
-from operator import index, length_hint
+from operator import index
 from typing import Any, Self
 
 from msgspec.structs import replace
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.client.aio import RunOwner
-from mpreg_lab.client.arguments import is_small
 from mpreg_lab.client.blocking import checking_arguments, hide_internal_frames, their_frames
 from mpreg_lab.client.calls.advice import advise
-from mpreg_lab.client.calls.call_runs import MOST_CALLS, without_arguments
 from mpreg_lab.client.calls.futures import futures_in
 from mpreg_lab.client.calls.inputs import read_arguments, steady, unpacked
 from mpreg_lab.client.calls.progress import Progress
@@ -33,7 +29,6 @@ from mpreg_lab.client.calls.submitter import Submitter, with_futures_as_referenc
 from mpreg_lab.client.history import keep_failure
 from mpreg_lab.client.runs.failed_items import results_note, set_note
 from mpreg_lab.client.runs.items import Items
-from mpreg_lab.client.runs.map_run import MapRun
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.seeds import seed_of_inner_loop
@@ -41,11 +36,10 @@ from mpreg_lab.errors import UnserialisableResultError
 from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, Result, StepName
-from mpreg_lab.values.blocks import BlockKind, Blocks, TableBlocks, size_of
+from mpreg_lab.values.blocks import BlockKind, Blocks, TableBlocks
 from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.payload import add_note
-from mpreg_lab.values.unpickling import load_plain
 from mpreg_lab.workflow.model import Group, Step, Workflow
 from mpreg_lab.workflow.parameters import parameters_of_calls
 from mpreg_lab.workflow.plan import SENT_FUNCTION, validate
@@ -58,6 +52,7 @@ from mpreg_lab.workflow.steps.step_options import RAISE, SKIP
 from mpreg_lab.workflow.steps.wrappers import name_of
 
 from .finished import finished_results
+from .loop_runs import LoopRuns, is_own
 from .settings import DEFAULT_SETTINGS, LoopSettings
 
 MAP_TIMEOUT = "the next result was not available in time, so the remaining calls were cancelled"
@@ -69,11 +64,7 @@ _REFILLS = 16
 """A buffer is refilled in so many parts."""
 _MOST_IN_BATCH = 100_000
 """The limit for `chunksize`."""
-_MOST_PACKED_BYTES = 32 << 20
-"""A run keeps its items. With a buffer, the next run begins when they take this much."""
 _LOADED_AT_ONCE = 1024
-_KEPT_BYTES = 1024
-"""A run keeps results up to this size after they were yielded."""
 _GO_ON_IN_ONE_LINE = (
     "to get the results of the other items: parallel_map(..., return_exceptions=True), or on_error=None"
 )
@@ -203,18 +194,19 @@ class Mapping:
         self.left_out: list[int] = []
         self.replaced: list[int] = []
         self.go_on = _GO_ON
-        self._all_rows: list[tuple[RowRun, range]] = []
+        self._all_ranges: list[tuple[RowRun, range]] = []
         """Empty with a buffer, because an endless map would collect them forever."""
         self._passed = 0
-        """The number of items before those in `_rows`."""
+        """The number of items before those in `_ranges`."""
         self._notes: set[str] = set()
         self._size = length_of_shortest(iterables) if self._max_failures else None
         self._open_run = client.open_run()
         self._progress = Progress(settings.desc or self._name, grows=buffersize is not None, is_shown=settings.progress)
-        self._run: RowRun | None = None
+        self._runs = LoopRuns(client, self._context, is_listed=True, is_endless=buffersize is not None)
+        self._has_name_in_open_run = False
         self._first_run = None if self._open_run is None else self._open_run.id
         self._group = StepName(self._name)
-        self._rows: deque[tuple[RowRun, range]] = deque()
+        self._ranges: deque[tuple[RowRun, range]] = deque()
         """The steps whose results have not been yielded."""
         self.arrived: list[Any] = []
         """Results that come before the next one of `results`, the first one last."""
@@ -260,8 +252,8 @@ class Mapping:
     def results(self) -> Generator[Any, None, None]:
         """Yield the results in order, and print the output of their calls. At the end, cancel the remaining calls."""
         try:
-            while self._rows:
-                run, keys = self._rows[0]
+            while self._ranges:
+                run, keys = self._ranges[0]
                 key = keys.start
                 while key < keys.stop:
                     if not run.queue.has_ended(key):
@@ -270,24 +262,28 @@ class Mapping:
                         self._read_next()
                     # With a buffer, each result that is used makes room for one more item.
                     most = min(keys.stop - key, _LOADED_AT_ONCE if self._unread is None else 1)
-                    if isinstance(run, MapRun) and (count := self._take_range(run, key, most)):
-                        key += count
+                    self.arrived += reversed(self._runs.take_range(run, range(key, key + most)))
+                    if self.arrived:
+                        key += len(self.arrived)
                         yield self.arrived.pop()
                         continue
+                    if key in run.table.printed:
+                        output = warn_again(run.table.printed[key], self._notes)
+                        terminal.write(terminal.without_repeats(output, self._notes))
                     if run.table.status[key].succeeded:
-                        yield self._take(run, key)
+                        yield self._runs.take(run, key)
                     else:
                         yield from self._instead(run, key, self._passed + key - keys.start)
                     key += 1
-                self._rows.popleft()
+                self._ranges.popleft()
                 self._passed += len(keys)
-                if isinstance(run, MapRun) and not self._rows and self._settings.progress:
+                if is_own(run) and not self._ranges and self._settings.progress:
                     advise(run.record, self._packed_s, may_use_threads=self._may_use_threads())
             if self._error is not None:
                 raise self._error
         finally:
             self._unread = self._error = None
-            if self._rows:
+            if self._ranges:
                 self.owner.call_soon(self.cancel)  # The garbage collector may be the caller.
 
     def _may_use_threads(self) -> bool:
@@ -296,18 +292,17 @@ class Mapping:
 
     def close(self) -> None:
         """Add no more calls."""
-        run, self._run, self._unread = self._run, None, None
+        self._unread = None
         if self._finalizer is not None:
             # It keeps the runs alive, and the traceback of one of their exceptions can refer to the iterator.
             self._finalizer.detach()
-        if isinstance(run, MapRun):
-            run.close()
+        self._runs.close()
 
     def cancel(self) -> None:
         """Cancel the calls that have not ended."""
-        rows, self._rows = self._rows, deque()
-        for run, keys in rows:
-            if isinstance(run, MapRun):
+        ranges, self._ranges = self._ranges, deque()
+        for run, keys in ranges:
+            if is_own(run):
                 run.cancel()
             else:
                 run.queue.drop(keys)
@@ -315,7 +310,7 @@ class Mapping:
 
     def cancel_and_wait(self) -> None:
         """Cancel the calls, and give the entry node a moment to do so. No call starts afterwards."""
-        runs = {run for run, _ in self._rows if isinstance(run, MapRun)}
+        runs = {run for run, _ in self._ranges if is_own(run)}
         self.cancel()
         for run in () if on_node_loop() or self.owner.here else runs:
             run.join(_CANCEL_S)
@@ -361,7 +356,7 @@ class Mapping:
         if calls and not self._add_items(calls):
             arguments = calls.arguments() if isinstance(calls, TableBlocks) else calls
             for first in range(0, len(arguments), MAX_STEPS):
-                self._add_rows(arguments[first : first + MAX_STEPS])
+                self._add_steps(arguments[first : first + MAX_STEPS])
 
     def _step(self, function: str | Callable[..., Any]) -> Step:
         """Return what the next steps have in common. It has the name of the first one."""
@@ -372,7 +367,7 @@ class Mapping:
         return Step(name, SENT_FUNCTION, (function,), **options)
 
     def _add_items(self, calls: FlatArguments | TableBlocks) -> bool:
-        """Add calls as a range. Return False if they need rows of their own."""
+        """Add calls as a range. Return False if they need steps of their own."""
         if isinstance(self._function, str) and self.owner.function(self._function) is None:  # type: ignore[arg-type]
             return False  # It may be a function of an MPREG server, which takes no blocks.
         function = self._client.offered(self._function)
@@ -387,16 +382,14 @@ class Mapping:
         run = self._next_run()
         names = ItemNames(self._group, range(self._count, self._count + len(packed)))
         items = Items(self._step(function), names, packed, calls.width, originals)
-        keys = self._client.add_items(run, items, self._context, self._batch_size, self._settings.n_jobs or 0)
+        keys = self._runs.add(run, items, self._batch_size, self._settings.n_jobs or 0)
         if keys is None:
             return False
-        if isinstance(run, MapRun):
-            run.packed_bytes += sum(map(size_of, blocks))
         is_cheap = originals is None and not _is_about_single_calls(items.step)
         self._added(run, keys, calls, _MOST_DESCRIBED if is_cheap else MAX_STEPS)
         return True
 
-    def _add_rows(self, calls: FlatArguments) -> None:
+    def _add_steps(self, calls: FlatArguments) -> None:
         futures = futures_in(calls.values)
         waits = not all(future.done() for future in futures)
         function = self._client.offered(self._function, waits=waits)
@@ -423,19 +416,19 @@ class Mapping:
                 break
             if run.queue.cancelled or run.refusal is not None:
                 raise run.refusal or CancelledError()
-            self._run = self._open_run = None
+            self._runs.current = self._open_run = None
         self._added(run, placed.own, calls, MAX_STEPS)
 
     def _added(self, run: RowRun, keys: range, calls: FlatArguments | TableBlocks, most_described: int) -> None:
         """Let new steps begin, as members of the fan-out."""
-        self._rows.append((run, keys))
+        self._ranges.append((run, keys))
         if self._buffered is None:
-            self._all_rows.append((run, keys))
+            self._all_ranges.append((run, keys))
         self._count += len(keys)
         is_whole = self._buffered is None and len(keys) == self._count and not self._settings.star
         if is_whole and isinstance(calls, FlatArguments) and len(keys) <= most_described:
             run.queue.add_groups([self._described(calls)])
-        elif isinstance(run, MapRun):
+        elif is_own(run):
             run.record.items = ItemNames(self._group, range(self._first_in_run, self._count))
         else:
             run.queue.add_members(self._group, {run.table.names[key]: {} for key in keys})
@@ -450,39 +443,29 @@ class Mapping:
         return Group(self._group, tuple(names), parameters_of_calls(called, positional, {}))
 
     def _next_run(self) -> RowRun:
-        """Return the run for further calls. An endless map begins new ones, so that the tables stay small."""
-        run = self._run
-        if run is not None and not self._is_full(run):
-            return run
-        if run is not None:
-            run.close()
-        if self._open_run is not None:
-            self._run = self._open_run
-            self._group = self._run.queue.unique(self._name)
-            return self._run
-        self._run = run = MapRun(self.owner, self._name, self._context)
-        run.queue.unique(self._group)  # The row for a future among the items could otherwise take the name.
+        """Return the run for further items."""
+        if self._open_run is None:
+            return self._runs.own_run(self._name, self._show)
+        if not self._has_name_in_open_run:
+            self._has_name_in_open_run = True
+            self._group = self._open_run.queue.unique(self._name)
+        return self._open_run
+
+    def _show(self, run: RowRun) -> None:
+        """Add a new run of the loop to the history and to the progress line."""
+        run.queue.unique(self._group)  # The step for a future among the items could otherwise take the name.
         self._first_in_run = self._count
         run.continues, self._first_run = self._first_run, self._first_run or run.id
         self._client.aio.runs.add(run)
-        self._client.calls.add(run)
         self._progress.add(run)
-        self._client.keep_cluster_for(run)
-        run.at_end(partial(self._client.calls.discard, run))
-        return run
-
-    def _is_full(self, run: RowRun) -> bool:
-        if self._buffered is None or not isinstance(run, MapRun):
-            return False
-        return len(run.table) >= MOST_CALLS or run.packed_bytes >= _MOST_PACKED_BYTES
 
     # --- results ---
 
     def offer_results(self, error: BaseException, first: list[Any]) -> None:
         """Let `results_so_far` find the results in the exception that ends the loop. See `finished_results`."""
-        if self._all_rows:
-            set_note(error, results_note(finished_results(self._all_rows, first, self.left_out)))
-            self._all_rows = []  # The traceback can refer to the iterator.
+        if self._all_ranges:
+            set_note(error, results_note(finished_results(self._all_ranges, first, self.left_out)))
+            self._all_ranges = []  # The traceback can refer to the iterator.
         keep_failure(self._client.aio.runs, error)
 
     @hide_internal_frames
@@ -497,8 +480,6 @@ class Mapping:
     def _instead(self, run: RowRun, key: int, position: int) -> list[Any]:
         """Return what is yielded for a step without a result, or raise its exception."""
         table, step = run.table, run.queue.steps[key]
-        if key in table.printed:
-            terminal.write(terminal.without_repeats(warn_again(table.printed[key], self._notes), self._notes))
         error, fallback = run.error_of(key), table.fallback.get(key)
         if error is None:
             error = CancelledError(f"step {table.names[key]!r} was cancelled, or a call whose result it needs")
@@ -524,52 +505,6 @@ class Mapping:
             add_note(error, self.go_on)
         self.cancel_and_wait()
         raise run.with_own_traceback(error)
-
-    def _take_range(self, run: MapRun, key: int, most: int) -> int:
-        """Put the results of a range into `arrived`, from this step on. Return their number.
-
-        The run keeps small pickles, and releases the others.
-        """
-        found = run.briefs.range_at(key)
-        if found is None:
-            return 0
-        first, briefs = found
-        taken = briefs[key - first : key - first + most]
-        kinds = set(map(type, taken))
-        if bytes not in kinds:
-            self.arrived += reversed(taken)
-            return len(taken)
-        values: list[Any] = []
-        with suppress(Exception):  # `_take` raises it when its turn has come.
-            if len(kinds) == 1:
-                values.extend(map(load_plain, taken))
-            else:
-                values.extend(load_plain(brief) if type(brief) is bytes else brief for brief in taken)
-        self.arrived += reversed(values)
-        if self._client.aio.runs.stored is None and max(map(length_hint, taken)) > _KEPT_BYTES:
-            loaded = enumerate(taken[: len(values)], key)
-            large = [at for at, brief in loaded if type(brief) is bytes and len(brief) > _KEPT_BYTES]
-            for at in large:
-                briefs[at - first] = ...
-            if large and run.queue.sends_bytes:  # Otherwise, the entry node has the same list.
-                self._client.forget(run, *[run.table.names[at] for at in large])
-        return len(values)
-
-    def _take(self, run: RowRun, key: int) -> Any:
-        """Return a result, and release it if it is large. With a store, it may still have to be saved."""
-        table = run.table
-        name = table.names[key]
-        if key in table.printed:
-            terminal.write(terminal.without_repeats(warn_again(table.printed[key], self._notes), self._notes))
-        value = run.value_of(name)
-        has_step = self._buffered is not None and isinstance(run, MapRun) and key in run.queue.steps
-        if has_step and not is_small(run.queue.steps[key].args):
-            run.queue.steps[key] = without_arguments(run.queue.steps[key])
-        if self._client.aio.runs.stored is not None or is_small(value):
-            return run.keep_value(name, value)
-        run.discard_value(name)
-        self._client.forget(run, name)
-        return value
 
 
 class _AwaitedStep:

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from mpreg_lab import DaskCluster, Group, LocalCluster, Ref, Step, Workflow, parse_workflow
-from mpreg_lab.client.loop import mapping
+from mpreg_lab.client.loop import loop_runs
 from mpreg_lab.errors import NotCachedError
 from mpreg_lab.node.cache import changes
 from mpreg_lab.view.summaries.reasons import cache_texts, changed_lines, reasons_line
@@ -370,7 +370,7 @@ def test_equal_calls_of_a_map_are_separate_draws_of_which_one_is_the_single_call
 
 
 def test_draws_are_separate_in_a_map_that_needs_several_runs(analyst, monkeypatch):
-    monkeypatch.setattr(mapping, "MOST_CALLS", 4)
+    monkeypatch.setattr(loop_runs, "MOST_CALLS", 4)
     analyst.define(DRAW)
 
     first, second = (list(analyst.cluster.map("total", [1] * 12, buffersize=2)) for _ in range(2))
@@ -379,7 +379,7 @@ def test_draws_are_separate_in_a_map_that_needs_several_runs(analyst, monkeypatc
 
 
 def test_draws_are_separate_in_long_maps_that_take_turns(analyst, monkeypatch):
-    monkeypatch.setattr(mapping, "MOST_CALLS", 2)
+    monkeypatch.setattr(loop_runs, "MOST_CALLS", 2)
     analyst.define(DRAW)
 
     # Each begins when the earlier ones are in their second run. The entry node forgets the draws of the first two.

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow, WorkflowError, parse_workflow
 from mpreg_lab.client.blocking import plain_wait
 from mpreg_lab.client.calls import call_runs, kept_arguments, shutdown
-from mpreg_lab.client.loop import mapping
+from mpreg_lab.client.loop import loop_runs
 from mpreg_lab.client.weak import release_unused
 from mpreg_lab.errors import (
     MpregError,
@@ -175,7 +175,7 @@ def test_an_exit_in_a_call_is_raised_by_its_future(cluster):
 
 
 def test_with_a_buffer_an_endless_input_is_read_as_the_results_are_used(cluster, monkeypatch):
-    monkeypatch.setattr(mapping, "MOST_CALLS", 10)
+    monkeypatch.setattr(loop_runs, "MOST_CALLS", 10)
     numbers = count()
 
     results = cluster.map(add, numbers, repeat(1), buffersize=4)
