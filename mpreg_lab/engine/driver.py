@@ -11,7 +11,8 @@ import msgspec
 from mpreg_lab.errors import MpregError
 from mpreg_lab.system import loops
 from mpreg_lab.workflow.record import FaultNote
-from mpreg_lab.workflow.scheduling.scheduler import Abort, Cancel, Event, Execute, RunScheduler, Tick
+from mpreg_lab.workflow.scheduling.events import Abort, Cancel, Event, Execute, Tick
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 
 LIVE_S = 0.02
 """Seconds between reports of an active run: short enough for live views, long enough to batch short steps."""

@@ -53,8 +53,8 @@ from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref, follow
 from mpreg_lab.workflow.plan import Plan, make_plan
 from mpreg_lab.workflow.record import FaultNote, RunRecord, lasting
+from mpreg_lab.workflow.scheduling.ready import Demand
 from mpreg_lab.workflow.scheduling.rows import NO_STEPS
-from mpreg_lab.workflow.scheduling.scheduler import Demand
 
 from .appends import MOST_EARLY, check_each, problems
 from .entry_run import EntryRun

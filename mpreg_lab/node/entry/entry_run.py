@@ -44,13 +44,11 @@ from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse
 from mpreg_lab.workflow.ranges import RangeValues, overlap
 from mpreg_lab.workflow.record import FaultNote, RunRecord, StepStatus, StepTable
-from mpreg_lab.workflow.scheduling.retries import LONGEST_DELAY_S, notice_of_delay
-from mpreg_lab.workflow.scheduling.scheduler import (
+from mpreg_lab.workflow.scheduling.events import (
     Abort,
     Added,
     Began,
     Closed,
-    Demand,
     Dropped,
     Event,
     Execute,
@@ -59,11 +57,11 @@ from mpreg_lab.workflow.scheduling.scheduler import (
     Raised,
     ReadJournal,
     Returned,
-    RunScheduler,
     Supplied,
-    failure_of,
-    retry_advice,
 )
+from mpreg_lab.workflow.scheduling.ready import Demand
+from mpreg_lab.workflow.scheduling.retries import LONGEST_DELAY_S, notice_of_delay
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler, failure_of, retry_advice
 from mpreg_lab.workflow.scheduling.throttles import RunPermits, Throttles
 
 from .appends import AppendQueue

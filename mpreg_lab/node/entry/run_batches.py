@@ -14,7 +14,7 @@ from mpreg_lab.values.items import BRIEF_TYPES, Item, item_of, payload_of, plain
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.ranges import Times
-from mpreg_lab.workflow.scheduling.scheduler import ReturnedMany
+from mpreg_lab.workflow.scheduling.events import ReturnedMany
 
 _BATCH_BYTES = 4 << 20
 """The items of a batch take at most about this much, unless the user has chosen its size."""

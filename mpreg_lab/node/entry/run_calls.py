@@ -44,8 +44,7 @@ from mpreg_lab.workflow.columns import LazyColumn, are_all, compact, fill, read
 from mpreg_lab.workflow.model import Step, references
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.ranges import ranges_of
-from mpreg_lab.workflow.scheduling.fallbacks import Shortened, ShortenedLists, fallbacks_for
-from mpreg_lab.workflow.scheduling.scheduler import (
+from mpreg_lab.workflow.scheduling.events import (
     Abort,
     Began,
     Event,
@@ -55,9 +54,10 @@ from mpreg_lab.workflow.scheduling.scheduler import (
     Raised,
     Reported,
     Returned,
-    RunScheduler,
     Waiting,
 )
+from mpreg_lab.workflow.scheduling.fallbacks import Shortened, ShortenedLists, fallbacks_for
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 
 from .run_batches import ItemArguments, item_for, returned_many
 from .run_values import RunValues

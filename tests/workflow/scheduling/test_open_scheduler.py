@@ -8,8 +8,7 @@ from mpreg_lab.errors import WorkflowError
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import Earlier, Reuse
 from mpreg_lab.workflow.record import RunStatus
-from mpreg_lab.workflow.scheduling.rows import NO_STEPS
-from mpreg_lab.workflow.scheduling.scheduler import (
+from mpreg_lab.workflow.scheduling.events import (
     Abort,
     Added,
     Closed,
@@ -18,10 +17,10 @@ from mpreg_lab.workflow.scheduling.scheduler import (
     HandedBack,
     Raised,
     Returned,
-    RunScheduler,
     Supplied,
-    failure_of,
 )
+from mpreg_lab.workflow.scheduling.rows import NO_STEPS
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler, failure_of
 from tests.workflow.scheduling.test_scheduler import BROKEN, Nodes
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from mpreg_lab.workflow.record import StepStatus
-from mpreg_lab.workflow.scheduling.scheduler import Lost, Waiting
+from mpreg_lab.workflow.scheduling.events import Lost, Waiting
 
 from .test_scheduler import Bench, step
 

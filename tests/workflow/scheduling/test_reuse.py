@@ -10,7 +10,8 @@ from mpreg_lab.workflow import plan as reuse
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import Plan, Reuse, reusable, validate
 from mpreg_lab.workflow.record import RunStatus, StepStatus
-from mpreg_lab.workflow.scheduling.scheduler import Execute, Returned, RunScheduler
+from mpreg_lab.workflow.scheduling.events import Execute, Returned
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from tests.events import write
 
 untyped: Any = reuse

@@ -13,11 +13,12 @@ from mpreg_lab.types import NodeName
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import FaultKind, FaultNote, RunStatus, StepStatus
-from mpreg_lab.workflow.scheduling import scheduler
-from mpreg_lab.workflow.scheduling.scheduler import Abort, Execute, RunScheduler, failure_of
+from mpreg_lab.workflow.scheduling import events, scheduler
+from mpreg_lab.workflow.scheduling.events import Abort, Execute
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler, failure_of
 from tests.dags import Needs, below, dags
 
-untyped: Any = scheduler
+untyped: Any = events
 Began, Cancel, Freed, HandedBack, Lost, Raised, Returned, Tick, Waiting = (
     untyped.Began,
     untyped.Cancel,
