@@ -31,11 +31,13 @@ def take_violations() -> list[str]:
 class Checker:
     """Stands between a scheduler and its placer to count slots, and keeps what a check compares with."""
 
-    def __init__(self, placer: Any, names: Any, rows: Any) -> None:
-        self._names = names
-        self._rows = rows
+    names: Any
+    rows: Any
+
+    def __init__(self, placer: Any) -> None:
         self.slots: dict[tuple[str, str], int] = {}
         self._placer = placer
+        self.has_started = False
         self._events = 0
         self._status: list[Any] = []
         self._version = 0
@@ -61,10 +63,10 @@ class Checker:
         self._placer.ended_many(node, step, keys, total_s)
 
     def _count_many(self, node: str, keys: Any, change: int) -> None:
-        if len(self._rows) > _LARGEST:
+        if len(self.rows) > _LARGEST:
             return  # No check reads these slots, and they would be a part of the memory that tests measure.
         for key in keys:
-            self._count((node, self._names[key]), change)
+            self._count((node, self.names[key]), change)
 
     def _count(self, slot: tuple[str, str], change: int) -> None:
         if count := self.slots.pop(slot, 0) + change:
@@ -103,24 +105,30 @@ class Checker:
 
 
 def install() -> None:
-    """Check all schedulers that start from now on. Further calls have no effect."""
+    """Check all schedulers that are created from now on. Further calls have no effect."""
     if hasattr(RunScheduler.start, "__wrapped__"):
         return
-    start, handle = RunScheduler.start, RunScheduler.handle
+    init, start, handle = RunScheduler.__init__, RunScheduler.start, RunScheduler.handle
+
+    @wraps(init)
+    def checked_init(self: Any, plan: Any, placer: Any, *args: Any, batcher: Any = None, **kwargs: Any) -> None:
+        checker = Checker(placer)
+        init(self, plan, checker, *args, batcher=batcher and checker, **kwargs)
+        checker.names = self.record.table.names
+        checker.rows = self.rows
 
     @wraps(start)
     def checked_start(self: Any, *args: Any, **kwargs: Any) -> Any:
-        checker = self._placer = Checker(self._placer, self.record.table.names, self.rows)
-        self._batcher = self._batcher and checker
         todo = start(self, *args, **kwargs)
-        checker.after_event(self, "start")
-        checker.after_call(self, "start")
+        self._placer.has_started = True
+        self._placer.after_event(self, "start")
+        self._placer.after_call(self, "start")
         return todo
 
     @wraps(handle)
     def checked_handle(self: Any, *events: Any) -> Any:
         todo = handle(self, *events)
-        if type(self._placer) is Checker:
+        if type(self._placer) is Checker and self._placer.has_started:
             self._placer.after_event(self, events[-1:])  # The steps that have become ready were placed since.
             self._placer.after_call(self, events[-1:])
         return todo
@@ -128,10 +136,11 @@ def install() -> None:
     def checked(handler: Callable[[Any, Any], None]) -> Callable[[Any, Any], None]:
         def handle_event(self: Any, event: Any) -> None:
             handler(self, event)
-            if type(self._placer) is Checker:
+            if type(self._placer) is Checker and self._placer.has_started:
                 self._placer.after_event(self, event)
 
         return handle_event
 
+    RunScheduler.__init__ = checked_init
     RunScheduler.start, RunScheduler.handle = checked_start, checked_handle
     module._HANDLE.update({kind: checked(handler) for kind, handler in module._HANDLE.items()})

@@ -22,7 +22,13 @@ _WITHOUT_RESULT = frozenset(status for status in _ENDED if not status.succeeded)
 
 def violations(scheduler: RunScheduler, slots: Slots) -> Iterator[str]:
     """Yield a description of each invariant of the rows that does not hold."""
-    columns = (scheduler._missing, scheduler._is_sent, scheduler._attempt, scheduler._node, scheduler._next)
+    columns = (
+        scheduler._missing,
+        scheduler.attempts.is_sent,
+        scheduler.attempts.number,
+        scheduler.attempts.node,
+        scheduler.attempts.follower,
+    )
     count = len(scheduler.rows)
     # A client that shares the record appends its rows before the scheduler does.
     if any(len(column) != count for column in columns) or len(scheduler.record.table) < count:
@@ -88,7 +94,7 @@ def _progress(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[
     limited = {key for _, key, _, is_timeout in timers if is_timeout}
     limited.update(key for _, _, keys in scheduler._batch_timers for key in keys)
     for key in unfinished:
-        sent = scheduler._is_sent[key]
+        sent = scheduler.attempts.is_sent[key]
         reasons = ["a slot"] * queued.get(key, 0)
         if sent:
             reasons.append("its node")
@@ -101,7 +107,7 @@ def _progress(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[
             reasons.append("a timer")
         if len(reasons) != 1:
             yield key, f"waits for {' and '.join(reasons) or 'nothing'}"
-        if sent and steps[key].timeout_s is not None and key not in limited and scheduler.node_of(key) != POOL:
+        if sent and steps[key].timeout_s is not None and key not in limited and scheduler.attempts.node[key] != POOL:
             yield key, "has no timer for its timeout"
 
 
@@ -109,8 +115,12 @@ def _attempts(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[
     """A step is sent at most once more than it has retries, and the table shows the attempt that a node has."""
     table = scheduler.record.table
     for key in unfinished:
-        attempt, node, retries = scheduler._attempt[key], scheduler._node[key], scheduler.rows.steps[key].retries
-        if not scheduler._is_sent[key]:
+        attempt, node, retries = (
+            scheduler.attempts.number[key],
+            scheduler.attempts.node[key],
+            scheduler.rows.steps[key].retries,
+        )
+        if not scheduler.attempts.is_sent[key]:
             if table.status[key] is StepStatus.RUNNING:
                 yield key, "is on no node"
             if not 0 <= attempt <= retries:
@@ -126,18 +136,21 @@ def _attempts(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[
 def _chains(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[int, str]]:
     """A step that was sent before its last input exists follows the step that computes it, on the same node."""
     for key in unfinished:
-        if scheduler._is_sent[key] and scheduler._missing[key]:
-            before = [need for need in scheduler.rows.needs[key] if scheduler._next[need] == key]
+        if scheduler.attempts.is_sent[key] and scheduler._missing[key]:
+            before = [need for need in scheduler.rows.needs[key] if scheduler.attempts.follower[need] == key]
             if scheduler._missing[key] != 1 or len(before) != 1:
                 yield key, "was sent without its inputs, and is in no chain"
-            elif not scheduler._is_sent[before[0]] or scheduler._node[before[0]] != scheduler._node[key]:
+            elif (
+                not scheduler.attempts.is_sent[before[0]]
+                or scheduler.attempts.node[before[0]] != scheduler.attempts.node[key]
+            ):
                 yield key, f"follows row {before[0]} in a chain, which is not on its node"
 
 
 def _outcomes(scheduler: RunScheduler) -> Iterator[tuple[int, str]]:
     """Values, errors and causes belong to steps with the matching status."""
     table, keys = scheduler.record.table, scheduler.rows.keys
-    for key, sent in enumerate(scheduler._is_sent):
+    for key, sent in enumerate(scheduler.attempts.is_sent):
         status = table.status[key]
         if sent and status in _ENDED:
             yield key, "is still on a node"
@@ -156,19 +169,19 @@ def _outcomes(scheduler: RunScheduler) -> Iterator[tuple[int, str]]:
         if table.status[key] not in (StepStatus.FAILED, StepStatus.SKIPPED):
             yield key, "has a fallback"
     for key in table.waits_for:
-        if scheduler._is_sent[key] or table.status[key] in _ENDED:
+        if scheduler.attempts.is_sent[key] or table.status[key] in _ENDED:
             yield key, f"is said to wait for {table.waits_for[key]}"
     for key in scheduler._awaited:
         if table.status[key] in _ENDED:
             yield key, "is still awaited"
-    for key in scheduler._lent:
-        if not scheduler._is_sent[key]:
+    for key in scheduler.attempts.lent:
+        if not scheduler.attempts.is_sent[key]:
             yield key, "has lent a slot, but is on no node"
 
 
 def _permits(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[str]:
     """The run has a permit for each step with a limit or a rate that a node has, and no such step waits in a chain."""
-    sent = {key for key in unfinished if scheduler._is_sent[key] and throttle_of(scheduler.rows.steps[key])}
+    sent = {key for key in unfinished if scheduler.attempts.is_sent[key] and throttle_of(scheduler.rows.steps[key])}
     if sent != scheduler.permits.held.keys():
         yield f"the rows {sorted(scheduler.permits.held)} have permits, but {sorted(sent)} need them"
     if chained := [key for key in sent if scheduler._missing[key]]:
@@ -178,9 +191,9 @@ def _permits(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[str]:
 def _slots(scheduler: RunScheduler, unfinished: list[int], slots: Slots) -> Iterator[str]:
     """The placer counts one slot for each step that a node can run now, and none for the others."""
     expected = {
-        (scheduler._node[key], scheduler.rows.steps[key].name): 1
+        (scheduler.attempts.node[key], scheduler.rows.steps[key].name): 1
         for key in unfinished
-        if scheduler._is_sent[key] and not scheduler._missing[key] and key not in scheduler._lent
+        if scheduler.attempts.is_sent[key] and not scheduler._missing[key] and key not in scheduler.attempts.lent
     }
     if slots != expected:
         yield f"the placer counts the slots {dict(slots)}, but the nodes use {expected}"

@@ -26,7 +26,7 @@ def postpone_timeouts(monkeypatch: pytest.MonkeyPatch, may_expire: Callable[[Run
         if may_expire(scheduler.record):
             time_out(scheduler, key, now_s)
         else:
-            heapq.heappush(scheduler._timers, (now_s + _LOOK_AGAIN_S, key, scheduler._attempt[key], True))
+            heapq.heappush(scheduler._timers, (now_s + _LOOK_AGAIN_S, key, scheduler.attempts.number[key], True))
 
     def limit_later(driver, timeout_s, cause):
         def look():

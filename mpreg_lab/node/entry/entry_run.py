@@ -348,7 +348,7 @@ class EntryRun:
         """Handle the loss of a node, or of the connection to it. See `ClientRuns.lost`."""
         unstarted = None if crash is None else self._recover(node, crash)
         lost = self._results.lose(node, self.id, self._scheduler.can_compute_again if is_member else None)
-        if lost or self._scheduler.runs_on(node):
+        if lost or self._scheduler.attempts.has_any_on(node):
             chains = (chain for calls in unsent if calls.run == self.id for chain in unbatched(calls.chains))
             keys = frozenset(call.key for chain in chains for call in chain.calls)
             self._driver.feed([Lost(self._driver.now_s, node, keys, frozenset(lost), reason, unstarted)])
@@ -356,26 +356,28 @@ class EntryRun:
     def _recover(self, node: NodeName, crash: Crash) -> frozenset[int]:
         """Take the outcomes that a node has not reported before its crash. Return the steps that it has not started."""
         scheduler = self._scheduler
-        if sent := scheduler.sent_to(node):
+        if sent := scheduler.attempts.sent_to(node):
             outcomes = sorted(crash.outcomes(self.id, set(sent)), key=lambda outcome: outcome.key)
             self.take_outcomes([(node, outcomes)])
         began_s, sent_s = runtime.monotonic() - self._driver.now_s, self._calls.sent_s
         return frozenset(
             key
-            for key in (scheduler.sent_to(node) if sent else ())
-            if crash.has_not_started(self.id, key, scheduler.attempt_of(key), began_s + sent_s(key))
+            for key in (scheduler.attempts.sent_to(node) if sent else ())
+            if crash.has_not_started(self.id, key, scheduler.attempts.number[key], began_s + sent_s(key))
         )
 
     def _unreported(self, node: NodeName, journal: Crash) -> list[Event]:
         """Return the events for the calls that a node has ended or begun, according to its journal."""
-        sent = self._scheduler.sent_to(node)
+        sent = self._scheduler.attempts.sent_to(node)
         outcomes = sorted(journal.outcomes(self.id, set(sent)), key=lambda outcome: outcome.key)
-        outcomes = [outcome for outcome in outcomes if self._scheduler.is_current(outcome.key, outcome.attempt)]
+        outcomes = [
+            outcome for outcome in outcomes if self._scheduler.attempts.is_current(outcome.key, outcome.attempt)
+        ]
         events = self._events([(node, outcomes)])
         ended = {outcome.key for outcome in outcomes}
         now_s = self._driver.now_s
         for key in sent:
-            attempt = self._scheduler.attempt_of(key)
+            attempt = self._scheduler.attempts.number[key]
             if key not in ended and (began_s := journal.start_of(self.id, key, attempt)) is not None:
                 events.append(Began(now_s, key, attempt, now_s - (runtime.monotonic() - began_s)))
         return events
@@ -385,11 +387,11 @@ class EntryRun:
         scheduler = self._scheduler
         begun = {
             key
-            for key in scheduler.sent_to(node)
-            if journal.start_of(self.id, key, scheduler.attempt_of(key)) is not None
+            for key in scheduler.attempts.sent_to(node)
+            if journal.start_of(self.id, key, scheduler.attempts.number[key]) is not None
         }
         for outcome in journal.outcomes(self.id, set(begun)) if begun else ():
-            if scheduler.is_current(outcome.key, outcome.attempt):
+            if scheduler.attempts.is_current(outcome.key, outcome.attempt):
                 begun.discard(outcome.key)
         return bool(begun)
 
@@ -458,7 +460,7 @@ class EntryRun:
         else:
             event = msgspec.structs.replace(returned, now_s=self._driver.now_s)
         with self._lock:
-            if copy is not None and self._scheduler.is_current(key, returned.attempt):
+            if copy is not None and self._scheduler.attempts.is_current(key, returned.attempt):
                 self.values.keep_copy(key, copy)
             self._driver.feed([event])
 
@@ -473,7 +475,7 @@ class EntryRun:
     def _warn_of_delay(self, event: Raised) -> None:
         step, asked_s = self._rows.steps[event.key], event.retry_after_s or 0.0
         text = notice_of_delay(step, event.attempt, event.failure.type_name, event.kinds, asked_s)
-        if text and self._scheduler.is_current(event.key, event.attempt):
+        if text and self._scheduler.attempts.is_current(event.key, event.attempt):
             self.warn(text, "no retry" if asked_s > LONGEST_DELAY_S else "late retry")
 
     def _publish(self, notice: str = "") -> None:

@@ -140,7 +140,7 @@ class RunCalls:
     def _cache_notes(self) -> RunNotes:
         scheduler = self._scheduler
         self._notes = self._notes or RunNotes(
-            self._history, self.id, scheduler.record, scheduler.is_current, self._continues
+            self._history, self.id, scheduler.record, scheduler.attempts.is_current, self._continues
         )
         return self._notes
 
@@ -434,7 +434,7 @@ class RunCalls:
         if was_sent:
             ended_s -= self._one_way_s(node, outcome, now_s)
         may_be_large = outcome.ran_s > _TOO_BRIEF_S or outcome.value is None or outcome.cached
-        if (was_sent or may_be_large) and self._scheduler.is_current(key, outcome.attempt):
+        if (was_sent or may_be_large) and self._scheduler.attempts.is_current(key, outcome.attempt):
             if usage is not None:
                 usage.in_bytes = self._received_bytes(key, node)
             if key in self._with_items or (was_sent and self._rows.common_step((key,)) is not None):
@@ -538,11 +538,11 @@ class RunCalls:
         If the node received items of a list, the size is the average of those that the steps use.
         """
         scheduler, dependents = self._scheduler, self._rows.dependents
-        node = (scheduler.node_of(key) or node) if node == POOL else node
+        node = (scheduler.attempts.node[key] or node) if node == POOL else node
         size_bytes = self._arguments[key].packed_bytes
         size_bytes += sum(shared.value.packed_bytes for shared in self._results.shared_with(key))
         for need in self._rows.needs[key]:
-            if scheduler.node_of(need) != node and need in scheduler.values:
+            if scheduler.attempts.node[need] != node and need in scheduler.values:
                 parts = len(dependents[need]) if need in self._results.partial_inputs(key) else 1
                 size_bytes += scheduler.values[need].packed_bytes // parts
         return size_bytes or None

@@ -92,7 +92,7 @@ class RunValues:
         key = self._rows.keys.get(step)
         if key is None or not self.results.is_usable(key, can_run=can_run):
             return None
-        return Earlier(self.results.values[key], self._scheduler.node_of(key))
+        return Earlier(self.results.values[key], self._scheduler.attempts.node[key])
 
     def copy(self, step: StepName) -> Payload | None:
         """Return the copy of a result that is on another node, or None."""

@@ -54,6 +54,7 @@ from mpreg_lab.workflow.record import (
 )
 from mpreg_lab.workflow.steps.step_options import RAISE
 
+from .attempts import Attempts
 from .batch_sizes import are_alike, can_be_batched
 from .events import (
     Abort,
@@ -133,6 +134,7 @@ class RunScheduler:
         ended: In a run that began open, the keys of the steps that have ended, and in a table with ranges, ranges of
             those that have returned. The owner removes those it has seen.
         record: See RunRecord.
+        attempts: Knows which steps are on nodes. Only the scheduler changes it.
         results: Knows where the results are, and who needs them.
         values: For each step that succeeded, by key, the `value` of its Returned event, until it is discarded.
         placed: The number of times that a step was taken from those that wait for a slot.
@@ -186,23 +188,17 @@ class RunScheduler:
         self._idle_crashes = 0
         self._steps = self.rows.steps
         self._table = self.record.table
-        self._missing: list[int] = self._table.new_column()
+        self._missing: list[int] = self._table.new_column()  # the number of results that each step waits for
         self._left = count
-        self._is_sent: list[bool] = self._table.new_column()  # whether a node has the step
-        # For a step in a chain, these are set early: its record shows it as waiting until the step before has ended.
-        self._attempt: list[int] = self._table.new_column()
-        self._node: list[NodeName | None] = self._table.new_column()
-        self._next: list[int] = self._table.new_column()  # the step that follows in the same chain
-        self._extend(list(map(len, plan.needs)))
-        self._begun_s: dict[int, float] = {}  # steps of a chain that began before the previous outcome was received
+        self._missing.extend(list(map(len, plan.needs)))
+        self.attempts = Attempts(self.rows, self._table, self._missing, placer, batcher)
+        self.attempts.extend(count)
         self._patience: dict[tuple[int, int], float] = {}  # when (key, attempt) stops waiting for a suitable node
         self._newly_ready: list[int] = []  # steps that are placed when all events of a call have been handled
         self._ready_steps = ReadySteps(self.rows, self._table.status, self.results)  # steps that wait for a free slot
-        self._lent: set[int] = set()  # running steps that have released their slot
         self._waiters: dict[int, list[int]] = {}  # steps that wait for a lost result, by its step
         self._awaited: set[int] = set()  # rows that wait for a Supplied event
         self._unchained: set[int] = set()  # rows that cannot follow another in a chain
-        self._unwanted: set[int] = set()  # steps that are cancelled if their node hands them back
         self._failed_on: dict[int, set[NodeName]] = {}
         self._tried: dict[int, tuple[Any, Failure]] = {}  # the last failure of a step that is retried
         self._timers: list[tuple[float, int, int, bool]] = []  # a heap of (due_s, key, attempt, is a timeout)
@@ -242,37 +238,14 @@ class RunScheduler:
             return self._batch_timers[0][0]
         return due_s
 
-    def runs_on(self, node: NodeName) -> bool:
-        """Return whether the node has any step of this run."""
-        return any(self._node[key] == node for key in keys_where(self._is_sent, bool))
-
-    def sent_to(self, node: NodeName) -> list[int]:
-        """Return the steps that a node has, in topological order."""
-        sent = [key for key in keys_where(self._is_sent, bool) if self._node[key] == node]
-        if not any(map(self._missing.__getitem__, sent)):
-            return sent  # None of them follows another in a chain.
-        return list(filter(set(sent).__contains__, self.rows.order))
-
-    def attempt_of(self, key: int) -> int:
-        """Return the number of the latest attempt of a step. 0: it was not sent."""
-        return self._attempt[key]
-
-    def node_of(self, key: int) -> NodeName | None:
-        """Return the node that has the step or has computed its result. None if it was not sent to a node."""
-        return self._node[key]
-
-    def is_current(self, key: int, attempt: int) -> bool:
-        """Return whether the outcome of this attempt is still expected."""
-        return self._is_sent[key] and self._attempt[key] == attempt
-
     def can_repeat(self, key: int) -> bool:
         """Return whether a step that has ended is sent again if its result is lost and needed."""
-        return self._attempt[key] <= self._steps[key].retries and self._table.status[key].succeeded
+        return self.attempts.number[key] <= self._steps[key].retries and self._table.status[key].succeeded
 
     def can_compute_again(self, key: int) -> bool:
         """Return whether a step may run again if its result is lost."""
         step = self._steps[key]
-        return self._attempt[key] <= step.retries and step.function != EARLIER_RESULT
+        return self.attempts.number[key] <= step.retries and step.function != EARLIER_RESULT
 
     def start(self, now_s: float = 0.0) -> list[Execute | Abort]:
         """Begin the run with all steps that do not depend on others, or only on reused results."""
@@ -310,55 +283,30 @@ class RunScheduler:
 
     def _began(self, event: Began) -> None:
         key = event.key
-        if not self.is_current(key, event.attempt):
+        if not self.attempts.is_current(key, event.attempt):
             return
-        if event.worker is not None and self._node[key] == POOL:
-            self._taken_from_pool(key, event.worker, event.started_s)
-        if self.permits.held and (node := self._node[key]) is not None:
+        if event.worker is not None and self.attempts.node[key] == POOL:
+            self.attempts.taken_from_pool(key, event.worker)
+            # The timeout begins only now, because a pool queues any number of steps.
+            if (timeout_s := self._steps[key].timeout_s) is not None:
+                heapq.heappush(self._timers, (event.started_s + timeout_s, key, event.attempt, True))
+        if self.permits.held and (node := self.attempts.node[key]) is not None:
             self.permits.began(key, node, event.now_s)
         self._hear(key, event.now_s)
         if self._missing[key]:
-            self._begun_s[key] = event.started_s
+            self.attempts.begun_s[key] = event.started_s
             return
         self._table.started_s[key] = event.started_s
         self._table.status[key] = StepStatus.RUNNING
         self.record.changed(key, event.now_s)
 
-    def _taken_from_pool(self, key: int, worker: NodeName, now_s: float) -> None:
-        """Note where a chain runs. Its timeout begins now, because a pool queues any number of steps."""
-        if (timeout_s := self._steps[key].timeout_s) is not None:
-            heapq.heappush(self._timers, (now_s + timeout_s, key, self._attempt[key], True))
-        self._release_slot(key)
-        self._placer.began(worker, self._steps[key])
-        self._table.node[key] = worker
-        while key >= 0 and self._is_sent[key]:
-            self._node[key], key = worker, self._next[key]
-
-    def _batch_taken_from_pool(self, keys: Sequence[int], worker: NodeName) -> None:
-        """Note where steps of a batch have run."""
-        taken = [key for key in keys if self._node[key] == POOL and self.is_current(key, 1) and key not in self._lent]
-        if taken and self._batcher is not None:
-            rows, step = compact(taken), self._steps[taken[0]]
-            self._batcher.ended_many(POOL, step, rows, 0.0)
-            self._batcher.began_many(worker, step, rows)
-            fill(self._node, rows, worker)
-            fill(self._table.node, rows, worker)
-
     def _waiting(self, event: Waiting) -> None:
-        key, node = event.key, self._node[event.key]
-        if node is None or not self.is_current(key, event.attempt) or event.waiting is (key in self._lent):
-            return
-        if event.waiting:
-            self._release_slot(key)
-            self._lent.add(key)
-        else:
-            self._lent.discard(key)
-            if not self._missing[key]:  # Otherwise, it gets the slot of the step before it in its chain.
-                self._placer.began(node, self._steps[key])
+        if self.attempts.is_current(event.key, event.attempt):
+            self.attempts.set_waiting(event.key, is_waiting=event.waiting)
 
     def _reported(self, event: Reported) -> None:
         key, table = event.key, self._table
-        if self.is_current(key, event.attempt) and not self._missing[key]:
+        if self.attempts.is_current(key, event.attempt) and not self._missing[key]:
             if event.printed:
                 table.printed[key] = event.printed
             if event.progress is not None:
@@ -366,14 +314,14 @@ class RunScheduler:
             self.record.changed(key, event.now_s)
 
     def _handed_back(self, event: HandedBack) -> None:
-        key, node = event.key, self._node[event.key]
-        if node is not None and self.is_current(key, event.attempt):
+        key, node = event.key, self.attempts.node[event.key]
+        if node is not None and self.attempts.is_current(key, event.attempt):
             self._take_back(key, event.now_s)
             self._placer.overtaxed(node)
 
     def _handed_back_many(self, event: HandedBackMany) -> None:
         keys, now_s = event.keys, event.now_s
-        node, step = self._node[keys[0]], self._steps[keys[0]]
+        node, step = self.attempts.node[keys[0]], self._steps[keys[0]]
         if node is None or self._batcher is None:
             return
         if not event.is_overtaxed:
@@ -381,46 +329,34 @@ class RunScheduler:
             self._slowed_s = now_s
             # Otherwise, one node would get all of them again.
             self._given_sizes = [given for given in self._given_sizes if keys[0] not in given[0]]
-        if self.rows.common_step(keys) is not None and self._are_first_attempts_on(node, keys) and not self._unwanted:
+        if (
+            self.rows.common_step(keys) is not None
+            and self.attempts.are_first_on(node, keys)
+            and not self.attempts.unwanted
+        ):
             self._take_items_back(keys, node, now_s)
         else:
             for key in keys:
-                if self.is_current(key, 1):
+                if self.attempts.is_current(key, 1):
                     self._take_back(key, now_s)
         if event.is_overtaxed:
             self._placer.overtaxed(node)
-
-    def _are_first_attempts_on(self, node: NodeName, keys: Sequence[int]) -> bool:
-        return (
-            are_all(self._is_sent, keys, True) and are_all(self._attempt, keys, 1) and are_all(self._node, keys, node)
-        )
 
     def _take_items_back(self, keys: range, node: NodeName, now_s: float) -> None:
         """Same as `_take_back`, for a range."""
         assert self._batcher is not None
         step = self._steps[keys[0]]
         self._batcher.ended_many(node, step, keys, None)
-        self._mark_sent(keys, None, None)
+        self.attempts.set_batch(keys, None, None)
         if self._batches is not None and (cause := self._batches.stopped_by(keys[0])) is not None:
             self._skip_unsent(keys, cause, now_s)
         else:
             self._queue_items(keys, step, now_s)
 
-    def _mark_sent(self, keys: Sequence[int], node: NodeName | None, now_s: float | None) -> None:
-        """Note that a node has the first attempts of steps. None: they are no longer on one."""
-        table = self._table
-        attempt = 0 if node is None else 1
-        fill(self._is_sent, keys, node is not None)
-        fill(self._attempt, keys, attempt)
-        fill(self._node, keys, node)
-        fill(table.attempts, keys, attempt)
-        fill(table.node, keys, node)
-        fill(table.sent_s, keys, now_s)
-
     def _take_back(self, key: int, now_s: float) -> None:
         """Let a step that has not started wait for a slot again. That is no attempt."""
         self._withdraw(key)
-        if key in self._unwanted:
+        if key in self.attempts.unwanted:
             self._drop((key,), now_s)
         elif self._batches is not None and (cause := self._batches.stopped_by(key)) is not None:
             self._skip_unsent((key,), cause, now_s)
@@ -428,26 +364,17 @@ class RunScheduler:
             self._ready(key, now_s)
 
     def _withdraw(self, key: int) -> None:
-        """Reset a step that has not started, and the rest of its chain, as if they had not been sent."""
-        self._release_slot(key)
+        """Reset a step that has not started, as if it had not been sent."""
+        self._table.status[key] = _WAITING
+        self.attempts.withdraw(key)
         self.permits.release(key, self.record.now_s, None)
-        self._unchain(key)
-        self._unsend(key)
-        table = self._table
-        table.status[key], table.node[key], table.sent_s[key] = _WAITING, None, None
-        table.attempts[key] = self._attempt[key]
-
-    def _unsend(self, key: int) -> None:
-        self._is_sent[key] = False
-        self._node[key] = None
-        self._attempt[key] -= 1
 
     def _returned(self, event: Returned) -> None:
         key = event.key
-        if not self._is_sent[key] or self._attempt[key] != event.attempt:
+        if not self.attempts.is_sent[key] or self.attempts.number[key] != event.attempt:
             self.late += 1
             return
-        node, table, now_s = self._node[key], self._table, event.now_s
+        node, table, now_s = self.attempts.node[key], self._table, event.now_s
         assert node is not None
         self._hear(key, now_s)
         self.values[key] = event.value
@@ -472,7 +399,7 @@ class RunScheduler:
         if self.ended is not None:
             self.ended.append(key)
         missing = self._missing
-        follower = self._next[key]
+        follower = self.attempts.follower[key]
         ran_s, results = event.ended_s - event.started_s, self.results
         if self.permits.held:
             self.permits.release(key, now_s, None if event.cached else ran_s)
@@ -482,9 +409,9 @@ class RunScheduler:
                 ran_s += size_bytes / BYTES_PER_S
                 self._large.add(self._steps[key].function)
             results.ended(key, can_repeat=event.attempt <= self._steps[key].retries)
-        self._release_slot(key, ran_s + event.report_s)
-        self._is_sent[key] = False
-        if follower >= 0 and self._is_sent[follower] and follower not in self._lent:
+        self.attempts.release_slot(key, ran_s + event.report_s)
+        self.attempts.is_sent[key] = False
+        if follower >= 0 and self.attempts.is_sent[follower] and follower not in self.attempts.lent:
             self._placer.began(node, self._steps[follower])
         dependents: Sequence[int] = self.rows.dependents[key]
         if results.lost:
@@ -495,16 +422,16 @@ class RunScheduler:
             missing[dependent] -= 1
             if dependent == follower:
                 # Otherwise, its own outcome has arrived before this one.
-                if self._is_sent[dependent]:
+                if self.attempts.is_sent[dependent]:
                     self._follow(dependent, node, event.ended_s)
             elif not missing[dependent] and table.status[dependent] is _WAITING:
                 self._ready(dependent, now_s)
 
     def _returned_many(self, event: ReturnedMany) -> None:
         keys, table, now_s = event.keys, self._table, event.now_s
-        if self._node[keys[-1]] == POOL and event.worker is not None:
-            self._batch_taken_from_pool(keys, event.worker)
-        node = self._node[keys[0]]
+        if self.attempts.node[keys[-1]] == POOL and event.worker is not None:
+            self.attempts.batch_taken_from_pool(keys, event.worker)
+        node = self.attempts.node[keys[0]]
         step = self._steps[keys[0]]
         is_late = step.timeout_s is not None and max(map(sub, event.ended_s, event.started_s)) > step.timeout_s
         if node is None or self._batcher is None or is_late or not self._can_end_together(node, keys):
@@ -525,7 +452,7 @@ class RunScheduler:
             fill(table.attempts, cached, 0)
             for column in (table.sent_s, table.started_s, table.ended_s):
                 fill(column, cached, None)
-        fill(self._is_sent, keys, False)
+        fill(self.attempts.is_sent, keys, False)
         self.record.changed_many(keys, event.ended_s[-1])
         self._left -= len(keys)
         if self.ended is not None:
@@ -543,9 +470,9 @@ class RunScheduler:
 
     def _can_end_together(self, node: NodeName, keys: Sequence[int]) -> bool:
         """Whether the results of all these steps are expected from a node, and none of them needs more."""
-        if not self._are_first_attempts_on(node, keys):
+        if not self.attempts.are_first_on(node, keys):
             return False
-        return not any(key in keys for key in chain(self.results.lost, self._lent, self._table.progress))
+        return not any(key in keys for key in chain(self.results.lost, self.attempts.lent, self._table.progress))
 
     def _return_singly(self, event: ReturnedMany) -> None:
         cached = set(event.cached)
@@ -553,7 +480,7 @@ class RunScheduler:
             event.keys, event.started_s, event.ended_s, event.values, strict=True
         ):
             timeout_s = self._steps[key].timeout_s
-            if timeout_s is not None and ended_s - started_s > timeout_s and self.is_current(key, 1):
+            if timeout_s is not None and ended_s - started_s > timeout_s and self.attempts.is_current(key, 1):
                 # The start of a brief step is not reported. The outcome must not depend on that.
                 self._table.started_s[key] = started_s
                 self._time_out(key, event.now_s)
@@ -573,31 +500,31 @@ class RunScheduler:
     def _follow(self, key: int, node: NodeName, now_s: float) -> None:
         """Record that the node continues with this step, as the one before it in its chain has ended."""
         table = self._table
-        started_s = self._begun_s.pop(key, None)
+        started_s = self.attempts.begun_s.pop(key, None)
         table.status[key] = _QUEUED if started_s is None else StepStatus.RUNNING
-        table.node[key], table.attempts[key] = node, self._attempt[key]
+        table.node[key], table.attempts[key] = node, self.attempts.number[key]
         table.ready_s[key] = table.sent_s[key] = now_s
         table.started_s[key] = started_s
         self.record.changed(key, now_s)
 
     def _raised(self, event: Raised) -> None:
         key = event.key
-        if not self.is_current(key, event.attempt):
+        if not self.attempts.is_current(key, event.attempt):
             self.late += 1
             return
-        node, table = self._node[key], self._table
+        node, table = self.attempts.node[key], self._table
         assert node is not None
         ran_s = None if event.started_s is None else event.ended_s - event.started_s
         if event.kinds:  # Otherwise, the node has not reported this.
             self._hear(key, event.now_s)
         is_left_out = event.failure.type_name == LeftOutError.__name__ and event.failure.message in self.rows.keys
-        self._release_slot(key, ran_s)
+        self.attempts.release_slot(key, ran_s)
         if event.failure.type_name in _MAY_STILL_RUN:
             self.permits.abandon(key, event.now_s)
         else:
             self.permits.release(key, event.now_s, None if is_left_out else ran_s)
-        self._unchain(key)
-        self._is_sent[key] = False
+        self.attempts.unchain(key)
+        self.attempts.is_sent[key] = False
         self._failed_on.setdefault(key, set()).add(node)
         step = self._steps[key]
         table.node[key], table.attempts[key] = node, event.attempt
@@ -624,7 +551,7 @@ class RunScheduler:
 
     def _lost(self, event: Lost) -> None:
         self.results.lost |= event.results
-        sent, unstarted, reason = self.sent_to(event.node), event.unstarted, event.reason
+        sent, unstarted, reason = self.attempts.sent_to(event.node), event.unstarted, event.reason
         if unstarted is not None:
             running = [key for key in sent if key not in unstarted and not self._missing[key]]
             self._idle_crashes = 0 if running else self._idle_crashes + 1
@@ -633,14 +560,14 @@ class RunScheduler:
                 reason += f" while {len(running)} steps ran there or had results to send, any of which may be the cause"
         # In the order of the plan, so that a failed step releases the rest of its chain before the loop reaches it.
         for key in sent:
-            if self._is_sent[key] and self._node[key] == event.node:
+            if self.attempts.is_sent[key] and self.attempts.node[key] == event.node:
                 if unstarted and key in unstarted and self._idle_crashes <= _MOST_IDLE_CRASHES:
                     # If the node stays dead and no other one can run the step, this is the reason.
                     error = never_reached(event.node, self._steps[key].name)
                     self._tried.setdefault(key, (error, failure_of(error)))
                     self._take_back(key, event.now_s)
                     continue
-                step, attempt = self._steps[key], self._attempt[key]
+                step, attempt = self._steps[key], self.attempts.number[key]
                 if key not in event.unsent:
                     error = lost_in_progress(event.node, step.name, attempt, reason)
                 elif self._redirect(key, event.node, event.now_s):
@@ -675,8 +602,8 @@ class RunScheduler:
         while self._batch_timers and self._batch_timers[0][0] <= event.now_s:
             due_s, _, keys = heapq.heappop(self._batch_timers)
             # Only the steps that are still out get timers of their own. Usually, there are none.
-            for key in compress(keys, read(self._is_sent, keys)):
-                heapq.heappush(self._timers, (max(due_s, event.now_s), key, self._attempt[key], True))
+            for key in compress(keys, read(self.attempts.is_sent, keys)):
+                heapq.heappush(self._timers, (max(due_s, event.now_s), key, self.attempts.number[key], True))
         looked_at: set[NodeName] = set()
         while self._timers and self._timers[0][0] <= event.now_s:
             timer = heapq.heappop(self._timers)
@@ -700,17 +627,20 @@ class RunScheduler:
 
     def _cancel_ranges(self, now_s: float) -> None:
         """Cancel the ranges that wait here or on nodes. Their steps are not listed in `ended`, as the run ends."""
-        status, nodes = cast("Column[StepStatus]", self._table.status), cast("Column[NodeName | None]", self._node)
+        status, nodes = (
+            cast("Column[StepStatus]", self._table.status),
+            cast("Column[NodeName | None]", self.attempts.node),
+        )
         for queued, statuses in list(status.pieces(range(len(self._steps)))):
             if len(queued) < 2 or type(statuses) is not Same or statuses.value is not _QUEUED:
                 continue
-            if within(queued, self._table.waits_for) or within(queued, self._lent):
+            if within(queued, self._table.waits_for) or within(queued, self.attempts.lent):
                 continue  # These have more to undo.
             for keys, same_node in list(nodes.pieces(queued)):
                 if (node := same_node[0]) is not None and self._batcher is not None:
                     self._todo.append(Abort(keys[0], node, 1, keys[1:]))
                     self._batcher.ended_many(node, self._steps[keys[0]], keys, None)
-                    fill(self._is_sent, keys, False)
+                    fill(self.attempts.is_sent, keys, False)
             fill(status, queued, StepStatus.CANCELLED)
             self.record.changed_many(queued, now_s)
             self._left -= len(queued)
@@ -729,10 +659,11 @@ class RunScheduler:
             for key in range(len(table), first + count):
                 table.append(rows.steps[key].name, rows.steps[key].function, rows.needs[key], rows.steps[key].resources)
         self._left += count
-        self._extend(table.repeated(0, count))
+        self._missing.extend(table.repeated(0, count))
+        self.attempts.extend(count)
         self._awaited.update(event.awaited)
         if event.n_jobs and self._jobs is None:
-            self._jobs = JobLimit(event.n_jobs, self._is_sent)
+            self._jobs = JobLimit(event.n_jobs, self.attempts.is_sent)
         if event.batch_size:
             self._given_sizes.append((range(first, first + count), event.batch_size))
         self._most_in_batch = min(self._most_in_batch, event.most_in_batch)
@@ -804,8 +735,8 @@ class RunScheduler:
     def _dropped(self, event: Dropped) -> None:
         keys = [key for key in event.keys if 0 <= key < len(self._steps)]
         if event.unless_started:
-            self._unwanted.update(key for key in keys if self._is_sent[key])
-            keys = [key for key in keys if not self._is_sent[key]]
+            self.attempts.unwanted.update(key for key in keys if self.attempts.is_sent[key])
+            keys = [key for key in keys if not self.attempts.is_sent[key]]
         self._drop(keys, event.now_s)
 
     def _closed(self, _: Closed) -> None:
@@ -836,8 +767,8 @@ class RunScheduler:
 
     def _reuse_result(self, key: int, earlier: Earlier | None, now_s: float) -> None:
         if earlier is not None:
-            self.values[key], self._node[key] = earlier.value, earlier.node
-        self._table.node[key] = self._node[key]
+            self.values[key], self.attempts.node[key] = earlier.value, earlier.node
+        self._table.node[key] = self.attempts.node[key]
         self._end(key, StepStatus.REUSED, now_s)
         for dependent in self.rows.dependents[key]:
             self._missing[dependent] -= 1
@@ -856,8 +787,8 @@ class RunScheduler:
         if self._missing[key]:
             # The step will be retried, but the result of the one before it in its chain has not arrived yet.
             for need in self.rows.needs[key]:
-                if self._next[need] == key:
-                    self._next[need] = -1
+                if self.attempts.follower[need] == key:
+                    self.attempts.follower[need] = -1
             table.status[key] = _WAITING
             self.record.changed(key, now_s)
             for need in self.rows.needs[key]:
@@ -865,7 +796,7 @@ class RunScheduler:
                 if table.status[need] in _WITHOUT_RESULT and need not in table.fallback:
                     self._share_fate(key, need, now_s)
             return
-        if not self._patience or (key, self._attempt[key]) not in self._patience:
+        if not self._patience or (key, self.attempts.number[key]) not in self._patience:
             table.ready_s[key] = now_s
         if table.status[key] is not _RETRYING:
             table.status[key] = _QUEUED
@@ -880,7 +811,7 @@ class RunScheduler:
         step = self._steps[key]
         near = {}
         for need in self.rows.needs[key]:
-            if (holder := self._node[need]) is not None:
+            if (holder := self.attempts.node[need]) is not None:
                 near[holder] = 0
         if near and self.results.counts:
             self.results.near(key, near)
@@ -890,7 +821,7 @@ class RunScheduler:
                 return self._place_throttled(key, throttle, near, now_s)
             if self._suspects and key in self._suspects:
                 # Apart from each other, so that the next crash shows which of them is the cause.
-                taken = {self._node[other] for other in self._suspects if self._is_sent[other]}
+                taken = {self.attempts.node[other] for other in self._suspects if self.attempts.is_sent[other]}
                 node = self._placer.pin(step, near, self._failed_on.get(key, ()), taken.__contains__)
             else:
                 node = self._placer.choose(step, near, self._failed_on.get(key, ()))
@@ -928,7 +859,7 @@ class RunScheduler:
         return size if given else min(size, self._most_in_batch)
 
     def _can_join_batch(self, key: int) -> bool:
-        if self._attempt[key] or key in self._failed_on or not can_be_batched(self._steps[key]):
+        if self.attempts.number[key] or key in self._failed_on or not can_be_batched(self._steps[key]):
             return False
         for need in self.rows.needs[key] if self.results.counts else ():
             # A step belongs where its large input is.
@@ -952,7 +883,7 @@ class RunScheduler:
             return
         if self._jobs is not None:
             self._jobs.extend(keys)
-        self._mark_sent(keys, first.node, now_s)
+        self.attempts.set_batch(keys, first.node, now_s)
         self.record.changed_many(keys, now_s)
         self._batcher.began_many(first.node, first.step, keys)
         self._todo[-1] = msgspec.structs.replace(first, beside=keys)
@@ -990,7 +921,7 @@ class RunScheduler:
         table = self._table
         if table.waits_for:
             table.waits_for.pop(key, None)
-        table.status[key], table.node[key], table.attempts[key] = _QUEUED, node, self._attempt[key]
+        table.status[key], table.node[key], table.attempts[key] = _QUEUED, node, self.attempts.number[key]
         table.sent_s[key], table.started_s[key], table.ended_s[key] = now_s, None, None
         self.record.changed(key, now_s)
         self._placer.began(node, self._steps[key])
@@ -1005,8 +936,8 @@ class RunScheduler:
             if self._table.status[need] in _WITHOUT_RESULT:  # It could not be computed again.
                 self._share_fate(key, need, now_s)
                 return True
-            if need not in self._waiters and self._attempt[need] > self._steps[need].retries:
-                step, name, node = self._steps[key].name, self._steps[need].name, self._node[need]
+            if need not in self._waiters and self.attempts.number[need] > self._steps[need].retries:
+                step, name, node = self._steps[key].name, self._steps[need].name, self.attempts.node[need]
                 fate = f"was lost with node {node!r}"
                 if need in self.results.released and need not in self.values:
                     fate = "was discarded when no step needed it"
@@ -1027,7 +958,7 @@ class RunScheduler:
 
     def _compute_again(self, key: int, now_s: float) -> None:
         """Run a step again whose result was lost."""
-        table, name, node = self._table, self._steps[key].name, self._node[key]
+        table, name, node = self._table, self._steps[key].name, self.attempts.node[key]
         if table.status[key] is _DONE:
             fate = f"was lost with node {node!r}" if key in self.values else "was discarded, and is needed again"
             error = NodeLostError(f"the result of step {name!r} {fate}", step=name)
@@ -1040,7 +971,7 @@ class RunScheduler:
         table.usage.pop(key, None)
         self.record.changed(key, now_s)
         self.values.pop(key, None)
-        self._next[key] = -1
+        self.attempts.follower[key] = -1
         self._left += 1
         self.results.began(key)
         self._ready(key, now_s)
@@ -1129,11 +1060,11 @@ class RunScheduler:
         wait_for_s = self._steps[key].wait_for_s
         if wait_for_s is None:
             return False
-        until_s = self._patience.setdefault((key, self._attempt[key]), now_s + wait_for_s)
+        until_s = self._patience.setdefault((key, self.attempts.number[key]), now_s + wait_for_s)
         if until_s - now_s < _EARLY_S:
             return False
         again_s = min(until_s, now_s + LOOK_AGAIN_S)
-        heapq.heappush(self._timers, (again_s, key, self._attempt[key], False))
+        heapq.heappush(self._timers, (again_s, key, self.attempts.number[key], False))
         return True
 
     def _send_chain(self, last: int, node: NodeName, now_s: float) -> tuple[Execute, ...]:
@@ -1157,7 +1088,7 @@ class RunScheduler:
                 break
             if self.results.lost and self.results.lost.intersection(self.rows.needs[follower]) - {last}:
                 break
-            self._next[last] = follower
+            self.attempts.follower[last] = follower
             followers.append(self._send(follower, node, now_s))
             last = follower
         return tuple(followers)
@@ -1165,26 +1096,11 @@ class RunScheduler:
     def _send(self, key: int, node: NodeName, now_s: float, then: tuple[Execute, ...] = ()) -> Execute:
         if self._jobs is not None:
             self._jobs.begin(key)
-        self._attempt[key] += 1
-        self._node[key] = node
-        self._is_sent[key] = True
+        self.attempts.begin(key, node)
         step = self._steps[key]
         if step.timeout_s is not None and node != POOL:
-            heapq.heappush(self._timers, (now_s + step.timeout_s, key, self._attempt[key], True))
-        return Execute(step, key, node, self._attempt[key], then)
-
-    def _unchain(self, key: int) -> None:
-        """Reset the steps that follow in the chain, as if they had not been sent."""
-        follower, self._next[key] = self._next[key], -1
-        # If the outcome of a follower has arrived, the steps after it may have started.
-        while follower >= 0 and not self._table.status[follower].succeeded:
-            if self._is_sent[follower]:
-                self._unsend(follower)
-                self._begun_s.pop(follower, None)
-                self._lent.discard(follower)
-            # Two statements, as a single assignment would evaluate its second target with the new follower.
-            after, self._next[follower] = self._next[follower], -1
-            follower = after
+            heapq.heappush(self._timers, (now_s + step.timeout_s, key, self.attempts.number[key], True))
+        return Execute(step, key, node, self.attempts.number[key], then)
 
     def _retry(self, key: int, event: Raised, node: NodeName) -> None:
         step = self._steps[key]
@@ -1205,12 +1121,12 @@ class RunScheduler:
 
     def _hear(self, key: int, now_s: float) -> None:
         """Note that the node of a step is at work."""
-        if (self._timers or self._batch_timers) and (node := self._node[key]) is not None:
+        if (self._timers or self._batch_timers) and (node := self.attempts.node[key]) is not None:
             self._heard_s[node] = now_s
 
     def _deadline_s(self, key: int) -> float:
         """Return when the attempt that a node has times out."""
-        timeout_s, node = self._steps[key].timeout_s, self._node[key]
+        timeout_s, node = self._steps[key].timeout_s, self.attempts.node[key]
         assert timeout_s is not None
         assert node is not None
         if (started_s := self._table.started_s[key]) is not None:
@@ -1224,7 +1140,7 @@ class RunScheduler:
 
     def _expire(self, key: int, now_s: float, looked_at: set[NodeName]) -> None:
         """Let an attempt time out, unless its deadline has moved. The journal of each node is read at most once."""
-        node, attempt = self._node[key], self._attempt[key]
+        node, attempt = self.attempts.node[key], self.attempts.number[key]
         assert node is not None
         has_started = self._table.started_s[key] is not None
         if node == POOL and not has_started:
@@ -1232,7 +1148,7 @@ class RunScheduler:
         if node not in looked_at and self._deadline_s(key) <= now_s + _EARLY_S:
             looked_at.add(node)
             self._look_at(node)
-            if not self.is_current(key, attempt):
+            if not self.attempts.is_current(key, attempt):
                 return
         if (deadline_s := self._deadline_s(key)) > now_s + _EARLY_S:
             heapq.heappush(self._timers, (deadline_s, key, attempt, True))
@@ -1251,7 +1167,7 @@ class RunScheduler:
                 heapq.heappush(self._timers, (event.started_s + timeout_s, event.key, event.attempt, True))
 
     def _time_out(self, key: int, now_s: float) -> None:
-        step, node, attempt = self._steps[key], self._node[key], self._attempt[key]
+        step, node, attempt = self._steps[key], self.attempts.node[key], self.attempts.number[key]
         assert node is not None
         started_s = self._table.started_s[key]
         state = "it was running" if started_s is not None else "it was waiting for a free slot or had just started"
@@ -1276,7 +1192,7 @@ class RunScheduler:
     def _skip_unsent(self, keys: Iterable[int], key: int, now_s: float) -> None:
         """Skip those of these steps that no node has, because the failure of another was one too many."""
         status = self._table.status
-        unsent = [other for other in keys if not status[other].ended and not self._is_sent[other]]
+        unsent = [other for other in keys if not status[other].ended and not self.attempts.is_sent[other]]
         for other in unsent:
             status[other] = _WAITING
             self._waiters.pop(other, None)
@@ -1319,7 +1235,7 @@ class RunScheduler:
         for key in below:  # The loop extends this list.
             # A step of a chain can fail before the outcome of the previous one is known.
             waits = table.status[key] is _WAITING or (table.status[key] is _RETRYING and self._missing[key])
-            if waits and not self._is_sent[key]:
+            if waits and not self.attempts.is_sent[key]:
                 table.because[key] = table.names[failed]
                 self._end(key, StepStatus.SKIPPED, now_s)
                 below.extend(self.rows.dependents[key])
@@ -1330,12 +1246,12 @@ class RunScheduler:
         for key in below:  # The loop extends this list.
             if table.status[key].ended:
                 continue
-            node = self._node[key]
-            if self._is_sent[key] and node is not None:
-                self._todo.append(Abort(key, node, self._attempt[key]))
-                self._release_slot(key)
+            node = self.attempts.node[key]
+            if self.attempts.is_sent[key] and node is not None:
+                self._todo.append(Abort(key, node, self.attempts.number[key]))
+                self.attempts.release_slot(key)
                 self.permits.abandon(key, now_s)
-                self._is_sent[key] = False
+                self.attempts.is_sent[key] = False
             if table.started_s[key] is not None:
                 table.ended_s[key] = table.known_s[key] = now_s
             self._waiters.pop(key, None)
@@ -1357,29 +1273,14 @@ class RunScheduler:
 
     # --- helpers ---
 
-    def _extend(self, missing: Sequence[int]) -> None:
-        """Add rows to the columns of the scheduler. `missing` has the number of results that each waits for."""
-        count, repeated = len(missing), self._table.repeated
-        self._is_sent.extend(repeated(False, count))
-        self._attempt.extend(repeated(0, count))
-        self._node.extend(repeated(None, count))
-        self._next.extend(repeated(-1, count))
-        self._missing.extend(missing)
-
-    def _release_slot(self, key: int, ran_s: float | None = None) -> None:
-        """Release the slot of a step. A step that waits in a chain does not have one yet."""
-        if self._table.progress:
-            self._table.progress.pop(key, None)
-        node = self._node[key]
-        if key in self._lent:
-            self._lent.discard(key)
-        elif node is not None and not self._missing[key]:
-            self._placer.ended(node, self._steps[key], ran_s)
-
     def _is_relevant(self, timer: tuple[float, int, int, bool]) -> bool:
         """Whether a timer is still relevant: a timeout while its attempt is on a node, others while it is not."""
         _, key, attempt, out = timer
-        return self._attempt[key] == attempt and self._is_sent[key] is out and not self._table.status[key].ended
+        return (
+            self.attempts.number[key] == attempt
+            and self.attempts.is_sent[key] is out
+            and not self._table.status[key].ended
+        )
 
     def _take_todo(self, now_s: float) -> list[Execute | Abort]:
         if self._jobs is not None and self._ready_steps.queues and not self._jobs.is_reached():

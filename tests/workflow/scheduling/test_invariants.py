@@ -60,9 +60,9 @@ def set_item(column, key, value):
         (lambda s: set_item(s._missing, 4, 1), "waits for 1 results, but 2 will arrive"),
         (lambda s: s.demands.clear(), "waits for nothing"),
         (lambda s: s._timers.clear(), "no timer for its timeout"),
-        (lambda s: s._lent.add(0), "the placer counts"),
-        (lambda s: set_item(s._next, 0, -1), "is in no chain"),
-        (lambda s: set_item(s._attempt, 0, 2), "as attempt 2, with 0 retries"),
+        (lambda s: s.attempts.lent.add(0), "the placer counts"),
+        (lambda s: set_item(s.attempts.follower, 0, -1), "is in no chain"),
+        (lambda s: set_item(s.attempts.number, 0, 2), "as attempt 2, with 0 retries"),
         (lambda s: set_item(s.values, 4, "early"), "has a value"),
         (lambda s: set_item(s.record.table.status, 0, StepStatus.RUNNING), "row 0 is not in the log"),
     ],
@@ -164,7 +164,7 @@ class OpenWorld:
         node, scheduler = self.chance.choice(("n1", "n2")), self.scheduler
         heads = [chain[0].key for chain in self.chains if chain[0].node == node and id(chain[0]) in self.heads]
         unsent = frozenset(key for key in heads if self.chance.random() < 0.3)
-        results = frozenset(key for key in scheduler.values if scheduler.node_of(key) == node)
+        results = frozenset(key for key in scheduler.values if scheduler.attempts.node[key] == node)
         self.chains = [chain for chain in self.chains if chain[0].node != node]
         self.overtaken = [late for late in self.overtaken if late.node != node]
         self.feed(events.Lost(self.now_s, node, unsent, results))

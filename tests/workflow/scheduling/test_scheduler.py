@@ -520,8 +520,8 @@ def test_a_node_without_steps_can_be_lost():
     bench.start()
 
     assert bench.feed(Lost(1.0, "n2")) == []
-    assert not bench.scheduler.runs_on("n2")  # type: ignore[arg-type]  # names are plain
-    assert bench.scheduler.runs_on("n1")  # type: ignore[arg-type]  # names are plain
+    assert not bench.scheduler.attempts.has_any_on("n2")  # type: ignore[arg-type]  # names are plain
+    assert bench.scheduler.attempts.has_any_on("n1")  # type: ignore[arg-type]  # names are plain
 
 
 # --- cancelling ---
@@ -716,7 +716,9 @@ class World:
                 self.late += self.reports[number]
                 self.reports[number] = []
         scheduler = self.bench.scheduler
-        results = () if self.keeps_results else [key for key in scheduler.values if scheduler.node_of(key) == node]
+        results = (
+            () if self.keeps_results else [key for key in scheduler.values if scheduler.attempts.node[key] == node]
+        )
         return [Lost(self.now_s, node, results=frozenset(results))]
 
     def run(self) -> None:
