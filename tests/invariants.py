@@ -89,10 +89,10 @@ def _progress(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[
                 yield key, "waits for a slot"
             if demand != (steps[key].function, steps[key].resources, steps[key].node, throttle_of(steps[key])):
                 yield key, f"is in the queue of {demand}"
-    timers = [timer for timer in scheduler._timers if scheduler._is_relevant(timer)]
+    timers = [timer for timer in scheduler._deadlines._timers if scheduler._deadlines._is_relevant(timer)]
     delayed = {key for _, key, _, is_timeout in timers if not is_timeout}
     limited = {key for _, key, _, is_timeout in timers if is_timeout}
-    limited.update(key for _, _, keys in scheduler._batch_timers for key in keys)
+    limited.update(key for _, _, keys in scheduler._deadlines._batch_timers for key in keys)
     for key in unfinished:
         sent = scheduler.attempts.is_sent[key]
         reasons = ["a slot"] * queued.get(key, 0)

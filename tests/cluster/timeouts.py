@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Callable
 
 import pytest
@@ -26,7 +25,7 @@ def postpone_timeouts(monkeypatch: pytest.MonkeyPatch, may_expire: Callable[[Run
         if may_expire(scheduler.record):
             time_out(scheduler, key, now_s)
         else:
-            heapq.heappush(scheduler._timers, (now_s + _LOOK_AGAIN_S, key, scheduler.attempts.number[key], True))
+            scheduler._deadlines.time_out_at(key, scheduler.attempts.number[key], now_s + _LOOK_AGAIN_S)
 
     def limit_later(driver, timeout_s, cause):
         def look():

@@ -14,9 +14,6 @@ stays a step with an outcome of its own, but plain results arrive together, as R
 The items of a loop wait, are sent, return and are handed back as ranges. Nothing here runs for each of them, unless
 it fails, prints, or takes long.
 
-A timeout counts from the start of an attempt. One that does not start in time expires too, because its message may have
-been lost: see `_deadline_s`.
-
 A step with a limit or a rate waits in its queue until `throttles.py` allows it, and is never part of a chain. If a step
 with `on_error` fails, its dependents go on with its fallback: see `fallbacks.py`.
 
@@ -56,6 +53,7 @@ from mpreg_lab.workflow.steps.step_options import RAISE
 
 from .attempts import Attempts
 from .batch_sizes import are_alike, can_be_batched
+from .deadlines import Deadlines
 from .events import (
     Abort,
     Added,
@@ -95,16 +93,8 @@ _MANY = 8
 _ITEM_BYTES = 16 * 1024
 _MOST_IDLE_CRASHES = 3
 """If nodes crash more often without starting a step of a run, the steps that they receive may be the cause."""
-_BEHIND_OTHERS_S = 1.0
-"""How long a step may wait on a node that is at work before its timeout begins. By then, the node hands it back."""
-_RESTART_S = 10.0
-"""The time that it may take to restart a node whose step cannot be interrupted after its timeout."""
-_EARLY_S = 1e-6
-"""Event loops call timers slightly early, by up to the resolution of their clock."""
 BYTES_PER_S = 1e9
 """The assumed speed at which results move between nodes."""
-LOOK_AGAIN_S = 0.05
-"""The interval between attempts to place a step for which no suitable node exists yet."""
 # In Python 3.11, reading a member of an enum takes as long as calling a function.
 _WAITING, _QUEUED, _RETRYING, _DONE = StepStatus.WAITING, StepStatus.QUEUED, StepStatus.RETRYING, StepStatus.DONE
 _READY = (_QUEUED, _RETRYING)
@@ -193,7 +183,7 @@ class RunScheduler:
         self._missing.extend(list(map(len, plan.needs)))
         self.attempts = Attempts(self.rows, self._table, self._missing, placer, batcher)
         self.attempts.extend(count)
-        self._patience: dict[tuple[int, int], float] = {}  # when (key, attempt) stops waiting for a suitable node
+        self._deadlines = Deadlines(self._steps, self._table, self.attempts)
         self._newly_ready: list[int] = []  # steps that are placed when all events of a call have been handled
         self._ready_steps = ReadySteps(self.rows, self._table.status, self.results)  # steps that wait for a free slot
         self._waiters: dict[int, list[int]] = {}  # steps that wait for a lost result, by its step
@@ -201,11 +191,6 @@ class RunScheduler:
         self._unchained: set[int] = set()  # rows that cannot follow another in a chain
         self._failed_on: dict[int, set[NodeName]] = {}
         self._tried: dict[int, tuple[Any, Failure]] = {}  # the last failure of a step that is retried
-        self._timers: list[tuple[float, int, int, bool]] = []  # a heap of (due_s, key, attempt, is a timeout)
-        self._batch_timers: list[tuple[float, int, Sequence[int]]] = []  # a heap of (due_s, a number, keys)
-        self._heard_s: dict[NodeName, float] = {}  # when a step last began or ended on a node, if there are timers
-        self._last_batch_s = -math.inf  # when a batch of steps with a timeout was last sent
-        self._blocked_until_s: dict[NodeName, float] = {}  # for nodes that a step with a timeout may keep from working
         self._todo: list[Execute | Abort] = []
 
     @property
@@ -231,12 +216,9 @@ class RunScheduler:
     @property
     def due_s(self) -> float | None:
         """When the next Tick is due: for a retry, a timeout, or another attempt to place a step. None: never."""
-        while self._timers and not self._is_relevant(self._timers[0]):
-            heapq.heappop(self._timers)
-        due_s = self._timers[0][0] if self._timers else None
-        if self._batch_timers and (due_s is None or self._batch_timers[0][0] < due_s):
-            return self._batch_timers[0][0]
-        return due_s
+        if not self._deadlines.is_used:
+            return None
+        return self._deadlines.next_s()
 
     def can_repeat(self, key: int) -> bool:
         """Return whether a step that has ended is sent again if its result is lost and needed."""
@@ -289,10 +271,10 @@ class RunScheduler:
             self.attempts.taken_from_pool(key, event.worker)
             # The timeout begins only now, because a pool queues any number of steps.
             if (timeout_s := self._steps[key].timeout_s) is not None:
-                heapq.heappush(self._timers, (event.started_s + timeout_s, key, event.attempt, True))
+                self._deadlines.time_out_at(key, event.attempt, event.started_s + timeout_s)
         if self.permits.held and (node := self.attempts.node[key]) is not None:
             self.permits.began(key, node, event.now_s)
-        self._hear(key, event.now_s)
+        self._deadlines.hear(key, event.now_s)
         if self._missing[key]:
             self.attempts.begun_s[key] = event.started_s
             return
@@ -376,7 +358,8 @@ class RunScheduler:
             return
         node, table, now_s = self.attempts.node[key], self._table, event.now_s
         assert node is not None
-        self._hear(key, now_s)
+        if self._deadlines.is_used:
+            self._deadlines.hear(key, now_s)
         self.values[key] = event.value
         known_s = now_s if event.known_s is None else event.known_s
         table.known_s[key] = known_s
@@ -437,7 +420,7 @@ class RunScheduler:
         if node is None or self._batcher is None or is_late or not self._can_end_together(node, keys):
             self._return_singly(event)
             return
-        self._hear(keys[0], now_s)
+        self._deadlines.hear(keys[0], now_s)
         is_range = type(keys) is range and table.has_ranges
         if is_range and isinstance(self.values, RangeValues):
             self.values.add_range(keys[0], event.values)
@@ -516,7 +499,7 @@ class RunScheduler:
         assert node is not None
         ran_s = None if event.started_s is None else event.ended_s - event.started_s
         if event.kinds:  # Otherwise, the node has not reported this.
-            self._hear(key, event.now_s)
+            self._deadlines.hear(key, event.now_s)
         is_left_out = event.failure.type_name == LeftOutError.__name__ and event.failure.message in self.rows.keys
         self.attempts.release_slot(key, ran_s)
         if event.failure.type_name in _MAY_STILL_RUN:
@@ -592,25 +575,16 @@ class RunScheduler:
         self._withdraw(key)
         if elsewhere:
             self._ready(key, now_s)
-        elif self._waits_for_node(key, now_s):
+        elif self._deadlines.wait_for_node(key, now_s):
             self.record.changed(key, now_s)
         else:
             self._fail(key, *told, now_s)
         return True
 
     def _tick(self, event: Tick) -> None:
-        while self._batch_timers and self._batch_timers[0][0] <= event.now_s:
-            due_s, _, keys = heapq.heappop(self._batch_timers)
-            # Only the steps that are still out get timers of their own. Usually, there are none.
-            for key in compress(keys, read(self.attempts.is_sent, keys)):
-                heapq.heappush(self._timers, (max(due_s, event.now_s), key, self.attempts.number[key], True))
         looked_at: set[NodeName] = set()
-        while self._timers and self._timers[0][0] <= event.now_s:
-            timer = heapq.heappop(self._timers)
-            if not self._is_relevant(timer):
-                continue
-            _, key, _, out = timer
-            if out:
+        for key, is_timeout in self._deadlines.take_due(event.now_s):
+            if is_timeout:
                 self._expire(key, event.now_s, looked_at)
             else:
                 self._ready(key, event.now_s)
@@ -796,7 +770,7 @@ class RunScheduler:
                 if table.status[need] in _WITHOUT_RESULT and need not in table.fallback:
                     self._share_fate(key, need, now_s)
             return
-        if not self._patience or (key, self.attempts.number[key]) not in self._patience:
+        if not self._deadlines.patience or (key, self.attempts.number[key]) not in self._deadlines.patience:
             table.ready_s[key] = now_s
         if table.status[key] is not _RETRYING:
             table.status[key] = _QUEUED
@@ -826,7 +800,7 @@ class RunScheduler:
             else:
                 node = self._placer.choose(step, near, self._failed_on.get(key, ()))
         except MpregError as error:
-            if self._waits_for_node(key, now_s):
+            if self._deadlines.wait_for_node(key, now_s):
                 if self._table.status[key] is _QUEUED:
                     self._table.status[key] = _WAITING
                 self.record.changed(key, now_s)
@@ -888,8 +862,7 @@ class RunScheduler:
         self._batcher.began_many(first.node, first.step, keys)
         self._todo[-1] = msgspec.structs.replace(first, beside=keys)
         if first.step.timeout_s is not None:
-            self._last_batch_s = now_s
-            heapq.heappush(self._batch_timers, (now_s + first.step.timeout_s, self.placed, keys))
+            self._deadlines.time_batch(keys, now_s, first.step.timeout_s)
 
     def _take_alike(self, queue: Queue, first: Step, most: int) -> Sequence[int]:
         """Take steps from a queue that can be in one batch with this one."""
@@ -1055,18 +1028,6 @@ class RunScheduler:
             self._table.spacings_s[text] = throttle.per_s / throttle.rate
         return text
 
-    def _waits_for_node(self, key: int, now_s: float) -> bool:
-        """Return whether the step may wait for a suitable node. If so, schedule another attempt to place it."""
-        wait_for_s = self._steps[key].wait_for_s
-        if wait_for_s is None:
-            return False
-        until_s = self._patience.setdefault((key, self.attempts.number[key]), now_s + wait_for_s)
-        if until_s - now_s < _EARLY_S:
-            return False
-        again_s = min(until_s, now_s + LOOK_AGAIN_S)
-        heapq.heappush(self._timers, (again_s, key, self.attempts.number[key], False))
-        return True
-
     def _send_chain(self, last: int, node: NodeName, now_s: float) -> tuple[Execute, ...]:
         """Send the steps that can follow this one in a chain."""
         followers: list[Execute] = []
@@ -1099,7 +1060,7 @@ class RunScheduler:
         self.attempts.begin(key, node)
         step = self._steps[key]
         if step.timeout_s is not None and node != POOL:
-            heapq.heappush(self._timers, (now_s + step.timeout_s, key, self.attempts.number[key], True))
+            self._deadlines.time_out_at(key, self.attempts.number[key], now_s + step.timeout_s)
         return Execute(step, key, node, self.attempts.number[key], then)
 
     def _retry(self, key: int, event: Raised, node: NodeName) -> None:
@@ -1117,26 +1078,7 @@ class RunScheduler:
         if due_s <= event.now_s and not isinstance(event.error, StepTimeoutError):
             self._ready(key, event.now_s)
         else:
-            heapq.heappush(self._timers, (due_s, key, event.attempt, False))
-
-    def _hear(self, key: int, now_s: float) -> None:
-        """Note that the node of a step is at work."""
-        if (self._timers or self._batch_timers) and (node := self.attempts.node[key]) is not None:
-            self._heard_s[node] = now_s
-
-    def _deadline_s(self, key: int) -> float:
-        """Return when the attempt that a node has times out."""
-        timeout_s, node = self._steps[key].timeout_s, self.attempts.node[key]
-        assert timeout_s is not None
-        assert node is not None
-        if (started_s := self._table.started_s[key]) is not None:
-            return started_s + timeout_s
-        # It may wait behind other steps. Or it was lost, or has blocked its node before that could report its start.
-        sent_s = self._table.sent_s[key] or 0.0
-        since_s = min(max(sent_s, self._heard_s.get(node, sent_s)), sent_s + _BEHIND_OTHERS_S)
-        if self._last_batch_s >= sent_s - _BEHIND_OTHERS_S:
-            since_s = sent_s + _BEHIND_OTHERS_S  # A node reports nothing while a batch advances.
-        return max(since_s + timeout_s, self._blocked_until_s.get(node, 0.0))
+            self._deadlines.place_at(key, due_s)
 
     def _expire(self, key: int, now_s: float, looked_at: set[NodeName]) -> None:
         """Let an attempt time out, unless its deadline has moved. The journal of each node is read at most once."""
@@ -1145,15 +1087,15 @@ class RunScheduler:
         has_started = self._table.started_s[key] is not None
         if node == POOL and not has_started:
             return  # The timer is that of an earlier stay in the pool.
-        if node not in looked_at and self._deadline_s(key) <= now_s + _EARLY_S:
+        if node not in looked_at and self._deadlines.is_overdue(key, now_s):
             looked_at.add(node)
             self._look_at(node)
             if not self.attempts.is_current(key, attempt):
                 return
-        if (deadline_s := self._deadline_s(key)) > now_s + _EARLY_S:
-            heapq.heappush(self._timers, (deadline_s, key, attempt, True))
-        else:
+        if self._deadlines.is_overdue(key, now_s):
             self._time_out(key, now_s)
+        else:
+            self._deadlines.time_out_at(key, attempt, self._deadlines.deadline_s(key))
 
     def _look_at(self, node: NodeName) -> None:
         """Find out what a silent node does. A function that holds the GIL keeps it from reporting anything."""
@@ -1163,8 +1105,8 @@ class RunScheduler:
                 _HANDLE[type(event)](self, event)
             elif (timeout_s := self._steps[event.key].timeout_s) is not None:
                 self._began(event)
-                self._blocked_until_s[node] = event.started_s + timeout_s + _RESTART_S
-                heapq.heappush(self._timers, (event.started_s + timeout_s, event.key, event.attempt, True))
+                self._deadlines.allow_restart(node, event.started_s + timeout_s)
+                self._deadlines.time_out_at(event.key, event.attempt, event.started_s + timeout_s)
 
     def _time_out(self, key: int, now_s: float) -> None:
         step, node, attempt = self._steps[key], self.attempts.node[key], self.attempts.number[key]
@@ -1178,7 +1120,7 @@ class RunScheduler:
         self._todo.append(Abort(key, node, attempt))
         if started_s is not None and self._journal_of(node) is not None:
             # If it cannot be interrupted, its node is restarted. The steps behind it are not to blame.
-            self._blocked_until_s[node] = now_s + _RESTART_S
+            self._deadlines.allow_restart(node, now_s)
             self._idle_crashes = 0
         self._raised(Raised(now_s, key, attempt, started_s, now_s, error, failure_of(error)))
 
@@ -1272,15 +1214,6 @@ class RunScheduler:
             self.results.ended(key, can_repeat=self.can_repeat(key))
 
     # --- helpers ---
-
-    def _is_relevant(self, timer: tuple[float, int, int, bool]) -> bool:
-        """Whether a timer is still relevant: a timeout while its attempt is on a node, others while it is not."""
-        _, key, attempt, out = timer
-        return (
-            self.attempts.number[key] == attempt
-            and self.attempts.is_sent[key] is out
-            and not self._table.status[key].ended
-        )
 
     def _take_todo(self, now_s: float) -> list[Execute | Abort]:
         if self._jobs is not None and self._ready_steps.queues and not self._jobs.is_reached():

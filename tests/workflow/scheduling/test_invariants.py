@@ -59,7 +59,7 @@ def set_item(column, key, value):
         (lambda s: setattr(s, "_left", 9), "but 9 are counted"),
         (lambda s: set_item(s._missing, 4, 1), "waits for 1 results, but 2 will arrive"),
         (lambda s: s.demands.clear(), "waits for nothing"),
-        (lambda s: s._timers.clear(), "no timer for its timeout"),
+        (lambda s: s._deadlines._timers.clear(), "no timer for its timeout"),
         (lambda s: s.attempts.lent.add(0), "the placer counts"),
         (lambda s: set_item(s.attempts.follower, 0, -1), "is in no chain"),
         (lambda s: set_item(s.attempts.number, 0, 2), "as attempt 2, with 0 retries"),
