@@ -23,6 +23,7 @@ from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION, did_you_mean, validate
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.scheduling.events import Abort, Began, Event, Execute, Freed, Raised, Returned, Tick
+from mpreg_lab.workflow.scheduling.failures import failure_of
 from mpreg_lab.workflow.scheduling.fallbacks import (
     ShortenedLists,
     fallbacks_for,
@@ -30,7 +31,7 @@ from mpreg_lab.workflow.scheduling.fallbacks import (
     with_fallbacks,
 )
 from mpreg_lab.workflow.scheduling.retries import asked_delay_s, kinds_of, notice_of_delay
-from mpreg_lab.workflow.scheduling.scheduler import RunScheduler, failure_of
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 
 from .calling.invoke import Arguments, Invocation, arguments_of, invoke_async, is_of_function
 from .driver import Driver

@@ -29,9 +29,9 @@ from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Plan, plan_of, unused
 from mpreg_lab.workflow.ranges import KeySet
 from mpreg_lab.workflow.record import Fallback, RunRecord, RunStatus, StepStatus, StepTable
+from mpreg_lab.workflow.scheduling.failures import failure_of
 from mpreg_lab.workflow.scheduling.results import discarded_result
 from mpreg_lab.workflow.scheduling.rows import NO_STEPS
-from mpreg_lab.workflow.scheduling.scheduler import failure_of
 
 from .failed_items import debug_note, item_note, set_note
 from .run import Owner, Run, note_functions

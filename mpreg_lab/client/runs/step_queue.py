@@ -25,7 +25,7 @@ from mpreg_lab.workflow.parameters import distinguishing
 from mpreg_lab.workflow.plan import EARLIER_RESULT, function_name
 from mpreg_lab.workflow.ranges import KeySet, StepKeys, within
 from mpreg_lab.workflow.record import RunRecord
-from mpreg_lab.workflow.scheduling.scheduler import failure_of
+from mpreg_lab.workflow.scheduling.failures import failure_of
 
 from .items import Items
 from .run import Run

@@ -61,7 +61,7 @@ from mpreg_lab.values.shared_memory import SHARED_BYTES
 from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import SENT_FUNCTION
-from mpreg_lab.workflow.scheduling.scheduler import lost_in_progress
+from mpreg_lab.workflow.scheduling.failures import lost_in_progress
 
 from .connection import Connection, internals
 from .in_worker import PREFIX

@@ -59,9 +59,10 @@ from mpreg_lab.workflow.scheduling.events import (
     Returned,
     Supplied,
 )
+from mpreg_lab.workflow.scheduling.failures import failure_of, retry_advice
 from mpreg_lab.workflow.scheduling.ready import Demand
 from mpreg_lab.workflow.scheduling.retries import LONGEST_DELAY_S, notice_of_delay
-from mpreg_lab.workflow.scheduling.scheduler import RunScheduler, failure_of, retry_advice
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from mpreg_lab.workflow.scheduling.throttles import RunPermits, Throttles
 
 from .appends import AppendQueue

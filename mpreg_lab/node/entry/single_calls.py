@@ -25,7 +25,7 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.transport.single_call import Answer, SingleCall
 from mpreg_lab.types import NodeName, RunId
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.workflow.scheduling.scheduler import lost_in_progress, never_reached
+from mpreg_lab.workflow.scheduling.failures import lost_in_progress, never_reached
 
 from .sender import Sender
 

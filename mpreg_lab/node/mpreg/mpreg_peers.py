@@ -67,7 +67,7 @@ from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Step, Workflow
-from mpreg_lab.workflow.scheduling.scheduler import retry_advice
+from mpreg_lab.workflow.scheduling.failures import retry_advice
 from mpreg_lab.workflow.steps.names import known_name
 
 from .mpreg_servers import LONGEST_PAUSE_S, MOST, PAUSE_S, TRIES, MpregServer, MpregServers, unique

@@ -27,7 +27,7 @@ from .rows import Rows
 
 _GAP: Any = object()
 FEWEST_FOR_SHARE = 100
-"""While a batch can grow, a share in `max_failures` is taken of at least this many steps."""
+"""While a group can grow, a share in `max_failures` is taken of at least this many steps."""
 
 Shortened = tuple[tuple[int, int], ...]
 """For each list from which results were left out: its whole length, and the number of results that remain."""
@@ -50,10 +50,10 @@ def kinds_outside_function(error: BaseException) -> tuple[str, ...]:
     return (*kinds, OUR_FAULT)
 
 
-class Batches:
+class FailureCounts:
     """Counts the failed steps of a run for `max_failures`.
 
-    A batch is a fan-out. Steps outside of fan-outs belong together if they call the same function.
+    Each fan-out is a group with its own count. Other steps form a group if they call the same function.
     """
 
     def __init__(self, rows: Rows, table: StepTable) -> None:
@@ -63,7 +63,7 @@ class Batches:
         self._known = 0
         self._failures = Counter[tuple[bool, str]]()
         self._stopped: dict[tuple[bool, str], int] = {}
-        """The step whose failure was one too many, for each batch that has one."""
+        """The step whose failure was one too many, for each group that has one."""
 
     def failed(self, key: int, *, is_open: bool) -> tuple[Fallback | None, Iterable[int]]:
         """Count the failure of a step. Return its fallback if it is tolerated, and the steps that must not start."""
@@ -72,38 +72,38 @@ class Batches:
             return None, ()
         if step.max_failures is not None:
             self._find_members()
-            batch = _batch_of(self._table, key)
-            self._failures[batch] += 1
-            size = max(self._sizes[batch], FEWEST_FOR_SHARE if is_open and not batch[0] else 0)
-            if batch in self._stopped or are_too_many(self._failures[batch], size, step.max_failures):
-                self._stopped.setdefault(batch, key)
-                return None, chain.from_iterable(self._members[batch])
+            group = _group_of(self._table, key)
+            self._failures[group] += 1
+            size = max(self._sizes[group], FEWEST_FOR_SHARE if is_open and not group[0] else 0)
+            if group in self._stopped or are_too_many(self._failures[group], size, step.max_failures):
+                self._stopped.setdefault(group, key)
+                return None, chain.from_iterable(self._members[group])
         return LEFT_OUT if step.on_error == SKIP else Fallback(step.on_error), ()
 
     def stopped_by(self, key: int) -> int | None:
         """Return the failed step because of which this one must not start. None: it may."""
         if not self._stopped or self._rows.steps[key].max_failures is None:
             return None
-        return self._stopped.get(_batch_of(self._table, key))
+        return self._stopped.get(_group_of(self._table, key))
 
     def _find_members(self) -> None:
         while self._known < len(self._rows):
             alike = self._rows.added_with(self._known)
             if self._rows.steps[alike.start].max_failures is not None:
-                batch = _batch_of(self._table, alike.start)
-                self._members.setdefault(batch, []).append(alike)
-                self._sizes[batch] += len(alike)
+                group = _group_of(self._table, alike.start)
+                self._members.setdefault(group, []).append(alike)
+                self._sizes[group] += len(alike)
             self._known = alike.stop
 
 
-def _batch_of(table: StepTable, key: int) -> tuple[bool, str]:
+def _group_of(table: StepTable, key: int) -> tuple[bool, str]:
     """Return whether a step is in a fan-out, and the name of that or of its function."""
     name = table.names[key]
     return (True, name.rpartition("[")[0]) if name.endswith("]") else (False, table.functions[key])
 
 
 def are_too_many(failures: int, size: int, most: float | None) -> bool:
-    """Return whether so many failures exceed `max_failures` in a batch of this size."""
+    """Return whether so many failures exceed `max_failures` in a group of this size."""
     return most is not None and failures > (most if most >= 1 else most * size + 1e-9)
 
 
@@ -126,8 +126,8 @@ class ShortenedLists:
         inherited = {each for need in needs if need not in table.fallback for each in known.get(need, ())}
         own = set()
         if gone := [need for need in needs if need in table.fallback and table.fallback[need].is_left_out]:
-            sizes, gaps = (Counter(_batch_of(table, need) for need in keys) for keys in (needs, gone))
-            own = {(sizes[batch], sizes[batch] - n) for batch, n in gaps.items() if n < sizes[batch]}
+            sizes, gaps = (Counter(_group_of(table, need) for need in keys) for keys in (needs, gone))
+            own = {(sizes[group], sizes[group] - n) for group, n in gaps.items() if n < sizes[group]}
         if inherited or own:
             known[key] = tuple(sorted(inherited | own))
         return tuple(sorted(inherited))

@@ -76,12 +76,13 @@ from .events import (
     Tick,
     Waiting,
 )
-from .fallbacks import OUR_FAULT, Batches, LeftOutError
+from .failures import FailureHistory, failure_of, lost_in_progress, never_reached, retry_advice
+from .fallbacks import OUR_FAULT, LeftOutError
 from .job_limit import JobLimit
 from .placer import BatchPlacer, Placer
 from .ready import KEY_MASK, Demand, Queue, ReadySteps
 from .results import Results
-from .retries import delay_s, is_retried
+from .retries import is_retried
 from .rows import GrowingRows, Rows
 from .throttles import RunPermits, Throttle, Throttles, throttle_of
 
@@ -91,8 +92,6 @@ CHAIN_LIMIT = 1000
 _MANY = 8
 """So many steps that become ready together may form a batch. A result with more dependents is a list of items."""
 _ITEM_BYTES = 16 * 1024
-_MOST_IDLE_CRASHES = 3
-"""If nodes crash more often without starting a step of a run, the steps that they receive may be the cause."""
 BYTES_PER_S = 1e9
 """The assumed speed at which results move between nodes."""
 # In Python 3.11, reading a member of an enum takes as long as calling a function.
@@ -162,8 +161,6 @@ class RunScheduler:
         self.errors: dict[int, Any] = {}
         self.late = 0
         self.permits = permits or RunPermits(Throttles())
-        self._random = random
-        self._batches: Batches | None = None
         self._reuse = reuse
         self._placer = placer
         self._batcher = batcher
@@ -174,8 +171,6 @@ class RunScheduler:
         self._large: set[FunctionName] = set()  # functions that have returned a large result
         self._slowed_s = -math.inf  # when a batch was last handed back, because its steps had become slower
         self._room = 0  # how many steps can join the one that was just placed
-        self._suspects: set[int] = set()  # steps that were running together when their node crashed
-        self._idle_crashes = 0
         self._steps = self.rows.steps
         self._table = self.record.table
         self._missing: list[int] = self._table.new_column()  # the number of results that each step waits for
@@ -184,13 +179,12 @@ class RunScheduler:
         self.attempts = Attempts(self.rows, self._table, self._missing, placer, batcher)
         self.attempts.extend(count)
         self._deadlines = Deadlines(self._steps, self._table, self.attempts)
+        self._failures = FailureHistory(self.rows, self._table, random)
         self._newly_ready: list[int] = []  # steps that are placed when all events of a call have been handled
         self._ready_steps = ReadySteps(self.rows, self._table.status, self.results)  # steps that wait for a free slot
         self._waiters: dict[int, list[int]] = {}  # steps that wait for a lost result, by its step
         self._awaited: set[int] = set()  # rows that wait for a Supplied event
         self._unchained: set[int] = set()  # rows that cannot follow another in a chain
-        self._failed_on: dict[int, set[NodeName]] = {}
-        self._tried: dict[int, tuple[Any, Failure]] = {}  # the last failure of a step that is retried
         self._todo: list[Execute | Abort] = []
 
     @property
@@ -330,7 +324,7 @@ class RunScheduler:
         step = self._steps[keys[0]]
         self._batcher.ended_many(node, step, keys, None)
         self.attempts.set_batch(keys, None, None)
-        if self._batches is not None and (cause := self._batches.stopped_by(keys[0])) is not None:
+        if (cause := self._failures.stopped_by(keys[0])) is not None:
             self._skip_unsent(keys, cause, now_s)
         else:
             self._queue_items(keys, step, now_s)
@@ -340,7 +334,7 @@ class RunScheduler:
         self._withdraw(key)
         if key in self.attempts.unwanted:
             self._drop((key,), now_s)
-        elif self._batches is not None and (cause := self._batches.stopped_by(key)) is not None:
+        elif (cause := self._failures.stopped_by(key)) is not None:
             self._skip_unsent((key,), cause, now_s)
         else:
             self._ready(key, now_s)
@@ -508,7 +502,7 @@ class RunScheduler:
             self.permits.release(key, event.now_s, None if is_left_out else ran_s)
         self.attempts.unchain(key)
         self.attempts.is_sent[key] = False
-        self._failed_on.setdefault(key, set()).add(node)
+        self._failures.avoid(key, node)
         step = self._steps[key]
         table.node[key], table.attempts[key] = node, event.attempt
         if self._missing[key]:
@@ -519,7 +513,6 @@ class RunScheduler:
         if event.attempt <= step.retries and is_retried(
             step, event.failure.type_name, event.kinds, event.retry_after_s
         ):
-            self._tried[key] = event.error, event.failure
             self._retry(key, event, node)
             return
         table.started_s[key], table.ended_s[key] = event.started_s, event.ended_s
@@ -534,51 +527,46 @@ class RunScheduler:
 
     def _lost(self, event: Lost) -> None:
         self.results.lost |= event.results
-        sent, unstarted, reason = self.attempts.sent_to(event.node), event.unstarted, event.reason
+        sent = self.attempts.sent_to(event.node)
+        unstarted = event.unstarted
+        reason = event.reason
         if unstarted is not None:
             running = [key for key in sent if key not in unstarted and not self._missing[key]]
-            self._idle_crashes = 0 if running else self._idle_crashes + 1
-            if len(running) > 1:
-                self._suspects.update(running)
-                reason += f" while {len(running)} steps ran there or had results to send, any of which may be the cause"
+            reason += self._failures.crashed(running)
         # In the order of the plan, so that a failed step releases the rest of its chain before the loop reaches it.
         for key in sent:
-            if self.attempts.is_sent[key] and self.attempts.node[key] == event.node:
-                if unstarted and key in unstarted and self._idle_crashes <= _MOST_IDLE_CRASHES:
-                    # If the node stays dead and no other one can run the step, this is the reason.
-                    error = never_reached(event.node, self._steps[key].name)
-                    self._tried.setdefault(key, (error, failure_of(error)))
-                    self._take_back(key, event.now_s)
-                    continue
-                step, attempt = self._steps[key], self.attempts.number[key]
-                if key not in event.unsent:
-                    error = lost_in_progress(event.node, step.name, attempt, reason)
-                elif self._redirect(key, event.node, event.now_s):
-                    continue
-                else:
-                    error = never_reached(event.node, step.name)
-                started_s = self._table.started_s[key]
-                self._raised(Raised(event.now_s, key, attempt, started_s, event.now_s, error, failure_of(error)))
+            if not self.attempts.is_sent[key] or self.attempts.node[key] != event.node:
+                continue
+            if unstarted and key in unstarted and not self._failures.blames_unstarted:
+                self._failures.unreached(key, event.node)
+                self._take_back(key, event.now_s)
+                continue
+            attempt = self.attempts.number[key]
+            if key not in event.unsent:
+                error = lost_in_progress(event.node, self._steps[key].name, attempt, reason)
+            elif self._redirect(key, event.node, event.now_s):
+                continue
+            else:
+                error = never_reached(event.node, self._steps[key].name)
+            started_s = self._table.started_s[key]
+            self._raised(Raised(event.now_s, key, attempt, started_s, event.now_s, error, failure_of(error)))
 
     def _redirect(self, key: int, node: NodeName, now_s: float) -> bool:
         """Send a step that never reached its node to another one, or let it wait. Return False if it can do neither."""
-        failed_on = self._failed_on.setdefault(key, set())
-        again = node in failed_on  # Otherwise, a step could be sent to an unreachable node again and again.
-        failed_on.add(node)
+        is_first_time = self._failures.avoid(key, node)
         step = self._steps[key]
-        elsewhere = not again and self._placer.can_run_elsewhere(step, failed_on)
+        # Only the first time, or a step could be sent to an unreachable node again and again.
+        elsewhere = is_first_time and self._placer.can_run_elsewhere(step, self._failures.nodes[key])
         if not elsewhere and step.wait_for_s is None:
             return False
-        # If no node is available after all, this is the reason.
-        error = never_reached(node, step.name)
-        told = self._tried.setdefault(key, (error, failure_of(error)))
+        cause = self._failures.unreached(key, node)
         self._withdraw(key)
         if elsewhere:
             self._ready(key, now_s)
         elif self._deadlines.wait_for_node(key, now_s):
             self.record.changed(key, now_s)
         else:
-            self._fail(key, *told, now_s)
+            self._fail(key, *cause, now_s)
         return True
 
     def _tick(self, event: Tick) -> None:
@@ -793,22 +781,20 @@ class RunScheduler:
         try:
             if throttle is not None:
                 return self._place_throttled(key, throttle, near, now_s)
-            if self._suspects and key in self._suspects:
+            if key in self._failures.suspects:
                 # Apart from each other, so that the next crash shows which of them is the cause.
-                taken = {self.attempts.node[other] for other in self._suspects if self.attempts.is_sent[other]}
-                node = self._placer.pin(step, near, self._failed_on.get(key, ()), taken.__contains__)
+                taken = {self.attempts.node[other] for other in self._failures.suspects if self.attempts.is_sent[other]}
+                node = self._placer.pin(step, near, self._failures.nodes.get(key, ()), taken.__contains__)
             else:
-                node = self._placer.choose(step, near, self._failed_on.get(key, ()))
+                node = self._placer.choose(step, near, self._failures.nodes.get(key, ()))
         except MpregError as error:
             if self._deadlines.wait_for_node(key, now_s):
                 if self._table.status[key] is _QUEUED:
                     self._table.status[key] = _WAITING
                 self.record.changed(key, now_s)
             else:
-                # If the step has failed before, that exception is more useful than the lack of a node for the retry.
-                cause, told = self._tried.get(key) or (error, failure_of(error))
                 self._table.node[key] = self._table.started_s[key] = None
-                self._fail(key, cause, told, now_s)
+                self._fail(key, *self._failures.cause(key, error), now_s)
             return True
         if node is None:
             return False
@@ -833,7 +819,7 @@ class RunScheduler:
         return size if given else min(size, self._most_in_batch)
 
     def _can_join_batch(self, key: int) -> bool:
-        if self.attempts.number[key] or key in self._failed_on or not can_be_batched(self._steps[key]):
+        if self.attempts.number[key] or key in self._failures.nodes or not can_be_batched(self._steps[key]):
             return False
         for need in self.rows.needs[key] if self.results.counts else ():
             # A step belongs where its large input is.
@@ -875,7 +861,7 @@ class RunScheduler:
 
     def _place_throttled(self, key: int, throttle: Throttle, near: Mapping[NodeName, int], now_s: float) -> bool:
         """Like `_place`, for a step with a limit or a rate."""
-        step, avoid, pinned = self._steps[key], self._failed_on.get(key, ()), None
+        step, avoid, pinned = self._steps[key], self._failures.nodes.get(key, ()), None
         if not self.permits.allows(throttle, now_s):
             return False
         if throttle.per_node:
@@ -1064,9 +1050,9 @@ class RunScheduler:
         return Execute(step, key, node, self.attempts.number[key], then)
 
     def _retry(self, key: int, event: Raised, node: NodeName) -> None:
-        step = self._steps[key]
-        pause_s = delay_s(step, event.attempt, event.retry_after_s, self._random() if step.jitter else 0.0)
-        due_s, table = event.now_s + pause_s, self._table
+        pause_s = self._failures.retried(event)
+        due_s = event.now_s + pause_s
+        table = self._table
         if event.retry_after_s:
             table.waits_for[key] = f"a delay of {pause_s:,.1f} s that its exception asks for"
         attempt = Attempt(node, table.sent_s[key] or 0.0, event.started_s, event.now_s, event.failure)
@@ -1121,15 +1107,14 @@ class RunScheduler:
         if started_s is not None and self._journal_of(node) is not None:
             # If it cannot be interrupted, its node is restarted. The steps behind it are not to blame.
             self._deadlines.allow_restart(node, now_s)
-            self._idle_crashes = 0
+            self._failures.expect_restart()
         self._raised(Raised(now_s, key, attempt, started_s, now_s, error, failure_of(error)))
 
     def _fail(self, key: int, error: object, failure: Failure, now_s: float) -> None:
-        """Record the final failure of a step. If too many steps of its batch have failed, skip the rest."""
-        self._batches = self._batches or Batches(self.rows, self._table)
-        fallback, batch = self._batches.failed(key, is_open=self.is_open)
+        """Record the final failure of a step. If that exceeds `max_failures`, skip the rest of its group."""
+        fallback, stopped = self._failures.count(key, is_open=self.is_open)
         self._fail_with(fallback, key, error, failure, now_s)
-        self._skip_unsent(batch, key, now_s)
+        self._skip_unsent(stopped, key, now_s)
 
     def _skip_unsent(self, keys: Iterable[int], key: int, now_s: float) -> None:
         """Skip those of these steps that no node has, because the failure of another was one too many."""
@@ -1226,7 +1211,7 @@ class RunScheduler:
             ended_s = now_s if self.ended is None else self.record.now_s
             has_failed = not self.errors.keys() <= self._table.fallback.keys()
             self.record.end(RunStatus.FAILED if has_failed else RunStatus.DONE, ended_s)
-            self._tried.clear()
+            self._failures.release_errors()
         todo, self._todo = self._todo, []
         return todo
 
@@ -1249,34 +1234,3 @@ _HANDLE: dict[type, Callable[[RunScheduler, Any], None]] = {
     Dropped: RunScheduler._dropped,
     Closed: RunScheduler._closed,
 }
-
-
-def retry_advice(step: str = "it") -> str:
-    """Return what to do if an outcome or a result was lost. Single calls and joblib cannot allow retries."""
-    return (
-        f"If it is safe to run {step} again, do so, or allow retries: retries(n) in a workflow, "
-        "Step(..., retries=n), parallel_map(..., retries=n), or cluster.options(retries=n) for submit, map and apply"
-    )
-
-
-def lost_in_progress(node: NodeName, step: StepName, attempt: int, reason: str) -> NodeLostError:
-    """Return the error of a step whose node was lost before it reported the outcome."""
-    return NodeLostError(
-        f"node {node!r} was lost with step {step!r} in progress (attempt {attempt}): {reason and reason + '; '}the "
-        f"step may or may not have run. {retry_advice()}",
-        step=step,
-    )
-
-
-def never_reached(node: NodeName, step: StepName) -> NodeLostError:
-    """Return the error of a step that could not be sent to its node, if there is no other one."""
-    return NodeLostError(
-        f"node {node!r} was lost before step {step!r} reached it, and no other node could run the step. If the node "
-        f"has ended, restart it: cluster.restart({node!r}). Otherwise, run the step again when the node can be reached",
-        step=step,
-    )
-
-
-def failure_of(error: BaseException, traceback: str = "") -> Failure:
-    """Convert an exception to text."""
-    return Failure(type(error).__name__, str(error), traceback)

@@ -14,8 +14,9 @@ from mpreg_lab.workflow.plan import Earlier, validate
 from mpreg_lab.workflow.record import StepStatus
 from mpreg_lab.workflow.scheduling import events
 from mpreg_lab.workflow.scheduling.events import Execute
+from mpreg_lab.workflow.scheduling.failures import failure_of
 from mpreg_lab.workflow.scheduling.rows import NO_STEPS
-from mpreg_lab.workflow.scheduling.scheduler import RunScheduler, failure_of
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from tests.checked_scheduler import take_violations
 
 BROKEN = ValueError("broken")

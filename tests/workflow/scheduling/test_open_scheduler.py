@@ -19,8 +19,9 @@ from mpreg_lab.workflow.scheduling.events import (
     Returned,
     Supplied,
 )
+from mpreg_lab.workflow.scheduling.failures import failure_of
 from mpreg_lab.workflow.scheduling.rows import NO_STEPS
-from mpreg_lab.workflow.scheduling.scheduler import RunScheduler, failure_of
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from tests.workflow.scheduling.test_scheduler import BROKEN, Nodes
 
 

@@ -15,7 +15,8 @@ from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import FaultKind, FaultNote, RunStatus, StepStatus
 from mpreg_lab.workflow.scheduling import events, scheduler
 from mpreg_lab.workflow.scheduling.events import Abort, Execute
-from mpreg_lab.workflow.scheduling.scheduler import RunScheduler, failure_of
+from mpreg_lab.workflow.scheduling.failures import failure_of
+from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from tests.dags import Needs, below, dags
 
 untyped: Any = events
