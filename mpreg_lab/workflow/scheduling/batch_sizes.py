@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from operator import attrgetter
-
 from mpreg_lab.types import FunctionName
 from mpreg_lab.workflow.model import Step
 
@@ -19,17 +17,11 @@ _LONGEST_IN_CHAIN_S = 0.0005
 _WINDOW_S = 0.3
 _FADING = 0.5
 """How much earlier calls still count when a batch has been measured."""
-_options_of_batch = attrgetter("timeout_s", "max_failures")
 
 
 def can_be_batched(step: Step) -> bool:
     """Whether a step needs no decision of the entry node for its single call."""
     return step.limit is None and step.rate is None
-
-
-def are_alike(step: Step, other: Step) -> bool:
-    """Whether two steps with the same demand agree in the options that a batch has only once."""
-    return bool(_options_of_batch(step) == _options_of_batch(other))
 
 
 class BatchSizes:

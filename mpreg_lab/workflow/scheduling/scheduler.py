@@ -23,18 +23,17 @@ An open run begins without steps. `Added` appends rows, and the run ends when it
 from __future__ import annotations
 
 import heapq
-import math
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from itertools import chain, compress
-from operator import not_, sub
+from itertools import chain
+from operator import sub
 from typing import Any, cast
 
 import msgspec
 
 from mpreg_lab.errors import MpregError, NodeLostError, StepTimeoutError
-from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
-from mpreg_lab.workflow.columns import RepeatedStep, are_all, compact, fill, keys_where, read, write
+from mpreg_lab.types import POOL, NodeName, StepName
+from mpreg_lab.workflow.columns import RepeatedStep, are_all, fill, keys_where, read, write
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse, reusable
 from mpreg_lab.workflow.ranges import Column, RangeValues, Same, ranges_of, within
@@ -52,7 +51,7 @@ from mpreg_lab.workflow.record import (
 from mpreg_lab.workflow.steps.step_options import RAISE
 
 from .attempts import Attempts
-from .batch_sizes import are_alike, can_be_batched
+from .batch_policy import BatchPolicy
 from .deadlines import Deadlines
 from .events import (
     Abort,
@@ -89,9 +88,6 @@ from .throttles import RunPermits, Throttle, Throttles, throttle_of
 CHAIN_LIMIT = 1000
 """The maximum number of steps that are sent as one chain. It limits the size of frames."""
 
-_MANY = 8
-"""So many steps that become ready together may form a batch. A result with more dependents is a list of items."""
-_ITEM_BYTES = 16 * 1024
 BYTES_PER_S = 1e9
 """The assumed speed at which results move between nodes."""
 # In Python 3.11, reading a member of an enum takes as long as calling a function.
@@ -165,11 +161,7 @@ class RunScheduler:
         self._placer = placer
         self._batcher = batcher
         self._journal_of = journal_of
-        self._given_sizes: list[tuple[range, int]] = []
-        self._most_in_batch = sys.maxsize
         self._jobs: JobLimit | None = None
-        self._large: set[FunctionName] = set()  # functions that have returned a large result
-        self._slowed_s = -math.inf  # when a batch was last handed back, because its steps had become slower
         self._room = 0  # how many steps can join the one that was just placed
         self._steps = self.rows.steps
         self._table = self.record.table
@@ -180,6 +172,7 @@ class RunScheduler:
         self.attempts.extend(count)
         self._deadlines = Deadlines(self._steps, self._table, self.attempts)
         self._failures = FailureHistory(self.rows, self._table, random)
+        self._policy = BatchPolicy(self.rows, self.results, self._missing, self.attempts, self._failures.nodes, batcher)
         self._newly_ready: list[int] = []  # steps that are placed when all events of a call have been handled
         self._ready_steps = ReadySteps(self.rows, self._table.status, self.results)  # steps that wait for a free slot
         self._waiters: dict[int, list[int]] = {}  # steps that wait for a lost result, by its step
@@ -302,9 +295,7 @@ class RunScheduler:
             return
         if not event.is_overtaxed:
             self._batcher.slowed(step)
-            self._slowed_s = now_s
-            # Otherwise, one node would get all of them again.
-            self._given_sizes = [given for given in self._given_sizes if keys[0] not in given[0]]
+            self._policy.slowed(keys[0], now_s)
         if (
             self.rows.common_step(keys) is not None
             and self.attempts.are_first_on(node, keys)
@@ -384,7 +375,7 @@ class RunScheduler:
             # Otherwise, many quick steps with large results would be sent ahead of those that consume them.
             if size_bytes := results.size_bytes(key):
                 ran_s += size_bytes / BYTES_PER_S
-                self._large.add(self._steps[key].function)
+                self._policy.large.add(self._steps[key].function)
             results.ended(key, can_repeat=event.attempt <= self._steps[key].retries)
         self.attempts.release_slot(key, ran_s + event.report_s)
         self.attempts.is_sent[key] = False
@@ -435,7 +426,7 @@ class RunScheduler:
         if self.ended is not None:
             self.ended += [cast("range", keys)] if is_range else keys
         # Batches from before the steps became slower would hide that, because they have thousands of brief ones.
-        is_recent = (table.sent_s[keys[0]] or 0.0) >= self._slowed_s
+        is_recent = (table.sent_s[keys[0]] or 0.0) >= self._policy.slowed_s
         self._batcher.ended_many(node, step, keys, event.total_s if is_recent else None)
         if type(keys) is range and self.rows.common_step(keys) is not None:
             self.results.items_ended(keys, can_repeat=step.retries > 0)
@@ -626,9 +617,7 @@ class RunScheduler:
         self._awaited.update(event.awaited)
         if event.n_jobs and self._jobs is None:
             self._jobs = JobLimit(event.n_jobs, self.attempts.is_sent)
-        if event.batch_size:
-            self._given_sizes.append((range(first, first + count), event.batch_size))
-        self._most_in_batch = min(self._most_in_batch, event.most_in_batch)
+        self._policy.add(range(first, first + count), event.batch_size, event.most_in_batch)
         if isinstance(event.steps, RepeatedStep) and count and not event.failed:
             self._queue_items(range(first, first + count), event.steps.step, now_s)
             return
@@ -800,33 +789,10 @@ class RunScheduler:
             return False
         if key in self._ready_steps.waiting:
             waiting = len(self._ready_steps.queues[step.function, step.resources, step.node, None])
-            self._room = self._batch_size(key, node, waiting) - 1
+            self._room = self._policy.size(key, node, waiting) - 1
         then = self._send_chain(key, node, now_s) if len(self.rows.dependents[key]) == 1 and not self._room else ()
         self._todo.append(self._send(key, node, now_s, then))
         self._record_sent(key, node, now_s)
-        return True
-
-    def _batch_size(self, key: int, node: NodeName | None, waiting: int) -> int:
-        """Return the size of a batch that begins with this step, if so many like it are waiting."""
-        if self._batcher is None or waiting < 2 or self.results.lost or not self._can_join_batch(key):
-            return 1
-        step = self._steps[key]
-        given = next((size for keys, size in reversed(self._given_sizes) if key in keys), 0)
-        if step.function in self._large and not given:
-            return 1
-        in_chain = len(self.rows.dependents[key]) == 1 and self._missing[self.rows.dependents[key][0]] == 1
-        size = self._batcher.batch_size(step, node, waiting, in_chain=in_chain, given=given)
-        return size if given else min(size, self._most_in_batch)
-
-    def _can_join_batch(self, key: int) -> bool:
-        if self.attempts.number[key] or key in self._failures.nodes or not can_be_batched(self._steps[key]):
-            return False
-        for need in self.rows.needs[key] if self.results.counts else ():
-            # A step belongs where its large input is.
-            if size_bytes := self.results.size_bytes(need):
-                users = len(self.rows.dependents[need])
-                if users < _MANY or size_bytes > _ITEM_BYTES * users:
-                    return False
         return True
 
     def _fill_batch(self, queue: Queue, now_s: float) -> None:
@@ -835,10 +801,7 @@ class RunScheduler:
         room, self._room = self._room, 0
         assert isinstance(first, Execute)
         assert self._batcher is not None
-        keys: Sequence[int] = ()
-        if self.rows.common_step((first.key, first.key + 1)) is not None:
-            keys = queue.take_range(first.key + 1, room)
-        keys = keys or self._take_alike(queue, first.step, room)
+        keys = self._policy.take(queue, first.key, room)
         if not keys:
             return
         if self._jobs is not None:
@@ -849,15 +812,6 @@ class RunScheduler:
         self._todo[-1] = msgspec.structs.replace(first, beside=keys)
         if first.step.timeout_s is not None:
             self._deadlines.time_batch(keys, now_s, first.step.timeout_s)
-
-    def _take_alike(self, queue: Queue, first: Step, most: int) -> Sequence[int]:
-        """Take steps from a queue that can be in one batch with this one."""
-        priorities = queue.take(most)
-        keys = priorities if min(priorities, default=0) >= 0 else [each & KEY_MASK for each in priorities]
-        joins = [self._can_join_batch(key) and are_alike(self._steps[key], first) for key in keys]
-        for priority in compress(priorities, map(not_, joins)):
-            queue.add(priority)
-        return compact(list(compress(keys, joins)))
 
     def _place_throttled(self, key: int, throttle: Throttle, near: Mapping[NodeName, int], now_s: float) -> bool:
         """Like `_place`, for a step with a limit or a rate."""
@@ -947,7 +901,7 @@ class RunScheduler:
             return
         new_demands = set()
         # Batches are taken from a queue.
-        are_many = len(keys) >= (2 if self._given_sizes else _MANY) and self._batch_size(keys[0], None, len(keys)) > 1
+        are_many = self._policy.are_many(keys)
         for priority in self._ready_steps.priorities(keys):
             key = priority & KEY_MASK
             if status[key] not in _READY or (not queues and not are_many and self._place(key, now_s)):
