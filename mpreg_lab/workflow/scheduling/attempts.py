@@ -8,6 +8,7 @@ from mpreg_lab.types import POOL, NodeName
 from mpreg_lab.workflow.columns import are_all, compact, fill, keys_where
 from mpreg_lab.workflow.record import StepTable
 
+from .job_limit import JobLimit
 from .placer import BatchPlacer, Placer
 from .rows import Rows
 
@@ -29,6 +30,7 @@ class Attempts:
         begun_s: When steps of chains began, if that was reported before the outcome of the previous step.
         lent: The running steps that have released their slots.
         unwanted: The steps that are cancelled if their node hands them back.
+        jobs: Counts them for `n_jobs`. None: any number may be on nodes.
     """
 
     def __init__(
@@ -41,6 +43,7 @@ class Attempts:
         self.begun_s: dict[int, float] = {}
         self.lent: set[int] = set()
         self.unwanted: set[int] = set()
+        self.jobs: JobLimit | None = None
         self._rows = rows
         self._table = table
         self._missing = missing
@@ -76,15 +79,34 @@ class Attempts:
 
     # --- sending and taking back ---
 
+    def send(self, key: int, beside: Sequence[int], node: NodeName, now_s: float) -> int:
+        """Note that a step and the rest of its batch occupy a node. Return the number of the attempt."""
+        attempt = self.begin(key, node)
+        step = self._rows.steps[key]
+        table = self._table
+        table.node[key] = node
+        table.attempts[key] = attempt
+        table.sent_s[key] = now_s
+        table.started_s[key] = table.ended_s[key] = None
+        self._placer.began(node, step)
+        if beside and self._batcher is not None:
+            if self.jobs is not None:
+                self.jobs.extend(beside)
+            self._set_batch(beside, node, now_s)
+            self._batcher.began_many(node, step, beside)
+        return attempt
+
     def begin(self, key: int, node: NodeName) -> int:
-        """Note that a node has the next attempt of a step. Return its number."""
+        """Same as `send`, but without a slot or a change of the record, as for a step that waits in a chain."""
+        if self.jobs is not None:
+            self.jobs.begin(key)
         attempt = self.number[key] + 1
         self.number[key] = attempt
         self.node[key] = node
         self.is_sent[key] = True
         return attempt
 
-    def set_batch(self, keys: Sequence[int], node: NodeName | None, now_s: float | None) -> None:
+    def _set_batch(self, keys: Sequence[int], node: NodeName | None, now_s: float | None) -> None:
         """Note that a node has the first attempts of steps. None: they are no longer on one."""
         is_sent = node is not None
         fill(self.is_sent, keys, is_sent)
@@ -101,6 +123,12 @@ class Attempts:
         self._unsend(key)
         self._table.node[key] = self._table.sent_s[key] = None
         self._table.attempts[key] = self.number[key]
+
+    def withdraw_batch(self, keys: Sequence[int], node: NodeName) -> None:
+        """Same as `withdraw`, for first attempts."""
+        assert self._batcher is not None
+        self._batcher.ended_many(node, self._rows.steps[keys[0]], keys, None)
+        self._set_batch(keys, None, None)
 
     def unchain(self, key: int) -> None:
         """Reset the steps that follow in the chain, as if they had not been sent."""

@@ -161,8 +161,6 @@ class RunScheduler:
         self._placer = placer
         self._batcher = batcher
         self._journal_of = journal_of
-        self._jobs: JobLimit | None = None
-        self._room = 0  # how many steps can join the one that was just placed
         self._steps = self.rows.steps
         self._table = self.record.table
         self._missing: list[int] = self._table.new_column()  # the number of results that each step waits for
@@ -198,7 +196,7 @@ class RunScheduler:
     @property
     def has_all_jobs(self) -> bool:
         """Whether `n_jobs` allows no further step now."""
-        return self._jobs is not None and self._jobs.is_reached()
+        return self.attempts.jobs is not None and self.attempts.jobs.is_reached()
 
     @property
     def due_s(self) -> float | None:
@@ -311,14 +309,11 @@ class RunScheduler:
 
     def _take_items_back(self, keys: range, node: NodeName, now_s: float) -> None:
         """Same as `_take_back`, for a range."""
-        assert self._batcher is not None
-        step = self._steps[keys[0]]
-        self._batcher.ended_many(node, step, keys, None)
-        self.attempts.set_batch(keys, None, None)
+        self.attempts.withdraw_batch(keys, node)
         if (cause := self._failures.stopped_by(keys[0])) is not None:
             self._skip_unsent(keys, cause, now_s)
         else:
-            self._queue_items(keys, step, now_s)
+            self._queue_items(keys, self._steps[keys[0]], now_s)
 
     def _take_back(self, key: int, now_s: float) -> None:
         """Let a step that has not started wait for a slot again. That is no attempt."""
@@ -366,7 +361,6 @@ class RunScheduler:
         self._left -= 1
         if self.ended is not None:
             self.ended.append(key)
-        missing = self._missing
         follower = self.attempts.follower[key]
         ran_s, results = event.ended_s - event.started_s, self.results
         if self.permits.held:
@@ -379,21 +373,19 @@ class RunScheduler:
             results.ended(key, can_repeat=event.attempt <= self._steps[key].retries)
         self.attempts.release_slot(key, ran_s + event.report_s)
         self.attempts.is_sent[key] = False
-        if follower >= 0 and self.attempts.is_sent[follower] and follower not in self.attempts.lent:
+        # The outcome of the follower can have arrived before this one.
+        is_followed = follower >= 0 and self.attempts.is_sent[follower]
+        if is_followed and follower not in self.attempts.lent:
             self._placer.began(node, self._steps[follower])
         dependents: Sequence[int] = self.rows.dependents[key]
         if results.lost:
             results.recovered(key)
             # If the result was lost and computed again, only the steps that wait for it still need it.
             dependents = self._waiters.pop(key, dependents)
-        for dependent in dependents:
-            missing[dependent] -= 1
-            if dependent == follower:
-                # Otherwise, its own outcome has arrived before this one.
-                if self.attempts.is_sent[dependent]:
-                    self._follow(dependent, node, event.ended_s)
-            elif not missing[dependent] and table.status[dependent] is _WAITING:
-                self._ready(dependent, now_s)
+        if dependents:
+            self._pass_on(dependents, now_s, follower)
+        if is_followed and follower in dependents:
+            self._follow(follower, node, event.ended_s)
 
     def _returned_many(self, event: ReturnedMany) -> None:
         keys, table, now_s = event.keys, self._table, event.now_s
@@ -434,7 +426,7 @@ class RunScheduler:
             for key in keys:
                 self.results.ended(key, can_repeat=self._steps[key].retries > 0)
         if not are_all(self.rows.dependents, keys, ()):
-            self._pass_on(keys, now_s)
+            self._pass_on(chain.from_iterable(read(self.rows.dependents, keys)), now_s)
 
     def _can_end_together(self, node: NodeName, keys: Sequence[int]) -> bool:
         """Whether the results of all these steps are expected from a node, and none of them needs more."""
@@ -456,14 +448,17 @@ class RunScheduler:
                 result = event.load(value)
                 self._returned(Returned(event.now_s, key, 1, started_s, ended_s, result, "", ended_s, key in cached))
 
-    def _pass_on(self, keys: Sequence[int], now_s: float) -> None:
-        """Let the dependents of steps that have returned in a batch go on."""
-        missing, status = self._missing, self._table.status
-        for dependents in filter(None, read(self.rows.dependents, keys)):
-            for dependent in dependents:
-                missing[dependent] -= 1
-                if not missing[dependent] and status[dependent] is _WAITING:
-                    self._ready(dependent, now_s)
+    def _pass_on(self, dependents: Iterable[int], now_s: float, follower: int = -1) -> None:
+        """Note that an input of each of these steps has ended, and let those go on that wait for no other.
+
+        Args:
+            follower: The one that follows in a chain. Its node continues with it, so it is not placed.
+        """
+        missing = self._missing
+        for dependent in dependents:
+            missing[dependent] -= 1
+            if dependent != follower and not missing[dependent] and self._table.status[dependent] is _WAITING:
+                self._ready(dependent, now_s)
 
     def _follow(self, key: int, node: NodeName, now_s: float) -> None:
         """Record that the node continues with this step, as the one before it in its chain has ended."""
@@ -615,8 +610,8 @@ class RunScheduler:
         self._missing.extend(table.repeated(0, count))
         self.attempts.extend(count)
         self._awaited.update(event.awaited)
-        if event.n_jobs and self._jobs is None:
-            self._jobs = JobLimit(event.n_jobs, self.attempts.is_sent)
+        if event.n_jobs and self.attempts.jobs is None:
+            self.attempts.jobs = JobLimit(event.n_jobs, self.attempts.is_sent)
         self._policy.add(range(first, first + count), event.batch_size, event.most_in_batch)
         if isinstance(event.steps, RepeatedStep) and count and not event.failed:
             self._queue_items(range(first, first + count), event.steps.step, now_s)
@@ -753,9 +748,14 @@ class RunScheduler:
             table.status[key] = _QUEUED
         self._newly_ready.append(key)
 
-    def _place(self, key: int, now_s: float) -> bool:
-        """Send a step and the rest of its chain to a node. Return False if all suitable nodes are busy."""
-        if self._jobs is not None and self._jobs.is_reached():
+    def _place(self, key: int, now_s: float, queue: Queue | None = None, waiting: int = 0) -> bool:
+        """Choose a node for a step, and send it with its batch or chain. Return False if all suitable nodes are busy.
+
+        Args:
+            queue: Where the step has waited. The rest of its batch is taken from there.
+            waiting: The length that the queue had with the step. 0: the step is still in it.
+        """
+        if self.attempts.jobs is not None and self.attempts.jobs.is_reached():
             return False
         if self.results.lost and self._compute_inputs_again(key, now_s):
             return True
@@ -777,41 +777,29 @@ class RunScheduler:
             else:
                 node = self._placer.choose(step, near, self._failures.nodes.get(key, ()))
         except MpregError as error:
-            if self._deadlines.wait_for_node(key, now_s):
-                if self._table.status[key] is _QUEUED:
-                    self._table.status[key] = _WAITING
-                self.record.changed(key, now_s)
-            else:
-                self._table.node[key] = self._table.started_s[key] = None
-                self._fail(key, *self._failures.cause(key, error), now_s)
+            self._without_node(key, error, now_s)
             return True
         if node is None:
             return False
-        if key in self._ready_steps.waiting:
-            waiting = len(self._ready_steps.queues[step.function, step.resources, step.node, None])
-            self._room = self._policy.size(key, node, waiting) - 1
-        then = self._send_chain(key, node, now_s) if len(self.rows.dependents[key]) == 1 and not self._room else ()
-        self._todo.append(self._send(key, node, now_s, then))
-        self._record_sent(key, node, now_s)
+        then: tuple[Execute, ...] = ()
+        beside: Sequence[int] = ()
+        if queue is not None and (size := self._policy.size(key, node, waiting or len(queue))) > 1:
+            del self._ready_steps.waiting[key]  # Otherwise, it would join its own batch.
+            beside = self._policy.take(queue, key, size - 1)
+        elif len(self.rows.dependents[key]) == 1:
+            then = self._chain_after(key, node)
+        self._send(step, key, node, now_s, then, beside)
         return True
 
-    def _fill_batch(self, queue: Queue, now_s: float) -> None:
-        """Send the next steps of a queue together with the one that was just placed."""
-        first = self._todo[-1]
-        room, self._room = self._room, 0
-        assert isinstance(first, Execute)
-        assert self._batcher is not None
-        keys = self._policy.take(queue, first.key, room)
-        if not keys:
-            return
-        if self._jobs is not None:
-            self._jobs.extend(keys)
-        self.attempts.set_batch(keys, first.node, now_s)
-        self.record.changed_many(keys, now_s)
-        self._batcher.began_many(first.node, first.step, keys)
-        self._todo[-1] = msgspec.structs.replace(first, beside=keys)
-        if first.step.timeout_s is not None:
-            self._deadlines.time_batch(keys, now_s, first.step.timeout_s)
+    def _without_node(self, key: int, error: MpregError, now_s: float) -> None:
+        """Let a step that no node can run wait for one, or fail."""
+        if self._deadlines.wait_for_node(key, now_s):
+            if self._table.status[key] is _QUEUED:
+                self._table.status[key] = _WAITING
+            self.record.changed(key, now_s)
+        else:
+            self._table.node[key] = self._table.started_s[key] = None
+            self._fail(key, *self._failures.cause(key, error), now_s)
 
     def _place_throttled(self, key: int, throttle: Throttle, near: Mapping[NodeName, int], now_s: float) -> bool:
         """Like `_place`, for a step with a limit or a rate."""
@@ -826,18 +814,32 @@ class RunScheduler:
         if (node := self._placer.choose(step, near, avoid)) is None:
             return False
         self.permits.take(key, pinned or node, throttle, now_s)
-        self._todo.append(msgspec.structs.replace(self._send(key, node, now_s), step=step))
-        self._record_sent(key, node, now_s)
+        self._send(step, key, node, now_s)
         return True
 
-    def _record_sent(self, key: int, node: NodeName, now_s: float) -> None:
-        table = self._table
-        if table.waits_for:
-            table.waits_for.pop(key, None)
-        table.status[key], table.node[key], table.attempts[key] = _QUEUED, node, self.attempts.number[key]
-        table.sent_s[key], table.started_s[key], table.ended_s[key] = now_s, None, None
+    def _send(
+        self,
+        step: Step,
+        key: int,
+        node: NodeName,
+        now_s: float,
+        then: tuple[Execute, ...] = (),
+        beside: Sequence[int] = (),
+    ) -> None:
+        """Send a step to a node. A single step is a batch with nothing beside it. See Execute."""
+        if self._table.waits_for:
+            self._table.waits_for.pop(key, None)
+        self._table.status[key] = _QUEUED
+        attempt = self.attempts.send(key, beside, node, now_s)
         self.record.changed(key, now_s)
-        self._placer.began(node, self._steps[key])
+        if beside:
+            self.record.changed_many(beside, now_s)
+        if step.timeout_s is not None:
+            if node != POOL:  # There, the timer is set when the step begins.
+                self._deadlines.time_out_at(key, attempt, now_s + step.timeout_s)
+            if beside:
+                self._deadlines.time_batch(beside, now_s, step.timeout_s)
+        self._todo.append(Execute(step, key, node, attempt, then, beside or ()))
 
     def _compute_inputs_again(self, key: int, now_s: float) -> bool:
         """Compute the lost results that a step needs again. Return False if there are none, and the step can run."""
@@ -901,7 +903,7 @@ class RunScheduler:
             return
         new_demands = set()
         # Batches are taken from a queue.
-        are_many = self._policy.are_many(keys)
+        are_many = len(keys) > 1 and self._policy.are_many(keys)
         for priority in self._ready_steps.priorities(keys):
             key = priority & KEY_MASK
             if status[key] not in _READY or (not queues and not are_many and self._place(key, now_s)):
@@ -929,12 +931,11 @@ class RunScheduler:
                 key = (priority := ordered[0]) & KEY_MASK
                 if waiting.get(key) != priority or self.results.lost or (priority >= 0 and dependents[key]):
                     break
-                if not self._place(key, now_s):
-                    return
                 ordered.popleft()
-                del waiting[key]
-                if self._room:
-                    self._fill_batch(only, now_s)
+                if not self._place(key, now_s, only, len(ordered) + 1):
+                    ordered.appendleft(priority)
+                    return
+                waiting.pop(key, None)
                 self.placed += 1
                 most -= 1
         firsts = ready.firsts(queues)
@@ -947,12 +948,10 @@ class RunScheduler:
                 if priority >= 0 and dependents[key] and ready.rank_dependents(key):
                     firsts = ready.firsts([demand, *(other for _, other in firsts if other in queues)])
                     continue
-                if not self._place(key, now_s):
+                if not self._place(key, now_s, queue):
                     demands.discard(demand)
                     continue
                 waiting.pop(key, None)
-                if self._room:
-                    self._fill_batch(queue, now_s)
                 self.placed += 1
                 most -= 1
             if queue is not None and (following := queue.first()) is not None:
@@ -968,8 +967,8 @@ class RunScheduler:
             self._table.spacings_s[text] = throttle.per_s / throttle.rate
         return text
 
-    def _send_chain(self, last: int, node: NodeName, now_s: float) -> tuple[Execute, ...]:
-        """Send the steps that can follow this one in a chain."""
+    def _chain_after(self, last: int, node: NodeName) -> tuple[Execute, ...]:
+        """Begin the attempts of the steps that can follow this one in a chain, and return them."""
         followers: list[Execute] = []
         step = self._steps[last]
         # A chain ends at a step with retries or a timeout. When such an attempt is given up, its node may already
@@ -990,18 +989,10 @@ class RunScheduler:
             if self.results.lost and self.results.lost.intersection(self.rows.needs[follower]) - {last}:
                 break
             self.attempts.follower[last] = follower
-            followers.append(self._send(follower, node, now_s))
+            attempt = self.attempts.begin(follower, node)
+            followers.append(Execute(step, follower, node, attempt))
             last = follower
         return tuple(followers)
-
-    def _send(self, key: int, node: NodeName, now_s: float, then: tuple[Execute, ...] = ()) -> Execute:
-        if self._jobs is not None:
-            self._jobs.begin(key)
-        self.attempts.begin(key, node)
-        step = self._steps[key]
-        if step.timeout_s is not None and node != POOL:
-            self._deadlines.time_out_at(key, self.attempts.number[key], now_s + step.timeout_s)
-        return Execute(step, key, node, self.attempts.number[key], then)
 
     def _retry(self, key: int, event: Raised, node: NodeName) -> None:
         pause_s = self._failures.retried(event)
@@ -1105,10 +1096,7 @@ class RunScheduler:
         self._table.fallback[key] = fallback
         self._end(key, status, now_s)
         self.results.recovered(key)
-        for dependent in self._waiters.pop(key, self.rows.dependents[key]):
-            self._missing[dependent] -= 1
-            if not self._missing[dependent] and self._table.status[dependent] is _WAITING:
-                self._ready(dependent, now_s)
+        self._pass_on(self._waiters.pop(key, self.rows.dependents[key]), now_s)
 
     def _skip(self, steps: Iterable[int], failed: int, now_s: float) -> None:
         """Skip steps and all that depend on them, because a step has failed."""
@@ -1155,7 +1143,7 @@ class RunScheduler:
     # --- helpers ---
 
     def _take_todo(self, now_s: float) -> list[Execute | Abort]:
-        if self._jobs is not None and self._ready_steps.queues and not self._jobs.is_reached():
+        if self.attempts.jobs is not None and self._ready_steps.queues and not self.attempts.jobs.is_reached():
             # No Freed event comes for them, because no node has refused them.
             self._place_waiting(set(self._ready_steps.queues), sys.maxsize, now_s)
         while self._newly_ready:

@@ -20,10 +20,8 @@ class Parts:
         self.attempts = Attempts(self.rows, self.table, self.missing, self, self)
         self.attempts.extend(len(steps))
 
-    def send(self, key, node, now_s=0.0):
-        self.attempts.begin(key, node)
-        self.table.sent_s[key] = now_s
-        self.load[node] += 1
+    def send(self, key, node):
+        self.attempts.send(key, (), node, 0.0)
 
     def began(self, node, step):
         self.load[node] += 1

@@ -78,3 +78,18 @@ def test_steps_of_a_batch_leave_the_pool_once():
 
     assert parts.table.node == ["w1", "w2"]
     assert parts.load == {POOL: 0, "w1": 1, "w2": 1}
+
+
+def test_a_batch_is_sent_like_single_steps_and_its_rest_can_be_withdrawn():
+    steps = [Step(name, "f") for name in "abc"]
+    singly, together = Parts(*steps), Parts(*steps)
+
+    for key in range(2):
+        singly.attempts.send(key, (), "n1", 1.0)
+    together.attempts.send(0, range(1, 3), "n1", 1.0)
+    together.attempts.withdraw_batch(range(2, 3), "n1")
+
+    for parts in (singly, together):
+        assert parts.attempts.sent_to("n1") == [0, 1]
+        assert (parts.table.attempts, parts.table.sent_s) == ([1, 1, 0], [1.0, 1.0, None])
+        assert parts.load == {"n1": 2}
