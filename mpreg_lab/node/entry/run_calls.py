@@ -103,7 +103,7 @@ class RunCalls:
         self._late: dict[int, Callable[[], tuple[FunctionName, Payload] | None]] = {}
         """See `NewSteps.late`."""
         self._fresh = set(submit.fresh)
-        self._batches = [0]
+        self._append_starts = [0]
         """The first key of the workflow, and of each group of steps that was appended."""
         self._settings = submit.settings
         self._added_settings = [""]
@@ -127,7 +127,7 @@ class RunCalls:
             self._arguments.extend_lazily(len(new.each.names), arguments)
         self._sent.extend(self._scheduler.record.table.repeated(_NOT_SENT, len(self._arguments) - first))
         self._fresh.update(new.fresh)
-        self._batches.append(first)
+        self._append_starts.append(first)
         self._late.update(new.late or ())
         self._added_settings.append(new.settings)
         if new.cache_keys:
@@ -212,7 +212,7 @@ class RunCalls:
         return groups
 
     def _settings_of(self, key: int) -> str:
-        added = self._added_settings[bisect(self._batches, key) - 1]
+        added = self._added_settings[bisect(self._append_starts, key) - 1]
         return self._settings or added or settings_of(self.id, key)
 
     def _bound(self, item: Execute | Abort) -> Execute | Abort:
@@ -348,7 +348,7 @@ class RunCalls:
             return None
         fan_out = self._cache_notes().fan_out(step)
         resources, fresh = tuple(sorted(step.resources)), step.name in self._fresh
-        batch = self._batches[bisect(self._batches, key) - 1]
+        batch = self._append_starts[bisect(self._append_starts, key) - 1]
         return Caching(resources, step.cache_ttl_s, fresh, step.cache_files or (), step.cache_only, batch, fan_out)
 
     def _add_values(self, message: Calls, key: int, node: NodeName, made: Collection[int]) -> tuple[StepName, ...]:

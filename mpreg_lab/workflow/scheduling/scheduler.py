@@ -18,6 +18,9 @@ A step with a limit or a rate waits in its queue until `throttles.py` allows it,
 with `on_error` fails, its dependents go on with its fallback: see `fallbacks.py`.
 
 An open run begins without steps. `Added` appends rows, and the run ends when it is `Closed` and all rows have ended.
+
+This module has all transitions of steps, because each leads to others and writes the same table. State that few of them
+use has its own objects: Attempts, Deadlines, BatchPolicy, FailureHistory, ReadySteps and Results.
 """
 
 from __future__ import annotations
@@ -237,8 +240,10 @@ class RunScheduler:
             now_s = event.now_s
             if self._left or self.is_open:
                 _HANDLE[type(event)](self, event)
-            else:
-                self.late += len(event.keys) if type(event) is ReturnedMany else isinstance(event, (Returned, Raised))
+            elif type(event) is ReturnedMany:
+                self.late += len(event.keys)
+            elif isinstance(event, Returned | Raised):
+                self.late += 1
         return self._take_todo(now_s)
 
     def note(self, fault: FaultNote) -> None:
@@ -594,35 +599,64 @@ class RunScheduler:
             self._left -= len(queued)
 
     def _added(self, event: Added) -> None:
-        rows, table, now_s, count = self.rows, self._table, event.now_s, len(event.steps)
-        if not self.is_open or not isinstance(rows, GrowingRows):
+        if not self.is_open or not isinstance(self.rows, GrowingRows):
             return
-        first = len(rows)
-        if isinstance(event.steps, RepeatedStep):
-            order: Sequence[int] = rows.add_items(event.steps)
-            if len(table) == first:  # Otherwise, a client that shares the record has added them.
-                table.add_items(event.steps.names, event.steps.step.function, event.steps.step.resources)
-        else:
-            order = rows.add(event.steps, event.needs)
-            for key in range(len(table), first + count):
-                table.append(rows.steps[key].name, rows.steps[key].function, rows.needs[key], rows.steps[key].resources)
-        self._left += count
-        self._missing.extend(table.repeated(0, count))
-        self.attempts.extend(count)
+        keys = range(len(self.rows), len(self.rows) + len(event.steps))
+        order = self._append_rows(self.rows, event, keys)  # First, because invalid steps must change nothing.
+        self._left += len(keys)
+        self._missing.extend(self._table.repeated(0, len(keys)))
+        self.attempts.extend(len(keys))
         self._awaited.update(event.awaited)
         if event.n_jobs and self.attempts.jobs is None:
             self.attempts.jobs = JobLimit(event.n_jobs, self.attempts.is_sent)
-        self._policy.add(range(first, first + count), event.batch_size, event.most_in_batch)
-        if isinstance(event.steps, RepeatedStep) and count and not event.failed:
-            self._queue_items(range(first, first + count), event.steps.step, now_s)
-            return
-        if event.chains and count > 1:
-            self._ready_steps.add_graph(range(first, first + count))
+        self._policy.add(keys, event.batch_size, event.most_in_batch)
+        if isinstance(event.steps, RepeatedStep) and keys and not event.failed:
+            self._queue_items(keys, event.steps.step, event.now_s)
+        else:
+            self._begin_steps(event, keys, order)
+
+    def _append_rows(self, rows: GrowingRows, event: Added, keys: range) -> Sequence[int]:
+        """Append steps to the rows and the record. Return their keys in topological order."""
+        table = self._table
+        if isinstance(event.steps, RepeatedStep):
+            rows.add_items(event.steps)
+            if len(table) == keys.start:  # Otherwise, a client that shares the record has added them.
+                table.add_items(event.steps.names, event.steps.step.function, event.steps.step.resources)
+            return keys
+        order = rows.add(event.steps, event.needs)
+        for key in range(len(table), keys.stop):
+            table.append(rows.steps[key].name, rows.steps[key].function, rows.needs[key], rows.steps[key].resources)
+        return order
+
+    def _begin_steps(self, event: Added, keys: range, order: Sequence[int]) -> None:
+        """End the added steps whose outcome is known, and let the others wait for their inputs or a slot."""
+        now_s = event.now_s
+        status = self._table.status
+        if event.chains and len(keys) > 1:
+            self._ready_steps.add_graph(keys)
+        doomed = self._count_inputs(event, keys.start)
+        if event.refused is not None and keys:
+            self.errors[keys.start] = event.refused
+            self._drop(order, now_s)
+        if event.reuse is not None:
+            self._reuse_added(event.reuse, order, event.needed, now_s)
+        for key, need in doomed:  # Only now, because a reused step needs no inputs.
+            self._share_fate(key, need, now_s)
+        for key, error in event.failed.items():
+            if not status[key].ended:
+                self._fail_with(None, key, error, failure_of(error), now_s)
+        for key in keys:
+            if not self._missing[key] and status[key] is _WAITING and key not in self._awaited:
+                self._ready(key, now_s)
+
+    def _count_inputs(self, event: Added, first: int) -> list[tuple[int, int]]:
+        """Count the results that added steps wait for. Return pairs of a step and an input that will never come."""
+        table = self._table
         doomed = []
         for key, needs in enumerate(event.needs, first):
             if needs:
                 self.results.began(key)
-                self.record.changed(key, now_s)
+                self.record.changed(key, event.now_s)
                 if not event.chains or min(needs) < first:
                     self._unchained.add(key)
                 for need in needs:
@@ -632,20 +666,7 @@ class RunScheduler:
                         doomed.append((key, need))
                     elif not table.status[need].succeeded and need not in self.results.lost:
                         self._missing[key] += 1
-        if event.refused is not None and count:
-            self.errors[first] = event.refused
-            self._drop(order, now_s)
-        if event.reuse is not None:
-            self._reuse_added(event.reuse, order, event.needed, now_s)
-        for key, need in doomed:
-            self._share_fate(key, need, now_s)
-        for key, error in event.failed.items():
-            if not table.status[key].ended:
-                self._fail_with(None, key, error, failure_of(error), now_s)
-        status, missing = table.status, self._missing
-        for key in range(first, first + count):
-            if not missing[key] and status[key] is _WAITING and key not in self._awaited:
-                self._ready(key, now_s)
+        return doomed
 
     def _queue_items(self, keys: range, step: Step, now_s: float) -> None:
         """Let items wait for slots."""
@@ -928,7 +949,8 @@ class RunScheduler:
         queues, waiting = ready.queues, ready.waiting
         if len(queues) == 1 and (ordered := (only := next(iter(queues.values()))).in_order) is not None:
             while ordered and most and only.in_order is not None:  # A shortcut for the steps of a fan-out.
-                key = (priority := ordered[0]) & KEY_MASK
+                priority = ordered[0]
+                key = priority & KEY_MASK
                 if waiting.get(key) != priority or self.results.lost or (priority >= 0 and dependents[key]):
                     break
                 ordered.popleft()
@@ -1031,7 +1053,9 @@ class RunScheduler:
     def _look_at(self, node: NodeName) -> None:
         """Find out what a silent node does. A function that holds the GIL keeps it from reporting anything."""
         read_journal = self._journal_of(node)
-        for event in () if read_journal is None else read_journal():
+        if read_journal is None:
+            return
+        for event in read_journal():
             if type(event) is not Began:
                 _HANDLE[type(event)](self, event)
             elif (timeout_s := self._steps[event.key].timeout_s) is not None:
@@ -1139,8 +1163,6 @@ class RunScheduler:
             self.ended.append(key)
         if self.results.counts:
             self.results.ended(key, can_repeat=self.can_repeat(key))
-
-    # --- helpers ---
 
     def _take_todo(self, now_s: float) -> list[Execute | Abort]:
         if self.attempts.jobs is not None and self._ready_steps.queues and not self.attempts.jobs.is_reached():
