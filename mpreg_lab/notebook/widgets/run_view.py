@@ -123,6 +123,7 @@ class RunView(View):
         """The number of steps in the scene."""
         self._groups: tuple[tuple[Group, ...], object] = (), None
         self._broken = False
+        self._is_closed = False
         self._drawn: Drawing | None = None
         self._has_grown = False
         self._chosen: dict[str, bool] = {}
@@ -151,6 +152,8 @@ class RunView(View):
         """
         # Send all together, because a state refers to the boxes of its scene.
         with self._lock, self.hold_sync():
+            if self._is_closed:
+                return False
             self._record, self._results = record, results or {}
             self._updated_s = time.monotonic()
             if len(record.table) < self._count:
@@ -173,6 +176,12 @@ class RunView(View):
             self._show_state()
             # The bars of running steps grow.
             return not has_details or (record.status is RunStatus.RUNNING and self.shows("Timeline"))
+
+    def close(self) -> None:
+        """Close the widget. Later updates call none of its callbacks, whose run may have been released."""
+        with self._lock:
+            self._is_closed = True
+        super().close()
 
     def shows(self, tab: str) -> bool:
         """Return whether a page has this tab open."""

@@ -133,6 +133,15 @@ def test_the_headline_of_a_growing_run_goes_on_while_its_graph_waits(monkeypatch
     assert len(view.scene["steps"]) == 302
 
 
+def test_a_closed_view_asks_for_no_steps():
+    asked: list[int] = []
+    view = RunView(step_at=asked.append)
+    view.close()
+
+    assert not view.update(runs.fan(5))
+    assert asked == []
+
+
 def test_messages_of_the_page_reach_the_callbacks():
     heard: list[str] = []
     view = RunView(runs.pipeline(), cancel=lambda: heard.append("cancel"))
