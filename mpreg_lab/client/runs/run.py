@@ -157,6 +157,8 @@ class Run(SavedRun):
         """Whether large results stay on their nodes until they are requested."""
         self.cell: tuple[str, Mapping[StepName, int]] = "", {}
         """The text of the workflow cell in a notebook, and the line of each step in it."""
+        self.constants: Mapping[str, Any] = {}
+        """The names of that cell that are no steps, such as imports and constants."""
         self.raised = False
         """Whether a method has raised an exception of this run."""
         self.can_define = False
@@ -290,6 +292,8 @@ class Run(SavedRun):
             StepSkippedError: If the step was skipped.
             Exception: The exception of the step, if it failed.
         """
+        if isinstance(name, str) and name in self.constants:
+            return self.constants[name]
         if not isinstance(name, tuple):
             name = self.record.known(name)
         return self._noted(name, self._item(name))
@@ -631,6 +635,7 @@ class Run(SavedRun):
     def _hand_over(self, rerun: Run, reuse: Reuse, *, reuses: bool) -> None:
         """Give a rerun the text of the workflow and, if it reuses results, their origins and the time spent on them."""
         rerun.cell, record = self.cell, self.record
+        rerun.constants = self.constants
         note_functions(rerun, rerun.workflow.steps)
         rerun._origins.reused, rerun._origins.outdated = reuse.reused, reuse.outdated
         rerun._origins.mark(rerun.record)
