@@ -59,9 +59,10 @@ from mpreg_lab.workflow.scheduling.rows import NO_STEPS
 
 from .arguments import check_arguments, check_wholly, have_plain_arguments, keeping, shared_arguments
 from .history import Runs
+from .reconnection import FIRST_PAUSE_S, Dialer, pauses
 from .runs.rows import RowRun
 from .runs.run import Run, note_functions
-from .session import FIRST_PAUSE_S, OVERDUE_S, Dialer, Session, call_soon, pauses
+from .session import OVERDUE_S, Session, call_soon
 
 MAX_RUNS = 50_000
 """Runs of a client that may be in progress at once. Each needs some kilobytes in the client and on its entry node."""
@@ -262,7 +263,7 @@ class AsyncClient:
 
     def has_run(self, run: Run) -> bool:
         """Whether this client has started the run."""
-        return self._session.has_run(run._on_nodes)
+        return self._session.releases.has_run(run._on_nodes)
 
     def uses(self, function: FunctionName) -> bool:
         """Whether an active run or call of this client uses a function. Can be called on any thread."""
@@ -270,7 +271,7 @@ class AsyncClient:
 
     def has_id(self, run_id: RunId) -> bool:
         """Whether this client has started a run with this id."""
-        return self._session.has_id(run_id)
+        return self._session.releases.has_id(run_id)
 
     async def call(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
         """Call a function on any node that has it, and return its result. Its output is printed here.

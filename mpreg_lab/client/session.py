@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 import copy
 import math
-import weakref
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
-from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -27,7 +25,7 @@ from mpreg_lab.errors import (
     RunCancelledError,
     RunTimeoutError,
 )
-from mpreg_lab.protocol.messages import Append, Attach, Attached, Cancel, Forget, Message, RunDone, RunUpdate, Submit
+from mpreg_lab.protocol.messages import Append, Attach, Attached, Cancel, Message, RunDone, RunUpdate, Submit
 from mpreg_lab.protocol.version import PROTOCOL, mismatch
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
@@ -36,26 +34,17 @@ from mpreg_lab.types import FunctionName, RunId, StepName
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.record import RunRecord, in_doubt
 
+from .reconnection import Dialer, Reconnection
+from .runs.releases import Releases
 from .runs.rows import RowRun
 from .runs.run import Run
-from .runs.step_queue import SubmittedStep
 from .weak import release_unused
 
-FIRST_PAUSE_S = 0.05
-_LONGEST_PAUSE_S = 2.0
-"""The longest pause between attempts to reconnect. Each pause is about twice as long as the one before."""
-PATIENCE_S = 30.0
-"""A client stops reconnecting after this time, which is how long a node keeps the runs of a disconnected client."""
-REFUSED_S = 5.0
-"""If connections are refused for this long, the client assumes that the node and its runs have ended."""
 _WHY = "_mpreg_why"
 GREETING_S = 5.0
 """How long a client waits for the first message of a node after it has connected."""
 OVERDUE_S = 1.0
 """The entry node ends a run whose timeout has expired. If it has not done so after this time, the client does."""
-_STEADY_S = 2.0
-"""If a connection ends within this time and without news of a run, the client pauses before it reconnects."""
-_UNSTEADY = "the node closes each connection shortly after it was opened"
 _STOPPED = "the cluster was stopped"
 _TOGETHER_S = 0.001
 """After this time, a thread stops starting runs, so that their steps can begin."""
@@ -72,26 +61,6 @@ class _Contact:
     """Set when the other end has identified itself as a node, or when the connection has ended."""
     life: str | None = None
     """The value of `Attached.life`. None until the node has sent it."""
-
-
-class _KnownRun(weakref.ref[Run]):
-    """A weak reference to a run. When the run is deleted, its reference is added to a queue.
-
-    The callback is a C function: an interrupt in a Python function would be ignored there.
-    """
-
-    __slots__ = ("id", "released")
-    id: RunId
-    released: list[StepName]
-    """The steps whose results are no longer needed. Forget has no reply, so it is repeated on a new connection."""
-
-
-class _KnownRow(weakref.ref[SubmittedStep]):
-    """The same for a single call."""
-
-    __slots__ = ("name", "run")
-    run: RunId
-    name: StepName
 
 
 @dataclass(slots=True, eq=False)
@@ -130,24 +99,6 @@ class _ActiveRun:
         return self.run.record.version if self.shared is None else self.version
 
 
-class Dialer(Protocol):
-    """Opens the connections of a client."""
-
-    async def dial(self) -> Connection:
-        """Connect to a node.
-
-        Raises:
-            ConnectError: If no node answers.
-            ConnectionLostError: If further attempts are useless, for example because the cluster was stopped.
-        """
-
-    async def reconnect(self) -> Connection:
-        """Connect again to the node of the last connection, which has our runs. Raises the same errors as `dial`."""
-
-    def ended(self) -> bool:
-        """Whether that node is known to have ended."""
-
-
 class Session:
     """The connection of a client and its active runs. Must be used on one event loop, unless stated otherwise.
 
@@ -160,12 +111,13 @@ class Session:
 
     Attributes:
         loop: The event loop, after the first connection.
+        releases: Knows all runs of the client, and which of their results the nodes can discard.
     """
 
     loop: asyncio.AbstractEventLoop
 
     def __init__(self, dialer: Dialer, workers: WorkerThreads | None = None) -> None:
-        self._dialer = dialer
+        self._reconnection = Reconnection(dialer)
         self._workers = workers
         self._waiting: deque[Callable[[], object]] = deque()
         """Starts the runs and calls that wait for a worker thread."""
@@ -177,17 +129,8 @@ class Session:
         self._calls: dict[RunId, SingleCall] = {}
         self._name = runtime.token_hex(16)
         self._numbers = count()
-        # Weak references, as the nodes discard the results of a run when its client has deleted it.
-        self._runs: dict[RunId, _KnownRun] = {}
-        self._deleted: deque[weakref.ref[Run]] = deque()
-        self._rows: set[_KnownRow] = set()
-        self._deleted_rows: deque[weakref.ref[SubmittedStep]] = deque()
-        self._forgetting: asyncio.TimerHandle | None = None
-        self._reconnecting: asyncio.Task[None] | None = None
-        self._pauses = pauses()
-        self._disconnected_s = 0.0
-        self._reconnected_s = -math.inf
-        """When the client last reconnected. Reset to -inf by each message about a run."""
+        self.releases = Releases()
+        self._next_tick: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
         """The number of active runs and calls."""
@@ -234,8 +177,7 @@ class Session:
         """
         async with self._dialling:
             if self._contact is None or self._contact.peer.closed:
-                back = self._active and not self._dialer.ended()
-                contact = self.take(await (self._dialer.reconnect() if back else self._dialer.dial()))
+                contact = self.take(await self._reconnection.dial(has_runs=bool(self._active)))
                 try:
                     await _check_greeting(contact)
                 except BaseException:
@@ -254,29 +196,20 @@ class Session:
 
         contact = self._contact = _Contact(Peer(connection, self._on_message, on_close=on_close, dialled=True), settled)
         self.loop = asyncio.get_running_loop()
-        self._forget_regularly()
+        self._tick()
         seen = {run_id: active.seen for run_id, active in self._active.copy().items()}
-        # Other threads add runs, which would end an iteration over the dictionary itself.
-        kept = tuple(run.id for ref in list(self._runs.values()) if (run := ref()) is not None and run.id not in seen)
+        kept = tuple(run_id for run_id in self.releases.kept() if run_id not in seen)
         contact.peer.post(Attach(contact.peer.next_u(), seen, kept))
         for run_id, active in self._active.copy().items():
             if active.cancelled:
                 contact.peer.post(Cancel(run_id))
-        for known in list(self._runs.values()):
-            if known.released:
-                contact.peer.post(Forget(known.id, tuple(known.released)))
+        for message in self.releases.repeated():
+            contact.peer.post(message)
         return contact
-
-    def has_run(self, run: Run) -> bool:
-        known = self._runs.get(run.id)
-        return known is not None and known() is run
 
     def is_unsent(self, run_id: RunId) -> bool:
         """Whether the message that starts a run has yet to be sent."""
         return (active := self._active.get(run_id)) is not None and active.unsent
-
-    def has_id(self, run_id: RunId) -> bool:
-        return run_id in self._runs
 
     def submit(self, run: Run, submit: Submit, sources: tuple[Run, ...]) -> None:
         """Start a run over the latest connection.
@@ -376,9 +309,7 @@ class Session:
     def _add(self, run: Run, submit: Submit, sources: tuple[Run, ...], contact: _Contact) -> _ActiveRun:
         shared = None if submit.local is None else run.record
         active = _ActiveRun(run, contact, submit, sources, self.loop.time(), shared, appended_over=contact)
-        known = _KnownRun(run, self._deleted.append)
-        known.id, known.released = run.id, []
-        self._runs[run.id] = known
+        self.releases.watch(run)
         self._active[run.id] = active
         return active
 
@@ -397,7 +328,7 @@ class Session:
         if active.submit.timeout_s is not None:
             active.deadline = self.loop.call_later(active.submit.timeout_s, self._on_overdue, active, 2)
         if self._contact.peer.closed:
-            self._start_reconnecting()
+            self._reconnection.start(self.connect, self._lose_all)
 
     def _deliver(self, active: _ActiveRun) -> None:
         """Start a run on this thread. If messages cannot be passed to the node directly, send them on the loop."""
@@ -432,7 +363,7 @@ class Session:
         active = self._active.get(run_id)
         if active is None or not isinstance(active.run, RowRun):
             return
-        if self._deleted_rows or self._deleted:
+        if self.releases.deleted_steps or self.releases.deleted_runs:
             self._send_forgotten()
         for message, held in active.run.queue.take_changes():
             active.appends[message.number] = message, held
@@ -462,12 +393,6 @@ class Session:
                 active.appends[each.number] = each, []
                 contact.peer.post(each)
 
-    def release_with(self, row: SubmittedStep) -> None:
-        """Let the nodes discard the result of a row when it is deleted. Can be called from any thread."""
-        known = _KnownRow(row, self._deleted_rows.append)
-        known.run, known.name = row.run.id, row.name
-        self._rows.add(known)
-
     @property
     def _on_loop(self) -> bool:
         return asyncio._get_running_loop() is self.loop
@@ -476,12 +401,7 @@ class Session:
 
     def forget(self, run_id: RunId, *steps: StepName) -> None:
         """Let the nodes discard results."""
-        self._post(self._releasing(run_id, list(steps)))
-
-    def _releasing(self, run_id: RunId, steps: list[StepName]) -> Forget:
-        if (known := self._runs.get(run_id)) is not None:
-            known.released += steps
-        return Forget(run_id, tuple(steps))
+        self._post(self.releases.release(run_id, steps))
 
     def cancel(self, run_id: RunId) -> None:
         """Request the cancellation of a run, now or after reconnecting."""
@@ -490,52 +410,36 @@ class Session:
             active.cancelled = True
         self._post(Cancel(run_id))
 
-    def _forget_regularly(self) -> None:
-        if self._forgetting is not None:
-            self._forgetting.cancel()
-        self._forgetting = self.loop.call_later(_FORGET_S, self._forget_regularly)
+    def _tick(self) -> None:
+        """Report deleted runs and the changes of open ones, now and regularly until the session is closed."""
+        if self._next_tick is not None:
+            self._next_tick.cancel()
+        self._next_tick = self.loop.call_later(_FORGET_S, self._tick)
         release_unused()
         self._send_forgotten()
-        for active in [active for active in list(self._active.values()) if isinstance(active.run, RowRun)]:
-            active.run.tick()  # type: ignore[attr-defined]
-            self.send_changes(active.run.id)
+        for active in list(self._active.values()):
+            if isinstance(active.run, RowRun):
+                active.run.tick()
+                self.send_changes(active.run.id)
 
     def _send_forgotten(self) -> None:
-        """Report the rows and runs that were deleted. Must be called on the loop, or on a worker thread."""
+        """Report the steps and runs that were deleted. Must be called on the loop, or on a worker thread."""
         if not self.is_connected:
             return
-        steps: dict[RunId, list[StepName]] = {}
-        with suppress(IndexError):  # The queue is empty.
-            while isinstance(row := self._deleted_rows.popleft(), _KnownRow):
-                self._rows.discard(row)
-                steps.setdefault(row.run, []).append(row.name)
-        while (run_id := self._next_forgotten()) is not None:
-            steps[run_id] = []
-        for run_id, names in steps.items():
-            message, peer = self._releasing(run_id, names), self.peer
+        for message in self.releases.take():
+            peer = self.peer
             if self._on_loop:
                 self._post(message)
             elif peer is None or not peer.deliver(message):
                 call_soon(self.loop, self._post, message)
 
-    def _next_forgotten(self) -> RunId | None:
-        """Return a run that was deleted, so that its node can discard the results. Can be called on any thread."""
-        try:
-            known = self._deleted.popleft()
-        except IndexError:
-            return None
-        assert isinstance(known, _KnownRun)
-        del self._runs[known.id]
-        return known.id
-
     async def close(self, why: str = "the connection to the cluster ended before the run did") -> None:
         """Close the connection and end all active runs. The session reconnects when it is used again."""
         contact, self._contact = self._contact, None
-        if self._reconnecting is not None:
-            self._reconnecting.cancel()
-        if self._forgetting is not None:
-            self._forgetting.cancel()
-            self._forgetting = None
+        self._reconnection.cancel()
+        if self._next_tick is not None:
+            self._next_tick.cancel()
+            self._next_tick = None
         self._lose_all(why)
         if contact is not None:
             await contact.peer.close()
@@ -557,7 +461,7 @@ class Session:
         if active is None:
             return  # The message is a duplicate, or the run was already given up.
         active.submit, active.sources = None, ()
-        self._reconnected_s = -math.inf
+        self._reconnection.unproven_since_s = -math.inf
         if isinstance(message, RunUpdate) and message.notice:
             # Apart from this message, as a filter can raise it.
             self.loop.call_soon_threadsafe(active.run._user_line.warn, message.notice)
@@ -573,7 +477,7 @@ class Session:
                 for first, briefs in message.briefs or ():
                     active.run._take_range(first, briefs)
                 active.run.take_outcomes(message.ended)
-            if self._deleted_rows:
+            if self.releases.deleted_steps:
                 self._send_forgotten()
         self._finish_if_complete(active)
 
@@ -635,48 +539,7 @@ class Session:
                     # The client must not see what happens on the node until it has reconnected.
                     active.run.record = active.shared.copy()
             if len(self):
-                self._start_reconnecting()
-
-    def _start_reconnecting(self) -> None:
-        if self._reconnecting is None or self._reconnecting.done():
-            self._reconnecting = asyncio.get_running_loop().create_task(
-                self._reconnect(), name="mpreg client reconnects"
-            )
-
-    async def _reconnect(self) -> None:
-        loop = asyncio.get_running_loop()
-        refused_since_s = loop.time()
-        if refused_since_s - self._reconnected_s > _STEADY_S:
-            self._pauses, self._disconnected_s = pauses(), refused_since_s
-        elif refused_since_s - self._disconnected_s > PATIENCE_S:
-            self._lose_all(_UNSTEADY)
-            return
-        else:
-            await asyncio.sleep(next(self._pauses))
-        for pause_s in self._pauses:
-            if self._dialer.ended():
-                self._lose_all("the node that coordinated the run has ended")
-                return
-            try:
-                peer = await self.connect()
-                self._reconnected_s = loop.time()
-                # If this connection has already ended, no other task reconnects while this one is running.
-                if not peer.closed:
-                    return
-                if loop.time() - self._disconnected_s > PATIENCE_S:
-                    self._lose_all(_UNSTEADY)
-                    return
-            except ConnectionLostError:
-                self._lose_all("the connection to the cluster ended before the run did")
-                return
-            except ConnectError as error:
-                now_s = loop.time()
-                if not isinstance(error.__cause__, ConnectionRefusedError):
-                    refused_since_s = now_s
-                if now_s - self._disconnected_s > PATIENCE_S or now_s - refused_since_s > REFUSED_S:
-                    self._lose_all(f"the connection to the cluster was lost, and reconnecting failed: {error}")
-                    return
-            await asyncio.sleep(pause_s)
+                self._reconnection.start(self.connect, self._lose_all)
 
     def _lose_all(self, why: str) -> None:
         for run_id in list(self._active):
@@ -733,14 +596,6 @@ def call_soon(loop: asyncio.AbstractEventLoop, function: Callable[..., object], 
     except RuntimeError:
         return False
     return True
-
-
-def pauses(first_s: float = FIRST_PAUSE_S) -> Iterator[float]:
-    """Yield the pauses between attempts, in seconds: exponential backoff with jitter, without end."""
-    pause_s = first_s
-    while True:
-        yield pause_s * runtime.uniform(0.5, 1.5)
-        pause_s = min(max(first_s, _LONGEST_PAUSE_S), 2 * pause_s)
 
 
 def connection_lost(record: RunRecord, why: str) -> ConnectionLostError:

@@ -17,7 +17,7 @@ import msgspec
 
 from mpreg_lab import files, runtime
 from mpreg_lab.client.aio import AsyncClient
-from mpreg_lab.client.session import pauses
+from mpreg_lab.client.reconnection import pauses
 from mpreg_lab.errors import ClusterSpecError, ConnectError, ConnectionLostError
 from mpreg_lab.node.functions import BUILTINS
 from mpreg_lab.node.node import Node

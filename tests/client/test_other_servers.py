@@ -13,7 +13,7 @@ from websockets.asyncio.server import Server, ServerConnection, serve
 
 from mpreg_lab import Client, LocalCluster, Step, Workflow
 from mpreg_lab.cli import main
-from mpreg_lab.client import session as line
+from mpreg_lab.client import reconnection
 from mpreg_lab.errors import ConnectError, MpregError
 from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.transport import websocket
@@ -130,7 +130,7 @@ def test_a_cluster_that_joins_such_a_server_does_not_reply_to_its_errors(other):
 
 
 def test_the_client_waits_longer_between_attempts_if_a_server_closes_each_connection(other, monkeypatch):
-    monkeypatch.setattr(line, "PATIENCE_S", 1.0)
+    monkeypatch.setattr(reconnection, "PATIENCE_S", 1.0)
     with LocalCluster(1) as cluster, Relay(cluster.url) as relay, Client(relay.url, token=cluster.token) as client:
         cluster.register(asyncio.sleep, name="sleep")
         run = client.submit(Workflow([Step("s", "sleep", (60,))]))

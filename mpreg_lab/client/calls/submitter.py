@@ -134,7 +134,7 @@ class Submitter:
         with self._choosing:
             if (full := self._calls_run()) is not None and full.has_room:
                 return full
-            run = FuturesRun(RunOwner(self.aio), self.aio._session.release_with)
+            run = FuturesRun(RunOwner(self.aio), self.aio._session.releases.release_with)
             self.keep_cluster_for(run)
             self._calls_run = weakref.ref(run)  # The session keeps it until it has ended.
         if full is not None:

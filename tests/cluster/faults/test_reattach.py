@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow
+from mpreg_lab.client import reconnection
 from mpreg_lab.client import session as line
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.errors import ConnectionLostError, RunCancelledError
@@ -164,7 +165,7 @@ def test_a_cancellation_is_sent_again_after_reconnecting(cluster):
 
 def test_a_run_whose_client_does_not_come_back_is_cancelled(cluster, monkeypatch):
     monkeypatch.setattr(client_runs, "KEEP_S", 0.0)  # The node gives up first. The client cannot see that.
-    monkeypatch.setattr(line, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(reconnection, "PATIENCE_S", 0.1)
     hanging = Hanging()
     cluster.register(hanging.hang, resources="w")
     run = cluster.submit(Workflow([Step("s", "hang"), Step("t", "echo", (Ref("s"),))]))
