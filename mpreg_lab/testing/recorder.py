@@ -17,6 +17,7 @@ import msgspec
 
 from mpreg_lab.errors import FunctionError, NoStepError
 from mpreg_lab.step_context import CurrentStep, current_step
+from mpreg_lab.workflow.steps.attributes import signature_of
 
 from .servers import result_of
 
@@ -82,7 +83,7 @@ class Recorder:
                 return function(*args, **kwargs)
 
         with contextlib.suppress(TypeError, ValueError):  # It takes the same arguments, so nodes can check them.
-            vars(recorded)["__signature__"] = inspect.signature(function)
+            vars(recorded)["__signature__"] = signature_of(function)
         return cast(F, recorded)
 
     @property

@@ -86,7 +86,7 @@ EVERYWHERE = {"msgspec"}
 
 _APPLY = ("client.loop.apply", "client.loop.table_parts", "client.loop.table_results", "cluster.pandas_apply")
 LIBRARIES = {
-    "annotationlib": ("values.comparing.parts",),  # part of Python 3.14
+    "annotationlib": ("values.inspection.annotations", "workflow.steps.attributes"),  # part of Python 3.14
     "anywidget": ("notebook",),
     "cloudpickle": ("values.packing.code_pickling", "cluster.dask_pool.agent.host", "cluster.dask_pool.in_worker"),
     "comm": ("notebook",),

@@ -30,9 +30,11 @@ from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.comparing.hashing import digest_of
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.copies.step_warnings import warn_of_step
+from mpreg_lab.values.inspection.annotations import annotations_of
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_importable, is_of_library, module_of, own_modules
 from mpreg_lab.values.packing.code_pickling import module_as_code, reduce_code
+from mpreg_lab.values.packing.type_pickling import with_readable_annotations
 from mpreg_lab.values.payload import add_note
 from mpreg_lab.values.unpickling import load_with
 from mpreg_lab.workflow.plan import SENT_FUNCTION
@@ -205,7 +207,14 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no hints
             return pkgutil.resolve_name, (f"{self._renamed(obj.__module__)}:{obj.__qualname__}",)
         if isinstance(obj, type) and not is_of_library(obj):
             self._classes.append(obj)
+            annotations_of(obj)  # cloudpickle sends deferred annotations only if they have been computed.
         return super().reducer_override(obj)
+
+    def _dynamic_function_reduce(self, func: FunctionType) -> Any:
+        readable = with_readable_annotations(func)
+        if readable is not func:  # Its forward references have all variables of the notebook.
+            readable.__annotations__ = {}
+        return super()._dynamic_function_reduce(readable)
 
     def _renamed(self, module: str) -> str:
         if not _is_ours(module):

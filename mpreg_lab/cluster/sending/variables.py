@@ -7,7 +7,6 @@ import inspect
 import os
 import warnings
 from collections.abc import Callable
-from contextlib import suppress
 from types import CellType, FunctionType, MemberDescriptorType
 from typing import Any
 
@@ -17,6 +16,7 @@ from mpreg_lab.values.comparing.parts import Part, Parts, global_names, parts_of
 from mpreg_lab.values.copies import copying
 from mpreg_lab.values.copies.differences import OWN_GENERATOR
 from mpreg_lab.values.copies.reducers import is_generator_class, library_generators
+from mpreg_lab.values.inspection.annotations import annotations_of
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_always_code, is_library
 
@@ -123,8 +123,7 @@ def with_current_variables(
     def copy_settings(kind: Any) -> type:
         names = {name: getattr(kind, name) for name in ("__module__", "__qualname__", "__doc__")}
         copied = type(kind.__name__, (), names)
-        with suppress(NameError):  # Python 3.14 evaluates them only now.
-            copied.__annotations__ = dict(kind.__annotations__)
+        copied.__annotations__ = dict(annotations_of(kind))
         for name, item in _data_of(kind).items():
             setattr(copied, name, copy(item))
         return copied

@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import Any
 
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, fingerprint
+from mpreg_lab.workflow.steps.attributes import signature_of
 
 
 class ArgumentsKey:
@@ -63,7 +64,7 @@ class _Contents:
 def _by_name(function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Any, ...]:
     """Return the names and values of the arguments that differ from their defaults."""
     try:
-        signature = inspect.signature(function)
+        signature = signature_of(function)
         given = signature.bind(*args, **kwargs).arguments
     except (TypeError, ValueError):  # The signature is unknown, or the set-up will raise this error.
         return args, tuple(sorted(kwargs.items()))

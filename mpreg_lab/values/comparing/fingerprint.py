@@ -32,9 +32,10 @@ from types import (
     ModuleType,
     SimpleNamespace,
 )
-from typing import Any, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
+from typing import Any, ForwardRef, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
 
 from mpreg_lab.values.copies.reducers import (
+    NAMED_SENTINEL,
     exception_parts,
     is_generator_class,
     library_generators,
@@ -45,8 +46,10 @@ from mpreg_lab.values.copies.reducers import (
     registered_reducer,
 )
 from mpreg_lab.values.earlier_names import name_in_keys
+from mpreg_lab.values.inspection.annotations import evaluated, has_scope, is_alias, limits_of
 from mpreg_lab.values.inspection.compiled import name_of_compiled
 from mpreg_lab.values.inspection.lazy_attributes import without_derived
+from mpreg_lab.values.inspection.lazy_imports import LAZY_IMPORT
 from mpreg_lab.values.inspection.libraries import is_library, is_of_library, module_of
 from mpreg_lab.values.stand_in import StandIn
 
@@ -323,6 +326,8 @@ class _Reader:
     def _of_object(self, value: Any, kind: type) -> bytes:
         if kind is FunctionType or issubclass(kind, (type, ModuleType)) or kind is object:
             return self._of_reference(value, kind)
+        if kind is NAMED_SENTINEL and not is_library(module_of(value)):
+            return self._of_reference(value, kind)
         if issubclass(kind, (set, frozenset)):
             state = () if kind in (set, frozenset) else (getattr(value, "__dict__", None),)
             items = list(value)
@@ -418,6 +423,8 @@ def _named(value: Any, kind: type) -> tuple[str, str]:
     """Return the name of a function, class, module or marker, and its library. Empty: it belongs to the user."""
     if kind is object:
         return "object()", ""
+    if kind is NAMED_SENTINEL:
+        return f"sentinel({value.__name__!r}, {value!r})", ""
     if issubclass(kind, ModuleType):
         name = vars(value).get("__name__", "")
         return name, name.partition(".")[0] if is_library(name) else ""
@@ -485,6 +492,8 @@ def _reduced_items(items: list[Any], kind: type) -> list[Any] | None:
     is_special = kind in _CONTENTS or kind in (FunctionType, object, bytearray) or module_of(kind).startswith(_OUTSIDE)
     if is_special or issubclass(kind, (type, ModuleType, set, frozenset, Enum)) or is_container_of_library(kind):
         return None
+    if kind is ForwardRef and any(map(has_scope, items)):
+        return None
     if loses_attributes(kind) or StandIn in kind.__mro__ or _is_live(kind):
         return None
     try:
@@ -505,6 +514,8 @@ def _contents(value: Any, kind: type, *, with_lazy: bool) -> Iterable[Any]:
     """
     if (contents := _CONTENTS.get(kind)) is not None:
         return contents(value)
+    if kind is ForwardRef and has_scope(value):
+        return value.__forward_arg__, value.__extra_names__
     if issubclass(kind, Enum):
         return (
             value._name_,
@@ -530,6 +541,9 @@ def _contents(value: Any, kind: type, *, with_lazy: bool) -> Iterable[Any]:
     reducer = _reducer_of(kind)
     reduced = reducer(value) if reducer is not None else kind.__reduce_ex__(value, 5)
     if isinstance(reduced, str):
+        if is_alias(value) and not is_library(module_of(value)):
+            parameters = value.__type_params__
+            return reduced, evaluated(value, "value"), parameters, *map(limits_of, parameters)
         # Pickling fails unless the name leads to the object.
         own = None if is_library(module_of(value) or module_of(kind)) else vars(value)
         return pickle.dumps(value, 5), own
@@ -630,6 +644,7 @@ _CONTENTS: dict[type, Callable[[Any], Iterable[Any]]] = {
     property: lambda attribute: (attribute.fget, attribute.fset, attribute.fdel),
     weakref.ref: lambda reference: (reference(),),
     weakref.WeakSet: lambda items: (set(items),),
+    LAZY_IMPORT: lambda failed: (repr(failed),),
     NewType: lambda new: (new.__name__, new.__supertype__),
     **dict.fromkeys((staticmethod, classmethod), lambda method: (method.__func__,)),
     **dict.fromkeys((MemberDescriptorType, GetSetDescriptorType), lambda slot: (slot.__name__,)),

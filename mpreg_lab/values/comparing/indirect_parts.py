@@ -8,6 +8,8 @@ from collections.abc import Iterable
 from types import FunctionType
 from typing import Any
 
+from mpreg_lab.values.inspection import bytecode
+from mpreg_lab.values.inspection.annotations import annotations_of, has_only_hints, limits_of
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.values.inspection.texts import names_in, texts_in, words_in
@@ -17,6 +19,11 @@ from .parts import CODE, NAMES, Parts, named_in
 
 _ENVIRONMENT = ("environ", "getenv", "expandvars")
 _ANNOTATIONS = ("__annotations__", "get_type_hints", "get_annotations", "signature")
+_WITHOUT_TYPES = sys.stdlib_module_names | {
+    *("mpreg_lab", "numpy", "pandas", "scipy", "sklearn", "statsmodels", "pyarrow", "matplotlib", "seaborn", "PIL"),
+    *("torch", "xgboost", "lightgbm", "joblib", "tqdm", "requests", "httpx", "dateutil", "pytz"),
+}
+"""Libraries whose results do not depend on annotations. Any other may evaluate them, as pydantic does."""
 _EXTENSIBLE = {"pandas": ("DataFrame", "Series", "Index"), "polars": ("DataFrame", "LazyFrame", "Series", "Expr")}
 """Classes of libraries that users give accessors and methods."""
 
@@ -37,6 +44,9 @@ def add_indirect(parts: Parts, arguments: Iterable[Any]) -> None:
             texts += [text for function in functions for text in mentions(function.__code__).texts]
             for name in sorted({word for text in texts for word in (text, *words_in(text))} & {*os.environ}):
                 parts.add_part(f"os.environ[{name!r}]", os.environ, name, os.environ.get(name))
+        if not names.isdisjoint(_ANNOTATIONS) or parts.libraries - _WITHOUT_TYPES:
+            for kind in [each for each in parts.references if isinstance(each, type)]:
+                _add_types(parts, kind)
         if "__subclasses__" in names:
             for kind in [each for each in parts.references if isinstance(each, type)]:
                 parts.add_part(
@@ -74,14 +84,24 @@ def _add_of_function(parts: Parts, function: FunctionType, texts: list[str], nam
     label, known = function.__qualname__, function.__globals__
     for name in named_in(texts, known):
         parts.add_variable(known, name)
-    if mentions(function.__code__).computes_names:
+    if not bytecode.IS_KNOWN:
+        unknown = Fingerprint(b"", unknown="anything: this Python is newer than mpreg_lab. Upgrade mpreg_lab")
+        parts.add_part(label, function, NAMES, None, unknown)
+    elif mentions(function.__code__).computes_names:
         unknown = Fingerprint(b"", unknown="objects whose names are computed")
         parts.add_part(f"eval(), globals() or import_module() in {label}", function, NAMES, None, unknown)
     if not names.isdisjoint(_ANNOTATIONS):
-        try:
-            parts.add_part(f"the annotations of {label}", function, "<annotations>", function.__annotations__)
-        except NameError:  # Python 3.14 evaluates them only now.
-            return
+        parts.add_part(f"the annotations of {label}", function, "<annotations>", annotations_of(function))
+
+
+def _add_types(parts: Parts, kind: type) -> None:
+    """Add what only matters to code that evaluates the annotations of a class."""
+    parts.add_quoted(kind)
+    if has_only_hints(kind):
+        parts.add_part(f"the hints of {kind.__qualname__}", kind, "<hints>", annotations_of(kind))
+    parameters = vars(kind).get("__parameters__")
+    if type(parameters) is tuple and any(limits := tuple(map(limits_of, parameters))):
+        parts.add_part(f"the type parameters of {kind.__qualname__}", kind, "<parameters>", limits)
 
 
 def _add_extensions(parts: Parts, names: set[str]) -> None:

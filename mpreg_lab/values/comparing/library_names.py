@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dis
 import functools
 import sys
 from collections.abc import Iterator
@@ -10,12 +9,10 @@ from itertools import takewhile
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
-from mpreg_lab.values.inspection.bytecode import ATTRIBUTE, with_inner
+from mpreg_lab.values.inspection.bytecode import ATTRIBUTE, instructions, with_inner
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 
 from .parts import Parts
-
-_BEFORE_CALL = ("PUSH_NULL", "PRECALL")
 
 
 class Use(NamedTuple):
@@ -60,7 +57,7 @@ def _uses_in(code: CodeType) -> tuple[dict[str, str], set[tuple[bool, str, tuple
     """Return what imports in some code assign to variables, and the variables that it reads, with their attributes."""
     imports, uses = {}, set()
     for inner in with_inner(code):
-        found = [each for each in dis.get_instructions(inner) if each.opname not in ("EXTENDED_ARG", *_BEFORE_CALL)]
+        found = instructions(inner)
         module, imported, is_from = "", "", False
         for place, instruction in enumerate(found):
             operation, value = instruction.opname, instruction.argval
@@ -69,15 +66,14 @@ def _uses_in(code: CodeType) -> tuple[dict[str, str], set[tuple[bool, str, tuple
             elif operation == "IMPORT_FROM":
                 imported = f"{module}.{value}" if is_from else module
             elif imported and operation.startswith("STORE"):
-                imports[value[0] if type(value) is tuple else value], imported = imported, ""
-            if any(kind in operation for kind in ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FAST", "LOAD_DEREF")):
+                imports[value], imported = imported, ""
+            if operation in ("LOAD_GLOBAL", "LOAD_FAST", "LOAD_DEREF"):
                 after = found[place + 1 : place + 12]
                 path = tuple([each.argval for each in takewhile(lambda each: each.opname in ATTRIBUTE, after)])
                 rest = after[len(path) :]
                 given = len([*takewhile(lambda each: each.opname == "LOAD_CONST" and each.argval is None, rest)])
-                is_bare = any(each.opname == "CALL" and each.arg == given for each in rest[given : given + 1])
-                variable = value[-1] if type(value) is tuple else value  # One instruction can load two variables.
-                uses.add((operation in ("LOAD_GLOBAL", "LOAD_NAME"), variable, path, is_bare))
+                is_bare = any(each.opname == "CALL" and each.argval == given for each in rest[given : given + 1])
+                uses.add((operation == "LOAD_GLOBAL", value, path, is_bare))
     return imports, uses
 
 

@@ -11,10 +11,25 @@ import importlib.util
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from types import CellType, CodeType, FunctionType, MappingProxyType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_args
 
+from msgspec import Struct
+
+from mpreg_lab.values.inspection.annotations import (
+    comparable_annotations,
+    quoted_variables,
+)
 from mpreg_lab.values.inspection.bytecode import Path, mentions
-from mpreg_lab.values.inspection.libraries import is_importable, is_library, module_of, module_with, would_be_library
+from mpreg_lab.values.inspection.lazy_imports import LAZY_IMPORT, resolved
+from mpreg_lab.values.inspection.libraries import (
+    is_always_code,
+    is_importable,
+    is_library,
+    module_of,
+    module_with,
+    would_be_library,
+)
+from mpreg_lab.values.inspection.structs import struct_fields, struct_options
 from mpreg_lab.values.inspection.texts import names_in, texts_in
 from mpreg_lab.values.stand_in import StandIn
 
@@ -30,7 +45,7 @@ _DERIVED = frozenset(
         *("__annotate_func__", "__annotate__", "__annotations_cache__", "__annotations__", "__doc__", "__signature__"),
         *("_abc_impl", "_value2member_map_", "_hashable_values_", "_unhashable_values_", "_unhashable_values_map_"),
         *("__pydantic_core_schema__", "__pydantic_validator__", "__pydantic_serializer__"),
-        *("__pydantic_parent_namespace__", "__pydantic_setattr_handlers__"),
+        *("__pydantic_parent_namespace__", "__pydantic_setattr_handlers__", "__msgspec_cache__"),
     )
 )
 """Attributes that Python and pydantic derive from the rest of a class. They contain addresses, or are caches."""
@@ -149,6 +164,18 @@ class Parts:
         self.add_part(f"{kind.__qualname__}.{name}", kind, name, value, known)
         return self
 
+    def add_quoted(self, kind: type) -> None:
+        """Add the variables that the annotations of a class name in texts, without following them."""
+        variables = {}
+        for name, value in quoted_variables(kind).items():
+            is_counted = id(value) in self._numbers or (is_library(module_of(value)) and not get_args(value))
+            if is_counted and getattr(value, "__name__", "") == name:
+                continue  # The text says all, and stored keys have nothing else.
+            if type(value) is not ModuleType:  # It would bring all its variables.
+                variables[name] = value
+        if variables:
+            self.add_part(f"the annotations of {kind.__qualname__}", kind, "<annotations>", variables)
+
     def add_variable(self, known: dict[str, Any], name: str) -> None:
         """Add a global variable, without following it."""
         self._variable(known, name, ((),))
@@ -230,6 +257,8 @@ class Parts:
 
     def _variable(self, known: dict[str, Any], name: str, paths: Iterable[Path], *, read: bool = False) -> None:
         value = known.get(name, _MISSING)
+        if type(value) is LAZY_IMPORT:
+            value = resolved(known, name, paths)
         if value is not _MISSING:
             module = known.get("__name__")
             self._value(name if module == "__main__" else f"{module}.{name}", known, name, value, paths, read=read)
@@ -282,6 +311,8 @@ class Parts:
         self.add_part(kind.__qualname__, kind, CODE, definition_of(kind))
         for name in [name for name in members_of(kind) if name in members]:
             self.add_member(kind, name, members[name])
+        if not self._for_cache and is_always_code(module_of(kind)):  # They are sent. For keys, see `add_indirect`.
+            self.add_quoted(kind)
 
 
 _MISSING: Any = object()
@@ -297,14 +328,6 @@ def _of_code(code: CodeType) -> Fingerprint:
 def _is_wrapper(function: FunctionType) -> bool:
     """Whether a library has created the function, as decorators do. Its global variables are those of the library."""
     return is_library(function.__globals__.get("__name__"))
-
-
-def _annotations(kind: type) -> Any:
-    if sys.version_info >= (3, 14):
-        import annotationlib
-
-        return annotationlib.get_annotations(kind, format=annotationlib.Format.STRING)
-    return vars(kind).get("__annotations__") or {}
 
 
 def _of_validators(decorators: Any) -> list[Any]:
@@ -338,13 +361,21 @@ def definition_of(kind: type) -> tuple[Any, ...]:
     # The docstring that is generated for a dataclass can contain addresses.
     text = vars(kind).get("__doc__")
     text = None if type(text) is str and text.startswith(f"{kind.__name__}(") else text
-    return type(kind), kind.__bases__, _annotations(kind), text
+    definition = type(kind), kind.__bases__, comparable_annotations(kind), text
+    if issubclass(kind, Struct):
+        fields, options = struct_fields(kind), struct_options(kind)
+        if options or any(fields.values()):
+            return *definition, fields, options
+    return definition
 
 
 def global_names(function: FunctionType) -> list[str]:
     """Return the names of the global variables that a function uses, including those that its texts name."""
     names, known = mentions(function.__code__), function.__globals__
     used = [name for name in names.variables if name in known and name not in ("__builtins__", "__file__")]
+    if LAZY_IMPORT is not None:
+        for name in used:
+            resolved(known, name, names.variables[name])
     values = [known[name] for name in used if type(known[name]) in _WITH_TEXTS]
     if function.__defaults__ or function.__kwdefaults__:
         values += function.__defaults__, function.__kwdefaults__

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dis
 import pickle
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
@@ -12,6 +11,7 @@ from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from mpreg_lab.deprecation import warn_caller
+from mpreg_lab.values.inspection.bytecode import instructions
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, is_repeat, without_notices
 from mpreg_lab.workflow.steps.wrappers import user_function
 
@@ -236,10 +236,10 @@ def _marker_state(value: Any) -> Any:
 def _compared_names(code: CodeType) -> set[str]:
     """Return the global variables that are an operand of `is` or `==`."""
     found = set()
-    steps = list(dis.get_instructions(code))
+    steps = instructions(code)
     for i, step in enumerate(steps):
         if step.opname == "IS_OP" or (step.opname == "COMPARE_OP" and step.argval in ("==", "!=")):
             last, other = steps[i - 1], steps[i - 2]
-            operands = (last, other) if last.opname.startswith(("LOAD_FAST", "LOAD_DEREF")) else (last,)
+            operands = (last, other) if last.opname in ("LOAD_FAST", "LOAD_DEREF") else (last,)
             found |= {operand.argval for operand in operands if operand.opname == "LOAD_GLOBAL"}
     return found

@@ -5,7 +5,9 @@ A reducer returns what `__reduce__` returns. Pickles name the public functions o
 
 from __future__ import annotations
 
+import builtins
 import copyreg
+import ctypes
 import importlib
 import os
 import pickle
@@ -23,9 +25,11 @@ from types import FunctionType, MemberDescriptorType, MethodType, SimpleNamespac
 from typing import Any
 from weakref import WeakKeyDictionary, finalize
 
+from msgspec import Struct
+
 from mpreg_lab.values.inspection.compiled import may_be_compiled_function, name_of_compiled
 from mpreg_lab.values.inspection.dropped_attributes import is_unknown_to_base, may_drop_attributes
-from mpreg_lab.values.inspection.libraries import is_library, own_variable
+from mpreg_lab.values.inspection.libraries import is_library, is_variable_of_module, own_variable
 from mpreg_lab.workflow.steps.notices import NoticeKind
 
 from .class_rules import derived, registration_of, rules_of
@@ -113,8 +117,17 @@ def _find_reducer(kind: type) -> Reducer | None:
         return reduce_resource
     if kind is object:
         return _reduce_sentinel
+    if kind is NAMED_SENTINEL:
+        return _reduce_named_sentinel
     if kind is MethodType:
         return _reduce_method
+    if (
+        issubclass(kind, Struct)
+        and hasattr(kind, "__post_init__")
+        and not is_library(kind.__module__)
+        and not overrides(kind, Struct, PICKLING)
+    ):
+        return _reduce_struct
     if is_generator_class(kind):
         return partial(_reduce_with_dropped, _reduce_generator) if may_drop_attributes(kind) else _reduce_generator
     if (of_library := rules_of(kind).reduce) is not None:
@@ -159,6 +172,17 @@ def reduce_compiled(function: Any) -> Any:
     return resolve_name, (name,)
 
 
+def _reduce_struct(value: Struct) -> Any:
+    """Pickle calls the constructor, so `__post_init__` would convert the fields a second time."""
+    return new_struct, (type(value),), attributes_of(value), None, None, set_attributes
+
+
+def new_struct(kind: type[Struct]) -> Any:
+    """Create a struct whose fields are unset. It has no `__new__`, so this calls what `object.__new__` would."""
+    signature = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.py_object, ctypes.c_ssize_t)
+    return signature(("PyType_GenericAlloc", ctypes.pythonapi))(kind, 0)
+
+
 def _refuse_connection(_: Any) -> Any:
     raise TypeError("only the number of its file would be sent. Use a queue of multiprocessing.Manager()")
 
@@ -180,6 +204,8 @@ def _reduce_marker(names: list[str], value: Any) -> Any:
     return next(((_variable, (module, name)) for name in names if _variable(module, name) is value), NotImplemented)
 
 
+NAMED_SENTINEL: Any = getattr(builtins, "sentinel", None)
+"""A class of Python 3.15. None in earlier versions."""
 _sentinels: dict[bytes, object] = {}
 _tokens: dict[int, bytes] = {}
 _FEW_SENTINELS = 4096
@@ -189,13 +215,31 @@ def _reduce_sentinel(value: object) -> Any:
     """Give an `object()` a name, so that each process has one object for it."""
     if id(value) not in _tokens and (variable := own_variable(value)) is not None:
         return _variable, variable  # Each process that imports the module creates one.
+    return sentinel, (token_of(value),)
+
+
+def _reduce_named_sentinel(value: Any) -> Any:
+    if is_variable_of_module(value):
+        return NotImplemented
+    return named_sentinel, (token_of(value), value.__module__, value.__name__, repr(value))
+
+
+def named_sentinel(token: bytes, module: str, name: str, text: str) -> object:
+    """Return the `sentinel` of this process that has this token."""
+    made = NAMED_SENTINEL(name, repr=text)
+    made.__module__ = module
+    return sentinel(token, made)
+
+
+def token_of(value: object) -> bytes:
+    """Return the name under which `sentinel` finds an object, or its one copy in another process."""
     token = _tokens.get(id(value)) or _tokens.setdefault(id(value), os.urandom(16))
     sentinel(token, value)
-    return sentinel, (token,)
+    return token
 
 
 def sentinel(token: bytes, value: object = None) -> object:
-    """Return the `object()` of this process that has this name."""
+    """Return the object of this process that has this name. If there is none, `value` or a new `object()` gets it."""
     found = _sentinels.get(token)
     if found is None:
         found = _sentinels.setdefault(token, value or object())

@@ -5,10 +5,11 @@ from __future__ import annotations
 import dis
 import functools
 import re
+import sys
 from collections.abc import Iterator
 from itertools import takewhile
 from types import CodeType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from .texts import names_in, words_in
 
@@ -21,6 +22,34 @@ _BY_TEXT = ("eval", "exec", "globals")
 _CONSTANT_USE = re.compile(r"(CALL LOAD_(ATTR|METHOD) )?LOAD_CONST CALL\b|CALL LOAD_CONST (BINARY_SUBSCR|BINARY_OP)")
 ATTRIBUTE = ("LOAD_ATTR", "LOAD_METHOD")
 _WRITING_METHODS = ("append", "appendleft", "extend", "insert", "add", "update", "pop", "remove", "discard", "clear")
+IS_KNOWN = sys.version_info < (3, 16)
+"""Whether the instructions of this Python were checked. Otherwise, code may do more than its readers find."""
+_WITHOUT_MEANING = ("EXTENDED_ARG", "PUSH_NULL", "PRECALL", "NOP", "NOT_TAKEN")
+_SYNONYMS = {
+    **dict.fromkeys(("LOAD_COMMON_CONSTANT", "LOAD_SMALL_INT", "RETURN_CONST"), "LOAD_CONST"),
+    **dict.fromkeys(("LOAD_FAST_BORROW", "LOAD_FAST_CHECK"), "LOAD_FAST"),
+    **dict.fromkeys(("LOAD_CLASSDEREF", "LOAD_FROM_DICT_OR_DEREF"), "LOAD_DEREF"),
+    **dict.fromkeys(("LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"), "LOAD_GLOBAL"),
+}
+_PAIR = re.compile(r"((?:LOAD|STORE)_FAST)(?:_BORROW)?_((?:LOAD|STORE)_FAST)(?:_BORROW)?")
+
+
+class Instruction(NamedTuple):
+    """An operation and its argument, named as in `dis`."""
+
+    opname: str
+    argval: Any
+
+
+def instructions(code: CodeType) -> list[Instruction]:
+    """Return the instructions of some code. Those for constants and variables are the same in each Python."""
+    found: list[Instruction] = []
+    for each in dis.get_instructions(code):
+        if pair := _PAIR.fullmatch(each.opname):
+            found += map(Instruction, pair.groups(), each.argval)
+        elif each.opname not in _WITHOUT_MEANING:
+            found.append(Instruction(_SYNONYMS.get(each.opname, each.opname), each.argval))
+    return found
 
 
 class Mentions(NamedTuple):
@@ -56,16 +85,14 @@ def mentions(code: CodeType) -> Mentions:
     computes_names = False
     for inner in with_inner(code):
         names.update(inner.co_names)
-        found = [each for each in dis.get_instructions(inner) if each.opname != "EXTENDED_ARG"]
+        found = instructions(inner)
         for place, instruction in enumerate(found):
             operation, value = instruction.opname, instruction.argval
             if operation == "IMPORT_NAME":
                 imports.append((found[place - 2].argval, value, found[place - 1].argval or ()))
-            elif operation.endswith("_CONST"):  # A docstring is never loaded.
+            elif operation == "LOAD_CONST":  # A docstring is never loaded.
                 texts += _texts_in(value)
-            elif operation.endswith(("_GLOBAL", "_GLOBALS", "LOAD_NAME")) or (
-                operation.endswith("DEREF") and value in code.co_freevars
-            ):
+            elif operation.endswith("_GLOBAL") or (operation.endswith("DEREF") and value in code.co_freevars):
                 after = found[place + 1 : place + 20]
                 path = tuple([each.argval for each in takewhile(lambda each: each.opname in ATTRIBUTE, after)])
                 variables.setdefault(value, {})[path] = None
@@ -86,6 +113,8 @@ def mentions(code: CodeType) -> Mentions:
         for text in texts
         for name in (words_in(text) if is_code or (evaluates and text.isidentifier()) else names_in(text))
     ]
+    if not IS_KNOWN:
+        in_texts += sorted(names)  # Any of them may be a variable.
     return Mentions(
         {name: tuple(paths) for name, paths in variables.items()},
         frozenset(assigned),
@@ -142,7 +171,7 @@ def _texts_in(constant: object) -> list[str]:
     return [constant] if isinstance(constant, str) else []
 
 
-def _takes_constant(after: list[dis.Instruction]) -> bool:
+def _takes_constant(after: list[Instruction]) -> bool:
     """Whether the instructions after a function are those of `f("text")`, `f()["text"]` or `f().get("text")`."""
-    operations = " ".join(each.opname for each in after if each.opname not in ("PUSH_NULL", "PRECALL"))
+    operations = " ".join(each.opname for each in after)
     return _CONSTANT_USE.match(operations) is not None

@@ -84,6 +84,14 @@ def is_importable(value: Any) -> bool:
     return found is value
 
 
+def is_variable_of_module(value: Any) -> bool:
+    """Like `is_importable`, for an object that has only a simple name, such as an alias of a type or a `sentinel`."""
+    found: Any = None if is_always_code(module_of(value)) else sys.modules.get(module_of(value))
+    for name in value.__name__.split("."):
+        found = getattr(found, name, None)
+    return found is value
+
+
 def own_modules() -> dict[str, ModuleType]:
     """Return the modules that the user's program has imported from its own files."""
     try:

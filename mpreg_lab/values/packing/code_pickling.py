@@ -13,20 +13,34 @@ from contextvars import ContextVar
 from enum import Enum
 from itertools import count
 from types import CodeType, FunctionType, MappingProxyType, SimpleNamespace
-from typing import Any, ClassVar
+from typing import Any, ClassVar, ForwardRef
 from weakref import WeakKeyDictionary
+
+from msgspec import Struct
 
 from mpreg_lab.values.comparing.parts import global_names
 from mpreg_lab.values.copies.class_rules import registrations
 from mpreg_lab.values.copies.reducers import reducer_of
+from mpreg_lab.values.inspection.annotations import ARE_DEFERRED, quoted_variables
 from mpreg_lab.values.inspection.bytecode import mentions
-from mpreg_lab.values.inspection.libraries import is_always_code, is_library, unimportable
+from mpreg_lab.values.inspection.lazy_imports import LAZY_IMPORT
+from mpreg_lab.values.inspection.libraries import is_always_code, is_library, is_variable_of_module, unimportable
+from mpreg_lab.values.inspection.structs import struct_fields, struct_options
 from mpreg_lab.weak_set import WeakSet
 
 from . import arriving_classes
-from .main_module import note_received
+from .main_module import note_quoted, note_received
 from .shared_caches import Version, earlier_copy, version_to_send
-from .skeletons import empty_class, empty_enum, enum_state, members_of, ordered_attributes, set_enum_state
+from .skeletons import empty_class, empty_enum, empty_struct, enum_state, members_of, ordered_attributes, set_enum_state
+from .type_pickling import (
+    NAMED_TYPES,
+    IfImportable,
+    reduce_forward_reference,
+    reduce_lazy_import,
+    reduce_named_type,
+    with_annotations,
+    with_readable_annotations,
+)
 
 _checked: ContextVar[frozenset[int]] = ContextVar("mpreg_checked", default=frozenset())
 
@@ -73,6 +87,18 @@ def code_pickler() -> Any:
             _checked.reset(token)
         return True
 
+    def quoted_to_send(kind: type) -> dict[str, Any]:
+        """Few steps evaluate the texts in annotations, so their variables must not keep a class from arriving."""
+        if _checked.get() or not is_always_code(kind.__module__):
+            return {}
+        found = {}
+        for name, value in quoted_variables(kind).items():
+            if IfImportable.accepts(value):
+                found[name] = IfImportable(value)
+            elif value is kind or can_be_sent(value):
+                found[name] = value
+        return found
+
     class CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
         """Preserves what tracebacks need: the file names of code, which cloudpickle 3.1.3 replaces, and the text of
         those that do not exist, such as notebook cells.
@@ -96,29 +122,34 @@ def code_pickler() -> Any:
                 WeakKeyDictionary: lambda items: (WeakKeyDictionary, (dict(items),)),
                 MappingProxyType: lambda items: (MappingProxyType, (dict(items),)),
             },
+            {ForwardRef: reduce_forward_reference, LAZY_IMPORT: reduce_lazy_import} if ARE_DEFERRED else {},
             cloudpickle.Pickler.dispatch_table,
         )
 
         def reducer_override(self, obj: Any) -> Any:
             kind = type(obj)
             if kind is not FunctionType and not issubclass(kind, type):
-                if kind.__module__ == "typing" and kind.__name__ in _NAMED_TYPES and is_as_code(obj.__module__):
-                    return _reduce_named_type(obj)
+                is_named = kind.__name__ in NAMED_TYPES and kind.__module__ in ("typing", "typing_extensions")
+                if is_named and (is_as_code(obj.__module__) or not is_variable_of_module(obj)):
+                    return reduce_named_type(obj)
                 reducer = reducer_of(kind)
                 return NotImplemented if reducer is None else reducer(obj)
             reduced = super().reducer_override(obj)
             if type(reduced) is not tuple or len(reduced) < 6:
                 return reduced
             if kind is not FunctionType:
-                return _reduce_class(obj, reduced)
+                return _reduce_class(obj, reduced, quoted_to_send(obj))
             make, args, state, _, _, set_state = reduced
             return make, args, (set_state, state, *registrations.values()), None, None, _set_function_state
 
         def _dynamic_function_reduce(self, func: FunctionType) -> Any:
-            reduced = super()._dynamic_function_reduce(func)
+            names = global_names(func)  # first, because it resolves lazy imports
+            reduced = super()._dynamic_function_reduce(with_readable_annotations(func))
             _, slots = reduced[2]
+            if parameters := getattr(func, "__type_params__", ()):
+                slots["__type_params__"] = parameters
             known, sent = func.__globals__, slots["__globals__"]
-            in_texts = [name for name in global_names(func) if name not in sent]
+            in_texts = [name for name in names if name not in sent]
             # A word in a text may have nothing to do with the variable, so it must not make the function unsendable.
             are_names = not {"eval", "exec", "globals"}.isdisjoint(mentions(func.__code__).variables)
             sent.update({name: known[name] for name in in_texts if are_names or can_be_sent(known[name])})
@@ -161,15 +192,19 @@ _sent_classes = count(1)
 _received_names: WeakKeyDictionary[type, set[str]] = WeakKeyDictionary()
 
 
-def _reduce_class(kind: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+def _reduce_class(kind: type, reduced: tuple[Any, ...], quoted: dict[str, Any]) -> tuple[Any, ...]:
     """Correct what cloudpickle returns for a class."""
     _, args, state, _, _, set_state = reduced
+    state = with_annotations(kind, state[0]), state[1]
     namespace = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
     build: Callable[..., type]
     parts: tuple[Any, ...]
     if issubclass(kind, Enum):
         build, parts = empty_enum, (kind.__bases__, namespace, *members_of(kind))
         set_state, state = set_enum_state, enum_state(kind, set_state, state)
+    elif issubclass(kind, Struct):
+        definition = struct_fields(kind), struct_options(kind), hasattr(kind, "__post_init__")
+        build, parts = empty_struct, (args[2], namespace, *definition)
     else:
         if "__slots__" in vars(kind) and not issubclass(kind, tuple):
             namespace["__slots__"] = vars(kind)["__slots__"]
@@ -178,7 +213,7 @@ def _reduce_class(kind: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
     version = _class_versions.setdefault(kind, _OWN)
     version = next(_sent_classes) if version == _OWN else version
     args = args[-2], build, (type(kind), kind.__name__, *parts)
-    return _made_class, args, (version, set_state, state), None, None, _set_class_state
+    return _made_class, args, (version, set_state, state, quoted), None, None, _set_class_state
 
 
 def _without_notebook(attributes: dict[str, Any]) -> dict[str, Any]:
@@ -210,28 +245,16 @@ def _set_function_state(function: FunctionType, state: tuple[Any, ...]) -> None:
     note_received(function)
 
 
-_NAMED_TYPES = ("NewType", "ParamSpec", "TypeVarTuple", "TypeAliasType")
-"""Classes of `typing` whose objects are pickled by name."""
-
-
-def _reduce_named_type(value: Any) -> tuple[Any, ...]:
-    kind: Any = type(value)
-    if kind.__name__ == "NewType":
-        return kind, (value.__name__, value.__supertype__), {"__module__": value.__module__}
-    if kind.__name__ == "TypeAliasType":
-        return functools.partial(kind, type_params=value.__type_params__), (value.__name__, value.__value__)
-    return kind, (value.__name__,)
-
-
-def _set_class_state(kind: type, state: tuple[int, Callable[[type, Any], object], Any]) -> None:
+def _set_class_state(kind: type, state: tuple[Any, ...]) -> None:
     """Set the attributes of a received class, unless this process has a later version of it.
 
     Each result that contains an instance also contains the class, as it was when the instance was created.
     """
-    version, set_state, attributes = state
+    version, set_state, attributes, *quoted = state  # Earlier releases have stored no quoted variables.
     if version > _class_versions.get(kind, 0):
         set_state(kind, attributes)
         _class_versions[kind] = version
+        note_quoted(kind.__module__, dict(*quoted))
         if not issubclass(kind, Enum):
             for deleted in _received_names.get(kind, set()).difference(attributes[0]).intersection(vars(kind)):
                 type.__delattr__(kind, deleted)

@@ -9,6 +9,7 @@ Pickle requires the very object that it saves, so the name is resolved as the ru
 from __future__ import annotations
 
 import dis
+import importlib
 import sys
 from collections.abc import Iterator
 from functools import partial
@@ -48,6 +49,28 @@ def note_received(definition: Any) -> None:
     """Remember a class or function that was received as code."""
     if is_stand_in(sys.modules.get(definition.__module__)):
         _received[definition.__module__, definition.__qualname__] = definition
+
+
+def note_quoted(module: str, variables: dict[str, Any]) -> None:
+    """Provide the variables that annotations name in texts. `get_type_hints` looks for them in the module's dict."""
+    if variables and is_stand_in(sys.modules.get(module)):
+        stand_in = sys.modules[module]
+        vars(stand_in).setdefault("__quoted__", set()).update(variables)
+        stand_in.__class__ = _WithQuoted
+        vars(stand_in).update({name: value for name, value in variables.items() if value is not None})
+
+
+class _WithQuoted(ModuleType):
+    """A stand-in whose dict has the latest definitions of some names. Pickle still needs those that are in use."""
+
+    def __getattribute__(self, name: str) -> Any:
+        variables = super().__getattribute__("__dict__")
+        if name in variables["__quoted__"]:
+            return variables["__getattr__"](name)
+        return super().__getattribute__(name)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return importlib.import_module, (self.__name__,)
 
 
 def _find(module: str, advice: str, name: str) -> Any:

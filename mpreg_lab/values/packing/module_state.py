@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, combined, fingerprint
 from mpreg_lab.values.comparing.parts import CODE, NAMES, Parts, definition_of, members_of
+from mpreg_lab.values.inspection.lazy_imports import resolved
 from mpreg_lab.values.inspection.libraries import is_importable, is_own_module, module_of, module_with
 from mpreg_lab.values.unpickling import Packed
 
@@ -49,7 +50,7 @@ class Place(NamedTuple):
         owner = self.owner()
         if self.attribute in (CODE, NAMES):
             return definition_of(owner) if self.attribute == CODE else members_of(owner)
-        return vars(owner)[self.attribute]
+        return resolved(vars(owner), self.attribute)
 
 
 class Content(NamedTuple):

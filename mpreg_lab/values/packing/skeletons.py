@@ -12,6 +12,8 @@ from contextlib import contextmanager, suppress
 from enum import Enum
 from typing import Any
 
+import msgspec
+
 from mpreg_lab.values.copies.reducers import attributes_of, content_of, set_attributes
 
 Namespace = dict[str, Any]
@@ -24,6 +26,27 @@ def empty_class(as_code: Container[type], meta: Any, name: str, bases: tuple[Any
         as_code: The classes that were sent or received as code.
     """
     return _new_class(as_code, meta, name, bases, {}, lambda body: body.update(namespace))
+
+
+def empty_struct(
+    as_code: Container[type],
+    meta: Any,
+    name: str,
+    bases: tuple[Any, ...],
+    namespace: Namespace,
+    fields: dict[str, Namespace],
+    options: Namespace,
+    has_post_init: bool,
+) -> type:
+    """Create a subclass of `msgspec.Struct` with what cannot be added later. The types of its fields can."""
+    members = {field: msgspec.field(**arguments) for field, arguments in fields.items()}
+    members["__annotations__"] = dict.fromkeys(fields, Any)
+    if has_post_init:
+        members["__post_init__"] = lambda self: self.__post_init__()  # msgspec keeps the function that it finds now.
+    made = _new_class(as_code, meta, name, bases, options, lambda body: body.update(namespace | members))
+    for placeholder in members.keys() - fields:
+        delattr(made, placeholder)
+    return made
 
 
 def _new_class(

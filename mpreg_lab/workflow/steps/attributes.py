@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from typing import Any
 
 
@@ -21,6 +22,11 @@ def attribute_of(value: Any, name: str, default: Any = None) -> Any:
 def signature_of(function: Any) -> inspect.Signature:
     """Like `inspect.signature`, which probes a callable for attributes. Raises ValueError if it has no signature."""
     try:
+        if sys.version_info >= (3, 14):
+            from annotationlib import Format
+
+            # An annotation can name what is only imported for type checkers.
+            return inspect.signature(function, annotation_format=Format.FORWARDREF)
         return inspect.signature(function)
     except Exception as error:  # a user's `__getattr__`
         raise ValueError("the callable has no signature") from error

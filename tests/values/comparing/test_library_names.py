@@ -36,3 +36,8 @@ def test_methods_of_own_objects_are_not_the_functions_of_their_module():
     method = generator.seed
     assert names(lambda config: (generator.seed(config.seed), method(1))) == set()
     assert names(lambda: random.seed(None)) == {Use("random.seed", is_bare=True)}
+
+
+def test_a_name_is_found_beside_other_local_variables_and_with_any_constant():
+    assert names(lambda items, draw=random.gauss: map(draw, items)) == {Use("random.gauss")}
+    assert names(lambda: (random.seed(0), random.seed(True), random.seed(""))) == {Use("random.seed")}

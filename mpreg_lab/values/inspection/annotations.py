@@ -1,0 +1,159 @@
+"""Read annotations on each version of Python. From 3.14, they are computed on first use, which can fail."""
+
+from __future__ import annotations
+
+import re
+import sys
+from abc import ABCMeta
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from types import FunctionType, ModuleType
+from typing import Annotated, Any, ForwardRef, Literal, get_args, get_origin
+
+from .lazy_imports import resolved
+from .libraries import is_library, is_of_library, module_of
+
+ARE_DEFERRED = sys.version_info >= (3, 14)
+_VARIABLE = re.compile(r"(?<![.\w])[^\W\d]\w*")
+_LAST_NAME = re.compile(r"\b[^\W\d]\w*\b(?!\.)")
+_OF_TYPES = ("typing", "typing_extensions", "types")
+
+
+def annotations_of(owner: type | FunctionType) -> dict[str, Any]:
+    """Return the annotations of a function, or those that a class has itself. An undefined name is a ForwardRef."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        try:
+            return annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
+        except Exception:  # noqa: BLE001 - runs code of the user, which plain Python may never run
+            return {}
+    found = vars(owner).get("__annotations__") if isinstance(owner, type) else owner.__annotations__
+    return found if isinstance(found, dict) else {}
+
+
+def comparable_annotations(kind: type) -> Any:
+    """Return what counts of the annotations of a class. Stored cache keys have deferred ones as texts, so a value only
+    replaces a text that says too little.
+    """
+    if not ARE_DEFERRED:
+        return vars(kind).get("__annotations__") or {}
+    if has_only_hints(kind):
+        return {}
+    found = annotations_of(kind)
+    texts = _texts_of(kind) if found else {}
+    fields = vars(kind).get("__dataclass_fields__", {})
+    for name in texts.keys() & found.keys():
+        text, value = texts[name], found[name]
+        if " at 0x" in text:  # A node has no source, and prints the value.
+            continue
+        is_in_member = vars(kind).get("__pydantic_complete__") or (name in fields and fields[name].type == value)
+        if is_in_member or _is_spelled_out(value, text):
+            found[name] = text
+    return found
+
+
+def has_only_hints(kind: type) -> bool:
+    """Whether a class was received with deferred annotations on which it does not depend itself.
+
+    Stored cache keys lack these, so they only count for a call that may read them.
+    """
+    was_received = type(vars(kind).get("__annotate_func__")) is partial
+    return was_received and type(kind) in (type, ABCMeta) and "__dataclass_fields__" not in vars(kind)
+
+
+def has_scope(reference: Any) -> bool:
+    """Whether a ForwardRef leads to all variables of its module, as those of deferred annotations do."""
+    return ARE_DEFERRED and (reference.__owner__ is not None or reference.__globals__ is not None)
+
+
+def _texts_of(kind: type) -> dict[str, str]:
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        with suppress(Exception):  # Python cannot restore the text of every expression.
+            return annotationlib.get_annotations(kind, format=annotationlib.Format.STRING)
+    return {}
+
+
+def _is_spelled_out(annotation: Any, text: str) -> bool:
+    """Whether an annotation has only constants and classes of libraries, and its text names nothing but these."""
+    if type(annotation) is str:
+        return annotation == text
+    words = {"None", "Optional", "Union"}
+    parts = [annotation]
+    for part in parts:
+        origin = get_origin(part)
+        if type(part) in (str, int, bool, type(None), type(...)):
+            words.update(_LAST_NAME.findall(str(part)))
+        elif (origin is not None and is_library(module_of(origin))) or (isinstance(part, type) and is_of_library(part)):
+            words.add(getattr(part, "__name__", ""))
+            parts += get_args(part)
+        else:
+            return False
+    return words.issuperset(_LAST_NAME.findall(text))
+
+
+def is_alias(value: Any) -> bool:
+    """Whether a value is an alias like those of the `type` statement."""
+    return type(value).__name__ == "TypeAliasType" and module_of(type(value)) in _OF_TYPES
+
+
+def evaluated(owner: Any, part: str) -> Any:
+    """Return the "value" of an alias, or a part of a type variable such as its "bound". Python computes them late."""
+    try:
+        return getattr(owner, f"__{part}__", None)
+    except (NameError, ImportError) as error:
+        if sys.version_info >= (3, 14):
+            import annotationlib
+
+            compute = getattr(owner, f"evaluate_{part}")
+            return annotationlib.call_evaluate_function(compute, annotationlib.Format.FORWARDREF)
+        missing = ForwardRef(str(error.name))
+        return (missing, missing) if part == "constraints" else missing
+
+
+def limits_of(variable: Any) -> dict[str, Any]:
+    """Return the bound, the constraints and the default of a type variable, as far as it has them."""
+    found = {}
+    if (bound := evaluated(variable, "bound")) is not None:
+        found["bound"] = bound
+    if constraints := evaluated(variable, "constraints"):
+        found["constraints"] = constraints
+    if hasattr(variable, "has_default") and variable.has_default():
+        found["default"] = evaluated(variable, "default")
+    return found
+
+
+def quoted_variables(kind: type) -> dict[str, Any]:
+    """Return the variables that the annotations of a class name in texts, such as `Node` for `list["Node"]`."""
+    if vars(kind).get("__pydantic_complete__"):  # It has looked them up.
+        return {}
+    known = getattr(sys.modules.get(module_of(kind)), "__dict__", {})
+    found: dict[str, Any] = {}
+    texts = list(_quoted_in(annotations_of(kind).values()))
+    for text in texts:
+        for name in _VARIABLE.findall(text):
+            if name in known and name not in found and _can_be_in_annotation(value := resolved(known, name)):
+                found[name] = value
+                texts += _quoted_in(get_args(value))  # as in `Tree = list["Leaf"]`
+    return found
+
+
+def _quoted_in(annotations: Iterable[Any]) -> Iterator[str]:
+    for annotation in annotations:
+        if type(annotation) is str:
+            yield annotation
+        elif type(annotation) is ForwardRef:
+            yield annotation.__forward_arg__
+        elif get_origin(annotation) is Annotated:
+            yield from _quoted_in(get_args(annotation)[:1])
+        elif get_origin(annotation) is not Literal:
+            yield from _quoted_in(get_args(annotation))
+
+
+def _can_be_in_annotation(value: Any) -> bool:
+    """A word can also be the name of a large table by chance."""
+    kind = type(value)
+    return issubclass(kind, (type, ModuleType, FunctionType, int, float, str)) or module_of(kind) in _OF_TYPES
