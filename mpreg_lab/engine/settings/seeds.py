@@ -24,6 +24,7 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.frames import current_frames
 from mpreg_lab.patches import after_import
 from mpreg_lab.step_context import Lend, current_step, give_seed, lend_while_waiting, next_inner_loop
+from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.copies.step_warnings import warn_of_step
 from mpreg_lab.workflow.steps.notices import NoticeKind
 from mpreg_lab.workflow.steps.wrappers import wrapper
@@ -162,28 +163,15 @@ class _Library(NamedTuple):
 def _seed_torch(torch: Any, seed: Seed) -> None:
     # Not `torch.manual_seed`, which takes long, and keeps a traceback for each kind of device that is not in use.
     torch.default_generator.manual_seed(seed.narrow("torch"))
-    for name, devices in _torch_devices(torch).items():
+    for name, devices in adapter("torch").seeded_devices(torch).items():
         seed_all = getattr(devices, "manual_seed_all", None) or devices.manual_seed  # There is only one "mps".
         seed_all(seed.narrow(name))
-
-
-def _torch_devices(torch: Any) -> dict[str, Any]:
-    """Return the modules for the kinds of device that `torch.manual_seed` seeds, as far as this machine has them."""
-    of_plugin = getattr(torch._C, "_get_privateuse1_backend_name", str)()
-    found = {}
-    for name in ("cuda", "mps", "xpu", "mtia", of_plugin):
-        devices: Any = vars(torch).get(name)
-        if hasattr(devices, "manual_seed_all") or hasattr(devices, "manual_seed"):
-            is_available = getattr(torch.backends.mps if name == "mps" else devices, "is_available", None)
-            if is_available is None or is_available():
-                found[name] = devices
-    return found
 
 
 def _torch_state(torch: Any) -> list[Callable[[], object]]:
     """Return the calls that restore the generators."""
     calls: list[Callable[[], object]] = [partial(torch.set_rng_state, torch.get_rng_state())]
-    for devices in _torch_devices(torch).values():
+    for devices in adapter("torch").seeded_devices(torch).values():
         if hasattr(devices, "is_initialized") and not devices.is_initialized():
             continue  # Reading its state would occupy the device.
         if hasattr(devices, "get_rng_state_all"):

@@ -260,3 +260,16 @@ def _autocasts(torch: Any) -> list[_Autocast]:
         for device, default in defaults.items()
         if torch.amp.is_autocast_available(device)
     ]
+
+
+def seeded_devices(torch: Any) -> dict[str, Any]:
+    """Return the modules for the kinds of device that `torch.manual_seed` seeds, as far as this machine has them."""
+    of_plugin = getattr(torch._C, "_get_privateuse1_backend_name", str)()
+    found = {}
+    for name in ("cuda", "mps", "xpu", "mtia", of_plugin):
+        devices: Any = vars(torch).get(name)
+        if hasattr(devices, "manual_seed_all") or hasattr(devices, "manual_seed"):
+            is_available = getattr(torch.backends.mps if name == "mps" else devices, "is_available", None)
+            if is_available is None or is_available():
+                found[name] = devices
+    return found
