@@ -6,6 +6,7 @@
 #   make lite        the tutorials as a website, in which clusters run in the browser
 #   make bench       measures speed and memory beside other projects, for docs/measurements.md
 #   make windows     the demo, tests and tutorials on Python for Windows, with Wine
+#   make conda       the demo and the fast tests on conda-forge's newest Python
 #   make coverage    which lines the fast tests execute
 # PYTHON is the interpreter that creates the environment, VENV is its folder.
 
@@ -29,7 +30,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DELETE_ON_ERROR:
 .PHONY: check check-all check-slow check-long format lint types javascript notebooks test other-ways coverage hunt oracle conformance kernels binder newest oldest lock fmt execute images \
-	windows docs lite bench demo lab package clean
+	windows conda docs lite bench demo lab package clean
 
 # The tests come last, so that the last line of a good run is theirs.
 check: format lint javascript
@@ -122,6 +123,15 @@ kernels: $(READY)
 # Needs Wine and micromamba, see docs/tested.md. `make windows PARTS="tests oracle"` selects parts; CI runs `quick`.
 windows: $(READY)
 	$(VENV)/bin/python scripts/windows.py check $(PARTS)
+
+# Needs micromamba. The version is pinned like those of libraries, so that a new release cannot make a fresh clone fail.
+CONDA_PYTHON ?= 3.15
+CONDA := build/conda-$(CONDA_PYTHON)
+conda: $(CONDA)/python/bin/python
+	PYTEST_ADDOPTS="$$PYTEST_ADDOPTS -p tests.no_skips" $(MAKE) PYTHON=$< VENV=$(CONDA)/venv demo test
+
+$(CONDA)/python/bin/python:
+	micromamba create --yes --quiet --prefix ./$(CONDA)/python --channel conda-forge python=$(CONDA_PYTHON)
 
 # What Binder does, in an environment of its own, with the first tutorial.
 binder: $(READY)

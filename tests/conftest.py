@@ -36,7 +36,7 @@ def pytest_configure(config: pytest.Config) -> None:
     # two threads import modules: "SystemError: AST constructor recursion depth mismatch".
     config.pluginmanager.rewrite_hook._must_rewrite.discard("mpreg_lab")  # type: ignore[attr-defined]
     config.addinivalue_line("markers", "other_way: runs in `make check-slow`, see tests/other_ways.py")
-    config.addinivalue_line("markers", "python(major, minor): is left out on earlier versions of Python")
+    config.addinivalue_line("markers", "python(major, minor, only=False): is left out on earlier or all other versions")
     # A shell ignores SIGINT in processes that it starts in the background, and Python inherits that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -74,7 +74,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _can_run(item: pytest.Item) -> bool:
-    return not is_excluded(item.nodeid) and all(sys.version_info >= mark.args for mark in item.iter_markers("python"))
+    for mark in item.iter_markers("python"):
+        if sys.version_info < mark.args or (mark.kwargs.get("only") and sys.version_info[:2] != mark.args):
+            return False
+    return not is_excluded(item.nodeid)
 
 
 if sys.platform == "win32":

@@ -17,7 +17,13 @@ from tests.environments import ROOT, UV, environment
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # They install libraries.
 
 COLAB = ("ipykernel==6.17.1", "ipython==7.34.0", "ipywidgets==7.7.1", "pandas==2.2.2", "matplotlib==3.10.0")
-TESTED = ("tests/workflow/test_notation.py", "tests/values/test_payload.py", "tests/test_missing_libraries.py")
+TESTED = (
+    "tests/workflow/test_notation.py",
+    "tests/values/test_payload.py",
+    "tests/test_missing_libraries.py",
+    "tests/cluster/sending/test_annotations.py",
+    "tests/values/comparing/test_library_names.py",
+)
 
 
 def other_pythons() -> dict[int, str]:
@@ -35,15 +41,22 @@ def other_pythons() -> dict[int, str]:
 
 
 def test_clusters_work_with_each_python(tmp_path: Path):
-    needed = ("anyio[trio]", "filelock", "hypothesis", "ipykernel", "pytest-timeout", "pytest-xdist", "trustme")
+    needed = (
+        "anyio[trio]",
+        "filelock",
+        "hypothesis",
+        "ipykernel",
+        "pytest-timeout",
+        "pytest-xdist",
+        "trustme",
+        "pydantic",
+    )
     constraints = f"--constraint={ROOT / 'constraints.txt'}"
-    # CI has options that make skipped tests fail. Some builds of Python lack shared memory.
-    inside = os.environ | {"PYTEST_ADDOPTS": ""}
     failed = {}
     for minor, python in other_pythons().items():
         home = environment(tmp_path / f"3.{minor}", "notebook,test", *needed, constraints, python=python)
         tests = [str(home / "python"), "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not slow", *TESTED]
-        done = subprocess.run(tests, cwd=ROOT, env=inside, capture_output=True, text=True, check=False)
+        done = subprocess.run(tests, cwd=ROOT, capture_output=True, text=True, check=False)
         if done.returncode:
             failed[f"3.{minor}"] = done.stdout[-3000:] + done.stderr[-1000:]
 

@@ -26,7 +26,7 @@ jobs:
       - uses: actions/checkout@v4
       # The checkout belongs to another user than that of the container, and tests call git.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # It installs actionlint, and Python for Windows, which runs in Wine.
+      # It installs actionlint, the newest Python, and Python for Windows, which runs in Wine.
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -157,6 +157,7 @@ def test_cached_results_load(store):
     assert store.cache.get(smallest.name, None).value() == 7
 
 
+@pytest.mark.python(3, 11, only=True)  # These stores have its code.
 @pytest.mark.parametrize("store", [name for name in OF_THIS_PYTHON if name in WITH_CACHE], indirect=True)
 def test_values_load_that_functions_of_the_package_restore(runs):
     found = runs["cached"]["oddities"]
