@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError
 from copy import deepcopy
+from functools import partial
 from itertools import chain, islice
 from operator import index
 from typing import Any, Self
@@ -35,7 +36,7 @@ from mpreg_lab.engine.settings.seeds import seed_of_inner_loop
 from mpreg_lab.errors import UnserialisableResultError
 from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.public import public_dir
-from mpreg_lab.types import FunctionName, Result, StepName
+from mpreg_lab.types import FunctionName, Result, RunId, StepName
 from mpreg_lab.values.blocks import BlockKind, Blocks, TableBlocks
 from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.values.items import FlatArguments
@@ -190,6 +191,10 @@ class Mapping:
         if buffersize is not None and self._options.get("on_error", RAISE) != RAISE:
             self._max_failures = self._options.pop("max_failures", None)
         self._failures = 0
+        self._watched = weakref.WeakSet[RowRun]()
+        """The runs that report their failures."""
+        self._stopped_after: dict[RunId, int] = {}
+        """The key of the first failed item in each run that has one. The later items were cancelled."""
         self.failed: int | None = None
         self.left_out: list[int] = []
         self.replaced: list[int] = []
@@ -252,6 +257,9 @@ class Mapping:
     def results(self) -> Generator[Any, None, None]:
         """Yield the results in order, and print the output of their calls. At the end, cancel the remaining calls."""
         try:
+            # Not before: as with other executors, all calls are made if the results are never used.
+            for run, _ in tuple(self._ranges):
+                self._watch(run)
             while self._ranges:
                 run, keys = self._ranges[0]
                 key = keys.start
@@ -283,6 +291,8 @@ class Mapping:
                 raise self._error
         finally:
             self._unread = self._error = None
+            for run in self._watched:
+                run.on_failure.remove(self._on_failure)
             if self._ranges:
                 self.owner.call_soon(self.cancel)  # The garbage collector may be the caller.
 
@@ -315,6 +325,39 @@ class Mapping:
         for run in () if on_node_loop() or self.owner.here else runs:
             run.join(_CANCEL_S)
 
+    # --- failures behind the awaited item ---
+
+    def _watch(self, run: RowRun) -> None:
+        if run in self._watched or self._returns_exceptions or self._options.get("max_failures") is not None:
+            return  # The scheduler stops a loop that has too many failures.
+        self._watched.add(run)
+        run.on_failure.append(self._on_failure)
+        # The row of a step that has not ended may still get its fallback.
+        for key in filter(run.queue.has_ended, sorted((*run.table.failure, *run.table.because))):
+            self._on_failure(run, key)
+
+    def _on_failure(self, run: RowRun, key: int) -> None:
+        if key not in run.table.fallback:
+            self.owner.call_soon(partial(self._stop_after, run, key))
+
+    def _stop_after(self, failed_in: RowRun, key: int) -> None:
+        """Cancel the items after a failed one. Those before it go on, because one of them may fail too."""
+        if self._stopped_after.get(failed_in.id, key) < key:
+            return
+        is_later = False
+        for run, keys in tuple(self._ranges):
+            later = keys
+            if run is failed_in and key in keys:
+                later = range(key + 1, keys.stop)
+                is_later = True
+                self._stopped_after[run.id] = key
+            if not is_later:
+                continue
+            if is_own(run):
+                run.stop_at(later.start)
+            else:
+                run.queue.drop([at for at in later if not run.queue.has_ended(at)])
+
     # --- adding calls ---
 
     def _read(self, count: int) -> None:
@@ -333,7 +376,7 @@ class Mapping:
 
     def _read_next(self) -> None:
         self._room += 1
-        if self._room < self._refill:
+        if self._room < self._refill or self._stopped_after:
             return
         self._room = 0
         try:
@@ -422,6 +465,8 @@ class Mapping:
     def _added(self, run: RowRun, keys: range, calls: FlatArguments | TableBlocks, most_described: int) -> None:
         """Let new steps begin, as members of the fan-out."""
         self._ranges.append((run, keys))
+        if self._watched:
+            self._watch(run)
         if self._buffered is None:
             self._all_ranges.append((run, keys))
         self._count += len(keys)

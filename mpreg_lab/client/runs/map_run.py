@@ -15,9 +15,11 @@ from mpreg_lab.step_context import CurrentStep
 from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.values.items import Brief, payload_of
 from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.columns import keys_where
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.ranges import RangeValues
+from mpreg_lab.workflow.record import RunRecord, StepStatus
 from mpreg_lab.workflow.scheduling.results import discarded_result
 
 from .failed_items import debug_note, set_note
@@ -45,6 +47,7 @@ class MapRun(RowRun):
         self._context = context
         self.briefs = RangeValues(payload_of)
         self.packed_bytes = 0
+        self._stopped_at: int | None = None
         self._payloads = _ResultsByName(self.briefs, self.queue.keys, self.table.names)
 
     def __repr__(self) -> str:
@@ -71,6 +74,17 @@ class MapRun(RowRun):
             self.queue.cancelled = self.queue.cancelled or not self.done
             self.close()
         super().cancel()
+
+    def stop_at(self, first: int) -> None:
+        """Cancel the calls from this key on. The earlier ones go on."""
+        if self._stopped_at is None or first < self._stopped_at:
+            self._stopped_at = first
+            self.queue.drop_from(first)
+
+    def _is_cancelled(self, record: RunRecord) -> bool:
+        # After `stop_at`, the run can end before its loop cancels it.
+        cancelled = keys_where(record.table.status, lambda status: status is StepStatus.CANCELLED)
+        return self.queue.cancelled or (self._stopped_at is not None and next(cancelled, None) is not None)
 
     @property
     def _contexts(self) -> CallerContext:

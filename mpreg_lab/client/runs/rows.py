@@ -75,6 +75,8 @@ class RowRun(Run):
         """The steps whose outcome had not arrived when the run ended."""
         self._items_ended_with_run = KeySet()
         """The same for items."""
+        self.on_failure: list[Callable[[RowRun, int], object]] = []
+        """Called with the key of each step that has failed or is skipped, on any thread. They must not block."""
         run_id = RunId(runtime.token_hex(16))
         record = RunRecord(StepTable.growing(has_ranges=self._has_ranges), name=name, began_at=runtime.time())
         record.can_grow = True
@@ -307,6 +309,9 @@ class RowRun(Run):
             if table.fallback and (replacement := self._replacement(key)) is not None:
                 self._keep(key, row, replacement)
             self._end_step(key)
+            if self.on_failure and (key in table.failure or key in table.because):
+                for listener in tuple(self.on_failure):
+                    listener(self, key)
 
     def _awaits_exception(self, name: StepName | None, outcomes: Mapping[int, Payload | None]) -> bool:
         """Whether a step has failed, and its exception comes with RunDone. That happens after a reconnection."""

@@ -139,6 +139,7 @@ class StepQueue:
         self._added: list[NewSteps] = []
         self._supplied: list[tuple[SubmittedStep, Supply]] = []
         self._dropped: list[tuple[SubmittedStep | int, bool]] = []
+        self._dropped_from: int | None = None
         self._released: list[int] = []
         self._held: list[object] = []
         """Rows and runs whose results must exist until the entry node has received the next message."""
@@ -434,6 +435,12 @@ class StepQueue:
             self._dropped += [(step, unless_started) for step in steps]
         self.flush()
 
+    def drop_from(self, first: int) -> None:
+        """Cancel all steps from this key on. It takes no time for each item. See `Append.cancelled_from`."""
+        with self.lock:
+            self._dropped_from = first
+        self.flush()
+
     def keep_no_results(self, keys: Sequence[int]) -> None:
         """Let the nodes discard the results of steps as soon as no other step needs them."""
         with self.lock:
@@ -470,6 +477,7 @@ class StepQueue:
             self.on_items = None
             self._supplied.clear()
             self._dropped.clear()
+            self._dropped_from = None
 
     # --- messages ---
 
@@ -486,7 +494,8 @@ class StepQueue:
             self._is_requested = self._is_gathering = False
             if self._new:
                 self.number()
-            if not (self._added or self._supplied or self._dropped or self._released or self._must_close):
+            has_dropped = self._dropped or self._dropped_from is not None
+            if not (self._added or self._supplied or has_dropped or self._released or self._must_close):
                 return []
             # One message for each batch, so that one that cannot be encoded does not affect the others.
             earlier, last = self._added[:-1], tuple(self._added[-1:])
@@ -503,12 +512,14 @@ class StepQueue:
                 tuple([key for key, unless in dropped if unless]),
                 tuple(self._released),
                 self._must_close,
+                self._dropped_from,
             )
             found.append((message, self._held))
             self._sent += len(found)
             self._added, self._released, self._held, self._must_close = [], [], [], False
             self._supplied.clear()
             self._dropped.clear()
+            self._dropped_from = None
             return found
 
     def without_values(self, message: Append, error: MpregError) -> Append:

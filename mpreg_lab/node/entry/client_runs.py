@@ -510,6 +510,8 @@ class ClientRuns:
             run.release(message.released)
         if message.close:
             run.close()
+        if message.cancelled_from is not None:
+            run.drop_from(message.cancelled_from)
 
     def _keep_ended(self, served: _Served) -> None:
         if self._served.get(served.run.id) is not served:

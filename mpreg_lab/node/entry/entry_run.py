@@ -57,6 +57,7 @@ from mpreg_lab.workflow.scheduling.events import (
     Raised,
     ReadJournal,
     Returned,
+    Stopped,
     Supplied,
 )
 from mpreg_lab.workflow.scheduling.failures import failure_of, retry_advice
@@ -265,6 +266,10 @@ class EntryRun:
     def drop(self, keys: Collection[int], *, unless_started: bool) -> None:
         """Cancel steps, and all that depend on them."""
         self._driver.feed([Dropped(self._driver.now_s, keys, unless_started)])
+
+    def drop_from(self, first: int) -> None:
+        """Cancel all steps from this key on."""
+        self._driver.feed([Stopped(self._driver.now_s, first)])
 
     def release(self, keys: Iterable[int]) -> None:
         """Note that the client no longer needs the results of these steps."""

@@ -197,6 +197,12 @@ class Dropped(_Event, frozen=True):
     """Whether steps that are on a node continue. They are cancelled if the node hands them back."""
 
 
+class Stopped(_Event, frozen=True):
+    """All steps from this key on are cancelled, because an earlier item of their loop has failed."""
+
+    first: int
+
+
 class Closed(_Event, frozen=True):
     """No more steps are added."""
 
@@ -217,6 +223,7 @@ Event = (
     | Added
     | Supplied
     | Dropped
+    | Stopped
     | Closed
 )
 

@@ -102,6 +102,11 @@ class Queue:
         self._ranges = list(filter(None, left))
         self._in_ranges = sum(map(len, left))
 
+    def remove_items_from(self, first: int) -> None:
+        """Remove the items with this key or a later one that wait in ranges."""
+        self._ranges = [range(keys.start, min(keys.stop, first)) for keys in self._ranges if keys.start < first]
+        self._in_ranges = sum(map(len, self._ranges))
+
     def take(self, most: int) -> list[int]:
         """Remove the first steps that have a priority, at most so many, and return their priorities."""
         ordered, waiting = self._sorted, self._waiting
@@ -213,6 +218,15 @@ class ReadySteps:
             demands.add(demand)
         for demand in demands:
             if self.queues[demand].first() is None:
+                del self.queues[demand]
+
+    def remove_from(self, first: int) -> None:
+        """Take the steps with this key or a later one from their queues."""
+        for key in [key for key in self.waiting if key >= first]:
+            del self.waiting[key]
+        for demand, queue in tuple(self.queues.items()):
+            queue.remove_items_from(first)
+            if queue.first() is None:
                 del self.queues[demand]
 
     def _demand(self, key: int) -> Demand:

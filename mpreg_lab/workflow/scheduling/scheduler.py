@@ -74,6 +74,7 @@ from .events import (
     Reported,
     Returned,
     ReturnedMany,
+    Stopped,
     Supplied,
     Tick,
     Waiting,
@@ -571,20 +572,28 @@ class RunScheduler:
     def _cancel(self, event: Cancel) -> None:
         self.is_open = False
         self._ready_steps.clear()
-        if self._table.has_ranges:
-            self._cancel_ranges(event.now_s)
-        count = len(self._steps)  # A client that shares the record may have added more rows.
-        unfinished = keys_where(self._table.status, lambda status: not status.ended)
-        self._drop([key for key in unfinished if key < count], event.now_s)
+        self._cancel_from(0, event.now_s)
         self.record.end(RunStatus.CANCELLED, event.now_s)
 
-    def _cancel_ranges(self, now_s: float) -> None:
+    def _stopped(self, event: Stopped) -> None:
+        self._ready_steps.remove_from(event.first)
+        self._cancel_from(event.first, event.now_s)
+
+    def _cancel_from(self, first: int, now_s: float) -> None:
+        """Cancel the steps from this key on, which have left their queues."""
+        later = range(len(self._steps))[first:]  # A client that shares the record may have added more rows.
+        if self._table.has_ranges:
+            self._cancel_ranges(later, now_s)
+        unfinished = keys_where(self._table.status, lambda status: not status.ended)
+        self._drop([key for key in unfinished if key in later], now_s)
+
+    def _cancel_ranges(self, later: range, now_s: float) -> None:
         """Cancel the ranges that wait here or on nodes. Their steps are not listed in `ended`, as the run ends."""
         status, nodes = (
             cast("Column[StepStatus]", self._table.status),
             cast("Column[NodeName | None]", self.attempts.node),
         )
-        for queued, statuses in list(status.pieces(range(len(self._steps)))):
+        for queued, statuses in list(status.pieces(later)):
             if len(queued) < 2 or type(statuses) is not Same or statuses.value is not _QUEUED:
                 continue
             if within(queued, self._table.waits_for) or within(queued, self.attempts.lent):
@@ -1196,5 +1205,6 @@ _HANDLE: dict[type, Callable[[RunScheduler, Any], None]] = {
     Added: RunScheduler._added,
     Supplied: RunScheduler._supplied,
     Dropped: RunScheduler._dropped,
+    Stopped: RunScheduler._stopped,
     Closed: RunScheduler._closed,
 }
