@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import ExitStack
+from functools import cache
 from typing import Any
 
-from mpreg_lab import runtime
 from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, imported
 
 _OPTIONS = (
@@ -14,19 +13,18 @@ _OPTIONS = (
     *("numpy_rank_promotion", "numpy_dtype_promotion", "debug_nans", "debug_infs", "disable_jit"),
 )
 """Those that change results or exceptions."""
-_thread = runtime.local()
 
 
-def _states() -> dict[str, Any]:
-    config = imported("jax._src.config")
+@cache  # A node asks for each item of a loop.
+def _states_in(config: Any) -> dict[str, Any]:
     return {name: getattr(config, name) for name in _OPTIONS if hasattr(config, name)}
 
 
 def options() -> dict[str, Any]:
     """Return the options of the process."""
     found = {}
-    for name, state in _states().items():
-        value = state.get_global() if hasattr(state, "get_global") else state.value  # Before JAX 0.4.36
+    for name, state in _states_in(imported("jax._src.config")).items():
+        value = state.get_global() if hasattr(state, "get_global") else state.value
         if isinstance(value, PLAIN_OPTIONS):
             found[name] = value
     return found
@@ -41,16 +39,18 @@ def use_options(jax: Any, wanted: Mapping[str, Any], before: Mapping[str, Any]) 
 
 def settings() -> dict[str, Any]:
     """Return the settings of the current thread that differ from those of the process."""
-    states = _states()
+    states = _states_in(imported("jax._src.config"))
     return {name: states[name].value for name, value in options().items() if states[name].value != value}
 
 
 def use_settings(wanted: Mapping[str, Any], **_: bool) -> None:
     """Apply the result of `settings` to the current thread."""
-    if (entered := vars(_thread).pop("entered", None)) is not None:
-        entered.close()
-    if wanted:
-        _thread.entered = ExitStack()
-        for name, state in _states().items():
-            if name in wanted:
-                _thread.entered.enter_context(state(wanted[name]))
+    config = imported("jax._src.config")
+    if not hasattr(config, "config_ext"):  # Earlier versions do not tell the values of threads apart.
+        return
+    unset = config.config_ext.unset
+    for name, state in _states_in(config).items():
+        if state.get_local() != (value := wanted.get(name, unset)):
+            state.set_local(value)
+            if (hook := getattr(state, "_update_thread_local_hook", None)) is not None:
+                hook(wanted.get(name))

@@ -15,7 +15,7 @@ _names: dict[int, tuple[Any, str]] = {}
 """The functions that were found, by address. A search takes milliseconds."""
 
 
-def may_be_compiled_function(kind: type) -> bool:
+def may_be_compiled_function(kind: Any) -> bool:
     """Whether compiled code runs when an object of this class is called, and pickle may not know its name."""
     if kind is BuiltinFunctionType:
         return True
