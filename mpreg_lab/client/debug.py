@@ -40,6 +40,7 @@ from mpreg_lab.view.formats.values import encodable
 from mpreg_lab.workflow.chunks import CHUNK, for_each_call
 from mpreg_lab.workflow.model import Ref, Step, follow, substitute
 from mpreg_lab.workflow.plan import SENT_FUNCTION
+from mpreg_lab.workflow.steps.blocks import without_waits
 from mpreg_lab.workflow.steps.text import whole
 
 from .blocking import user_frames
@@ -224,7 +225,7 @@ def call_of(
 
     function = function.load() if isinstance(function, StandIn) else function
     args = tuple([substitute(value, resolve) for value in step.args[step.function == SENT_FUNCTION :]])
-    kwargs = {keyword: substitute(value, resolve) for keyword, value in step.kwargs.items()}
+    kwargs = {keyword: substitute(value, resolve) for keyword, value in without_waits(step.kwargs).items()}
     if CHUNK in kwargs:
         function = for_each_call(function)
     seed = None if step.seed is None else seed_of(step.seed, step.seed_position, context.step)

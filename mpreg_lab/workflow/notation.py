@@ -1,17 +1,19 @@
 """The notation of %%mpreg_workflow cells: `parse` reads a text, and `Draft.build` evaluates it to create the steps.
 
-`statements.py` turns the lines into assignments, and `syntax.py` parses each of these.
+In `cells`, `translation.py` turns Python into lines of the notation, `statements.py` turns these into assignments, and
+`syntax.py` parses each assignment.
 """
 
 from __future__ import annotations
 
 import ast
+import dataclasses
 import difflib
 import operator
 import re
 import warnings
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import count, islice
@@ -24,7 +26,8 @@ from mpreg_lab.errors import InvalidStepError, NotationError
 from mpreg_lab.types import FunctionName, StepName
 
 from .cells.export import to_notation as to_notation
-from .cells.statements import Statements, free_name, items_of
+from .cells.outcome import Outcome
+from .cells.statements import free_name, items_of
 from .cells.syntax import (
     INNER_STEP,
     ITEM,
@@ -40,16 +43,32 @@ from .cells.syntax import (
     show_source,
 )
 from .cells.syntax import format_error as format_error
-from .model import EACH, FanOut, Group, GrowingWorkflow, Ref, ReferenceKeyError, Step, Workflow, substitute, wrong_field
+from .cells.translation import Cell, translate
+from .model import (
+    EACH,
+    Attr,
+    FanOut,
+    Group,
+    GrowingWorkflow,
+    Ref,
+    ReferenceKeyError,
+    Step,
+    Workflow,
+    substitute,
+    wrong_field,
+)
 from .parameters import parameters_of, step_with
 from .plan import SENT_FUNCTION, is_expression
+from .steps.blocks import AFTER, VALUE, with_globals
 from .steps.containers import TemporaryList, find
 from .steps.limits import MAX_STEPS
-from .steps.names import normal_name
+from .steps.names import line_of, normal_name
 from .steps.step_options import STEP_OPTIONS
 
 MAX_FAN_OUT = MAX_STEPS
 """The maximum number of steps of a fan-out. An infinite iterable causes an error instead of an endless loop."""
+
+_ALL_VARIABLES = compile("(lambda: 0).__globals__", "<variables>", "eval")
 
 Evaluate = Callable[[CodeType, Mapping[str, object]], object]
 """Evaluates code in the notebook. The names in the mapping take precedence, also in nested functions.
@@ -63,10 +82,12 @@ class Script(msgspec.Struct, frozen=True):
     Attributes:
         workflow: The workflow. It is a GrowingWorkflow if a fan-out iterates over a result.
         lines: The line of each step, from 1. Members of a fan-out have the line of the fan-out.
+        outcome: Where the final values of the variables are.
     """
 
     workflow: Workflow
     lines: dict[StepName, int]
+    outcome: Outcome = msgspec.field(default_factory=Outcome)
 
 
 class Nested(NamedTuple):
@@ -96,15 +117,21 @@ class Draft:
         doubts: Messages about lines that can be read in two ways.
     """
 
-    def __init__(
-        self, source: Source, lines: Mapping[StepName, Line], returned: Line | None, free_names: set[str]
-    ) -> None:
-        self.names = {name: line.statement.lineno for name, line in lines.items()}
-        self.free_names, self.doubts = frozenset(free_names), tuple(source.doubts)
-        self._source, self._lines, self._returned = source, lines, returned
-        self._order = _evaluation_order(source, lines)
+    def __init__(self, source: Source, cell: Cell) -> None:
+        self.names = {name: line.statement.lineno for name, line in cell.lines.items()}
+        self.free_names, self.doubts = frozenset(cell.free_names - {ZIP}), tuple(dict.fromkeys(source.doubts))
+        self._source, self._cell, self._lines = source, cell, cell.lines
+        self._order = _evaluation_order(source, cell.lines)
 
-    def build(self, evaluate: Evaluate, *, retries: int = 0, backoff_s: float = 0.0) -> Script:
+    def build(
+        self,
+        evaluate: Evaluate,
+        *,
+        retries: int = 0,
+        backoff_s: float = 0.0,
+        scope: dict[str, Any] | None = None,
+        is_dry: bool = False,
+    ) -> Script:
         """Return the workflow. Evaluates each expression once, in the order of the lines.
 
         A fan-out that is used before it is defined is evaluated just before the line that uses it.
@@ -113,15 +140,18 @@ class Draft:
             evaluate: Evaluates expressions in the notebook.
             retries: The number of retries for steps without `retries(n)`.
             backoff_s: The backoff for these steps.
+            scope: Where imports, definitions and constants run. None: in a copy of the notebook's variables.
+            is_dry: Whether to refuse a cell that would do its work in the notebook.
 
         Raises:
             NotationError: If an expression raises an exception, or its value is invalid.
         """
         defaults = {"retries": retries, "backoff_s": backoff_s} if retries else {}
-        evaluation = _Evaluation(self._source, self._lines, evaluate, defaults)
+        evaluation = _Evaluation(self._source, self._cell, evaluate, defaults)
+        evaluation.run_first(scope, is_dry=is_dry)
         for line in self._order:
             evaluation.add(line)
-        return evaluation.script(self._returned)
+        return evaluation.script(self._cell.returned)
 
     def nested(self, *, repeated: bool = False) -> Iterator[Nested]:
         """Yield the calls inside arguments, which run in the notebook, in the order of the lines.
@@ -142,18 +172,26 @@ class Draft:
         return f"Draft({', '.join(self.names)})"
 
 
-def parse(text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> Draft:
+def parse(
+    text: str,
+    namespace: Mapping[str, object] = MappingProxyType({}),
+    *,
+    assigns: bool = False,
+    earlier: Collection[str] = (),
+) -> Draft:
     """Parse the text of a cell without evaluating it.
 
     Args:
         namespace: The variables of the notebook. Its functions take precedence over options that 0.1.0 did not have.
+        assigns: Whether the variables of the cell are used after it, so that each change in place counts.
+        earlier: The names in `namespace` that are from earlier workflow cells, so that no cluster finds them by name.
 
     Raises:
         NotationError: If a line is invalid. Reports the first invalid line.
     """
     source = Source(text, namespace)
     try:
-        return _draft(source, namespace)
+        return Draft(source, translate(source, namespace, assigns=assigns, earlier=earlier))
     except SyntaxError as exc:
         raise source.syntax_error(exc) from exc
     except (RecursionError, MemoryError) as exc:
@@ -162,10 +200,9 @@ def parse(text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> 
 
 def _is_valid(text: str) -> bool:
     try:
-        parse(text)
+        return parse(text)._cell.flow is None
     except NotationError:
         return False
-    return True
 
 
 def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
@@ -187,13 +224,6 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
     return draft.build(evaluate)
 
 
-def _draft(source: Source, namespace: Mapping[str, object]) -> Draft:
-    read, free_names = Statements(source, namespace), set[str]()
-    lines = {name: Line(source, read.kinds, free_names).read(name, each) for name, each in read.assigned.items()}
-    last = None if read.last is None else Line(source, read.kinds, free_names).read_returned(read.last, read.returned)
-    return Draft(source, lines, last, free_names - {ZIP})
-
-
 def _evaluation_order(source: Source, lines: Mapping[StepName, Line]) -> list[Line]:
     """Return the lines in order, but each fan-out before the lines that use it, as they need to know its length."""
     order: dict[StepName, Line] = {}
@@ -205,7 +235,7 @@ def _evaluation_order(source: Source, lines: Mapping[StepName, Line]) -> list[Li
             message = f"fan-outs depend on each other: {ring}. Remove one of these references"
             raise source.error(line.statement, message, step=line.name)
         for fan_out in fan_outs:
-            if fan_out.name in line.uses and fan_out.name not in order:
+            if fan_out.name in line.uses.values() and fan_out.name not in order:
                 add(fan_out, (*users, line.name))
         order[line.name] = line
 
@@ -300,20 +330,50 @@ class _Evaluation:
 
     Args:
         source: The text.
-        lines: The line of each step and fan-out, in the order of the text.
+        cell: Its lines.
         evaluate: Evaluates expressions in the notebook.
         defaults: Options of the steps that do not have the option `retry`.
     """
 
-    def __init__(
-        self, source: Source, lines: Mapping[StepName, Line], evaluate: Evaluate, defaults: Mapping[str, Any]
-    ) -> None:
+    def __init__(self, source: Source, cell: Cell, evaluate: Evaluate, defaults: Mapping[str, Any]) -> None:
+        lines = cell.lines
+        self._cell = cell
+        self._outcome = dataclasses.replace(cell.outcome, ran_here=bool(cell.first))
+        self._values: dict[str, object] = {}
         self._source, self._evaluate, self._defaults = source, evaluate, defaults
         self._known: dict[StepName, object] = {name: Ref(name) for name in lines}
         self._groups: dict[StepName, Group] = {}
         self._calls = 0
         self._names: set[str] = set(lines)
         self._made = {name: _LineSteps(line) for name, line in lines.items()}
+
+    def run_first(self, scope: dict[str, Any] | None, *, is_dry: bool) -> None:
+        """Run the statements that belong in the notebook. See `Draft.build`."""
+        flow = self._cell.flow
+        if flow is None:
+            return
+        if is_dry and flow.rules.here:
+            message = f"{flow.rules.reason}, so the lines up to this one would really run. Move them to another cell"
+            raise self._source.error(flow.here[flow.rules.here - 1].node, message)
+        notebook: Any = self._evaluate(_ALL_VARIABLES, {})
+        # Functions keep their scope alive. With all variables of the notebook, it would have all earlier runs.
+        needed = notebook.keys() - {WITH_ITEMS} if flow.rules.here else flow.needed & notebook.keys()
+        names = {"__name__": "__main__"} | {name: notebook[name] for name in needed}
+        if scope is None:
+            scope = names
+            for name in {name for statement in flow.here for name in statement.detached} - flow.made_here.keys():
+                scope[name] = with_globals(scope[name], scope)
+        for statement, code in self._cell.first:
+            with self._blaming(statement.node):
+                exec(code, scope)  # noqa: S102  # statements that the caller wrote
+        self._outcome.last = scope.pop(VALUE, self._outcome.last)
+        self._values = {name: scope[name] for name in flow.made_here if name in scope}
+        self._outcome.values = {name: value for name, value in self._values.items() if name not in flow.latest}
+        names = names | self._values
+        self._values |= {name: make(names) for name, make in self._cell.helpers.items()}
+
+    def _local(self, line: Line) -> dict[str, object]:
+        return self._values | {name: self._known[step] for name, step in line.uses.items()}
 
     def add(self, line: Line) -> None:
         """Evaluate a line. The fan-outs that it uses must have been added.
@@ -323,7 +383,7 @@ class _Evaluation:
         """
         made = self._made[line.name]
         local: dict[str, object] = {INNER_STEP: _inner_step, PART: _part, KNOWN: _known_value, ONCE: _once(), ZIP: zip}
-        local |= {name: self._known[name] for name in line.uses}
+        local |= self._local(line)
         with self._blaming(line.statement, line.options):
             if line.items is not None:
                 made.items = line.items if isinstance(line.items, str) else self._items(made, line.items, local)
@@ -346,7 +406,7 @@ class _Evaluation:
             kwargs = self._merged(line, mappings)
             if line.has_inner_steps:
                 args, kwargs = substitute((args, kwargs), partial(self._inner, made), _InnerStep)
-            if line.function == SENT_FUNCTION:
+            if line.is_expression:
                 self._describe(args[0], line.text, line)
             self._add(made, line.name, line.function, args, kwargs, options)
         if line.is_group:
@@ -365,15 +425,15 @@ class _Evaluation:
         steps = tuple([step for made in lines for step in made.steps])
         groups = tuple([self._groups[name] for made in lines for name in made.groups])
         fan_outs = tuple([fan_out for made in lines for fan_out in made.fan_outs])
-        returns = None if returned is None else self._returns(returned)
+        returns = self._unused() if returned is None else self._returns(returned)
         numbers = {
             step.name: made.line.statement.lineno
             for made in lines
             for step in (*made.steps, *(fan_out.step for fan_out in made.fan_outs))
         }
         if fan_outs:
-            return Script(GrowingWorkflow(steps, returns, groups, fan_outs=fan_outs), numbers)
-        return Script(Workflow(steps, returns, groups), numbers)
+            return Script(GrowingWorkflow(steps, returns, groups, fan_outs=fan_outs), numbers, self._outcome)
+        return Script(Workflow(steps, returns, groups), numbers, self._outcome)
 
     # --- steps ---
 
@@ -432,7 +492,10 @@ class _Evaluation:
             name = StepName(f"{name}[{made.position}]")
             group.append(name)
         defaults = {} if "retries" in line.options else self._defaults
-        if options.get("cache") is False:
+        if line.after:
+            kwargs = {**kwargs, AFTER: self._ends(line.after)}
+        is_output = line.always_runs and "cache" not in options and line_of(name) == line_of(line.name)
+        if options.get("cache") is False or is_output:
             options = {**options, "always_run": True}
         try:
             step = Step(name, function, args, kwargs, **{**defaults, **options})
@@ -449,10 +512,29 @@ class _Evaluation:
         made.fan_outs.append(FanOut(step, made.items, line.loops))
         return Ref(name, (EACH,))
 
+    def _ends(self, names: Sequence[StepName]) -> list[Ref]:
+        """Return references that wait for steps. No result has their field, so they do not copy it."""
+        steps = [step for name in names for step in (self._groups[name].steps if name in self._groups else [name])]
+        return [Ref(step, (Attr("_"),), "") for step in steps]
+
+    def _unused(self) -> tuple[StepName, ...] | None:
+        """Return the results that no line uses, if they are not simply those of the last steps."""
+        lines = self._cell.lines
+        if not any(line.after for line in lines.values()):
+            return None
+        used = {step for line in lines.values() for step in line.uses.values()}
+        return tuple([name for name in lines if name not in used])
+
     def _returns(self, returned: Line) -> tuple[StepName, ...]:
         with self._blaming(returned.statement):
-            found: Any = self._evaluate(returned.code, {name: self._known[name] for name in returned.uses})
-            return tuple(dict.fromkeys(each.name if isinstance(each, _Members) else each.step for each in found))
+            found: Any = self._evaluate(returned.code, self._local(returned))
+            names = [each.name if isinstance(each, _Members) else each.step for each in found]
+        last, value = list(map(Ref, names)), returned.statement.value
+        if isinstance(value, ast.Tuple):
+            self._outcome.last = tuple(last)
+        else:
+            self._outcome.last = last if isinstance(value, ast.List) else last[0]
+        return tuple(dict.fromkeys(names))
 
     # --- errors ---
 
@@ -469,7 +551,8 @@ class _Evaluation:
         while frames:
             # A lambda from another cell has different globals.
             frame = frames.tb_frame
-            if is_expression(frame.f_code) and (not place or frame.f_globals is place.tb_frame.f_globals):
+            is_of_text = is_expression(frame.f_code) or frame.f_code.co_filename.startswith("<cell ")
+            if is_of_text and (not place or frame.f_globals is place.tb_frame.f_globals):
                 place = frames
             frames = frames.tb_next
         text = " ".join(str(exc).split())
@@ -478,15 +561,23 @@ class _Evaluation:
         message = f"this raised {type(exc).__name__}{': ' if text else ''}{text:.300}"
         if not place:
             return self._source.error(node, message)
-        if isinstance(exc, NameError) and exc.name and not place.tb_next:
+        step = None
+        if isinstance(exc, NameError) and exc.name in self._made and self._made[exc.name].line.statement is node:
+            step = exc.name
+            message = f"step {step!r} refers to itself: neither the notebook nor a line above assigns {step!r}"
+        elif isinstance(exc, NameError) and exc.name and not place.tb_next:
             near = self._near(exc.name, [*place.tb_frame.f_globals, *place.tb_frame.f_locals])
             message = " ".join(filter(None, [f"{message}.", near, _quotes(exc.name, options)])).removesuffix(".")
         positions = list(place.tb_frame.f_code.co_positions())[place.tb_lasti // 2]
-        return self._source.error_inside(node, positions, message)
+        error = self._source.error_inside(node, positions, message)
+        error.step = step
+        return error
 
     def _near(self, name: str, known: Sequence[str]) -> str:
         """Return a hint for a name that does not exist in the notebook."""
-        near = difflib.get_close_matches(name, [*self._made, *(n for n in known if not n.startswith("_"))], 1)
+        near = difflib.get_close_matches(
+            name, [*(n for n in self._made if n != name), *(n for n in known if not n.startswith("_"))], 1
+        )
         return f"Did you mean {'the step ' if near[0] in self._made else ''}{near[0]!r}?" if near else ""
 
 

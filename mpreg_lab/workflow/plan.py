@@ -41,6 +41,7 @@ from .model import (
 )
 from .parameters import parameters_of_calls
 from .record import RunRecord, StepRecord, StepTable
+from .steps.blocks import body_of, detached, is_detached
 from .steps.limits import MAX_STEPS as MAX_STEPS
 from .steps.names import normal_name
 from .steps.text import plain
@@ -156,6 +157,8 @@ def with_latest_functions(workflow: W) -> W:
 
     def latest(name: str, value: Any) -> Any:
         found = program.get(name)
+        if is_detached(value) and type(found) is FunctionType:
+            return detached(found)
         return found if isinstance(value, (type, FunctionType)) and type(found) is type(value) else value
 
     sent: dict[int, Any] = {}  # The items of a loop share their function, so that it is sent once.
@@ -167,6 +170,8 @@ def with_latest_functions(workflow: W) -> W:
         return replace(step, args=(sent[id(function)], *args))
 
     def updated(step: Step) -> Step:
+        if step.args and body_of(step.args[0]) is not None:
+            return replace(step, kwargs={name: latest(name, value) for name, value in step.kwargs.items()})
         function = expression_of(step)
         if function is None:
             return with_latest_sent(step) if step.function == SENT_FUNCTION and step.args else step

@@ -83,7 +83,7 @@ def test_a_call_with_results_in_an_argument_is_a_step():
 @pytest.mark.parametrize(
     "expression",
     [
-        'data["x"].pop()',
+        'data["x"].copy()',
         "data['x'][0].hex()",
         "g(data).pop()",
         "[1, 2].pop()",
@@ -148,7 +148,6 @@ def test_loops_can_combine_steps_and_values():
         ("x = [g(r) for r in (i for i in x)]", "step 'x' refers to itself"),
         ("x = a + b @ 'gpu'", "@ binds tighter than other operators. Write name = (expression) @ 'gpu'"),
         ("x = a + unknown", "this raised NameError: name 'unknown' is not defined"),
-        ("x = (r for r in a)", "a fan-out must be a list. Write x = "),
     ],
 )
 def test_wrong_uses_of_results_are_errors(line, message):

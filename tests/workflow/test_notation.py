@@ -335,13 +335,7 @@ def test_the_last_line_names_the_results_to_return(last, returns):
 
 NO_VALUE = "'a' is a step: its result exists only when the workflow runs"
 KNOWN_BEFORE = f"{NO_VALUE}, but this value is needed earlier"
-ITSELF = "step 'x' refers to itself: here 'x' is this step, not a variable of the notebook. Rename one of them"
-NO_CALL = "expected a call, such as function(...). Assign other values in a separate cell"
-NO_STEP = "expected a step. Write name = function(...)"
-NO_LAST = "only the last line can name the results to return. Write name = function(...)"
-IMPORT = "imports are not allowed here. Use a separate cell"
-FUNCTION = "functions cannot be defined here. Use a separate cell"
-LOOP = "loops are not allowed here. To call a function repeatedly, write name = [function(x) for x in xs]"
+ITSELF = "step 'x' refers to itself: neither the notebook nor a line above assigns 'x'"
 MAGIC = "magics, shell commands and ? are not allowed in a workflow. Use a separate cell"
 OPTIONS = (
     "retries(n, backoff=s, jitter=share, retry_on=errors), timeout(s), wait_for(s), "
@@ -351,85 +345,38 @@ OPTIONS = (
 )
 BRACKETS = "@ and | belong to the call, inside the brackets: [function(x) @ ... for x in xs]"
 OPERATOR = "only @ and | can follow the call. Put expressions with other operators in parentheses"
-NO_RESULT = "an expression is a step only if it uses a result. Write the call as a separate step"
 
 # « and » enclose the place that the error must mark.
 REFUSED = [
     # statements
-    ("«import os»", IMPORT),
-    ("«from os import path»", IMPORT),
-    ("«def f(): pass»", FUNCTION),
-    ("«async def f(): pass»", FUNCTION),
-    ("«class A: pass»", "classes cannot be defined here. Use a separate cell"),
-    ("«for c in [1]: pass»", LOOP),
-    ("«if True: pass»", NO_STEP),
-    ("«pass»", NO_STEP),
-    ("«del b»", NO_STEP),
-    ("«x += f()»", "a step is assigned once, with =. Write name = function(...)"),
-    ("«x: int = f()»", "steps have no annotations. Write name = function(...)"),
-    ("x = «y» = f()", "a step has one name. Write name = function(...)"),
-    ("x, «y.z» = f()", "a step needs a plain name. Write name = function(...)"),
-    ("x, «a» = f()", "the step 'a' is already defined on line 1. Rename one of them"),
-    ("x, y = f(«x»)", ITSELF),
-    ("x, y = «3»", NO_CALL),
-    ("«x.y» = f()", "a step needs a plain name. Write name = function(...)"),
-    ("«x[0]» = f()", "a step needs a plain name. Write name = function(...)"),
-    ("«a» = f()", "the step 'a' is already defined on line 1. Rename one of them"),
-    ("«a»\nx = f()", NO_LAST),
-    ("«'a text'»\nx = f()", NO_LAST),
-    # the right-hand side
-    ("x = «3»", NO_CALL),
-    ("x = «ones»", NO_CALL),
-    ("x = «[f(1), f(2)]»", NO_CALL),
-    ("x = «f(1) if ones else f(2)»", NO_CALL),
-    ("x = [«c» for c in ones]", NO_CALL),
-    (
-        "x = «f(1).shape[2]»",
-        "a call is a step of its own. Write two lines: result = f(1) and x = result.shape[2]",
-    ),
-    (
-        "x = [«f(c)[2]» for c in ones]",
-        "a call is a step of its own. Write two lines: results = [f(c) for ...] and "
-        "x = [result[2] for result in results]",
-    ),
-    ("x = «a»", "'x' would be a second name for step 'a'. Use 'a' itself"),
-    ("x = [«c»(1) for c in ones]", "'c' is a loop variable. Write the name of a function"),
+    ("«x, y» = 3", "this raised TypeError: cannot unpack non-iterable int object"),
+    ("«import qqqqq»", "this raised ModuleNotFoundError: No module named 'qqqqq'"),
+    ("«x» += 1", ITSELF),
+    ("x = «f»(*a)", "this raised NameError: name 'f' is not defined"),
     # references
     ("x = f(«x»)", ITSELF),
     ("x = f(«x»[0])", ITSELF),
     ("x = f(len(«x»))", ITSELF),
     ("x = [f(c) for c in «x»]", ITSELF),
     ("x = [f(«x», c) for c in ones]", ITSELF),
-    ("x = f(*«a»)", f"{NO_VALUE}, so it cannot be unpacked"),
-    ("x = f(*«a.k»)", f"{NO_VALUE}, so it cannot be unpacked"),
-    ("x = f([*«a»])", f"{NO_VALUE}, so it cannot be unpacked"),
-    ("x = f(**«a»)", f"{NO_VALUE}, so it cannot be unpacked"),
-    ("x = f({«a»: 1})", "'a' is a step, so its result cannot be the key of a dict"),
     ("x = f(«s[2]»)", "this raised IndexError: 's' has 2 steps, but no index 2"),
     ("x = f(«s[-3]»)", "this raised IndexError: 's' has 2 steps, but no index -3"),
     ("x = f(«s['k']»)", "this raised UnknownStepError: 's' has no step with c='k'. Its parameters: c (1)"),
-    ("x = f(«s.k»)", "'s' is a list of steps. Take a field of one: s[0].k"),
     ("x = f(k=1, k=«2»)", "the argument 'k' is given twice"),
     ("x = «f(k=1, **{'k': 2})»", "the argument 'k' is given twice"),
     ("x = «f(**{1: 2})»", "step 'x': kwargs must be a dict with string keys, not {1: 2}"),
-    ("x = f(1 + («y := 2»))", ":= is not allowed here. Assign the value in a separate cell"),
     ("x = f(«await y»)", "await is not allowed here. Use a separate cell"),
     ("x = f([c async for c in «y»])", "await is not allowed here. Use a separate cell"),
-    ("x = f(lambda: («yield»))", "yield is not allowed here"),
     ("x = f(f'''\n{«await y»}''')", "await is not allowed here. Use a separate cell"),
     ("«x = f(lambda c, c: 1)»", "not valid Python: duplicate argument 'c' in function definition"),
     # resources and options
     ('x = f() | «retry(2) @ "gpu"»', '@ binds tighter than |. Write the resources first: @ "gpu" | retry(2)'),
     ('x = f() @ "b" @ «"c"»', 'only one @ is allowed. Combine the resources: @ ("a", "b")'),
-    ("x = f() @ «a»", KNOWN_BEFORE),
     ("x = f() @ «3»", "step 'x': @ takes names of resources, not 3"),
     ("x = f() | timeout(«a»)", KNOWN_BEFORE),
     ("x = f() | retry(1, backoff=«a»)", KNOWN_BEFORE),
     ('x = «f() @ "b" + "c"»', OPERATOR),
-    ("x = «f() - 1»", NO_RESULT),
     ('x = «f() @ "b" - ones»', OPERATOR),
-    ("x = «f() @ ones - 1»", OPERATOR),
-    ("x = «f() - ones»", NO_RESULT),
     ("x = «f() @ csv-parser»", 'the name of a resource is a string. Write @ "csv-parser"'),
     ("x = «f() @ very-big-memory | retry(2)»", 'the name of a resource is a string. Write @ "very-big-memory"'),
     ("x = [«f(c) @ csv-parser» for c in ones]", 'the name of a resource is a string. Write @ "csv-parser"'),
@@ -451,22 +398,15 @@ REFUSED = [
     ("x = f() | on(«1»)", "step 'x': on(\"node\") takes the name of a node, not 1"),
     # fan-outs
     ("x = «[f(c) for c in ones] @ 'gpu'»", BRACKETS),
-    ("x = «(f(c) for c in ones)»", "a fan-out must be a list. Write x = [function(x) for x in xs]"),
-    ("x = «{f(c) for c in ones}»", "a fan-out must be a list. Write x = [function(x) for x in xs]"),
-    ("x = [«[f(c) for c in d]» for d in ones]", "expected one list. Write [function(x, y) for y in ys for x in xs]"),
-    ("x = [f(1) for «c.d» in ones]", "a loop variable must be a plain name"),
-    ("x = [f(c) for «c, d» in s]", "the steps of 's' cannot be unpacked. Write one loop variable"),
     ("«x = [f(y[0]) for c in ones]»\ny = [f(x[0]) for c in ones]",
      "fan-outs depend on each other: 'x' needs 'y' needs 'x'. Remove one of these references"),
     ("x = [f() | retry(«c») for c in [1, 'b']]",
      "step 'x[1]': retry(n) takes a whole number, 0 or more, not 'b'"),
     # the last line
-    ("x = f()\n«reprot»", "'reprot' is not a step. Steps: a, s, x"),
-    ("report = f()\na, «reprot»", "'reprot' is not a step. Did you mean 'report'?"),
-    ("a, «'x'»", "expected the names of steps whose results to return, such as report, summary"),
-    ("a, «*s»", "expected the names of steps whose results to return, such as report, summary"),
+    ("x = f()\n«reprot»", "this raised NameError: name 'reprot' is not defined"),
+    ("report = f()\na, «reprot»",
+     "this raised NameError: name 'reprot' is not defined. Did you mean the step 'report'?"),
     ("«s[2]»", "this raised IndexError: 's' has 2 steps, but no index 2"),
-    ("s[«a»]", KNOWN_BEFORE),
     # exceptions of notebook code
     ("x = f(1, «one»)", "this raised NameError: name 'one' is not defined. Did you mean 'ones'?"),
     ("report = f(a)\nx = f(«reports»)",

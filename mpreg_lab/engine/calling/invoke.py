@@ -28,6 +28,7 @@ from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.chunks import CHUNK, Caught, await_each_call, for_each_call
 from mpreg_lab.workflow.model import follow, substitute
 from mpreg_lab.workflow.record import Failure
+from mpreg_lab.workflow.steps.blocks import AFTER, without_waits
 from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, user_function
 
 from .guards import Copies, Guards
@@ -86,6 +87,8 @@ def invoke(
         interrupt_key: The key with which `interrupt` ends the call. None: it cannot be interrupted.
     """
     args, kwargs = arguments
+    if kwargs and AFTER in kwargs:
+        kwargs = without_waits(kwargs)
     variables = how.variables
     assert variables is not None
     called = args[0] if is_sent else function
@@ -126,6 +129,8 @@ async def invoke_async(
         wait: Wraps the awaitable, for example to cancel it.
     """
     args, kwargs = arguments
+    if kwargs and AFTER in kwargs:
+        kwargs = without_waits(kwargs)
     variables = how.variables
     guards = Guards(function, how.run, how.step, how.copies, takes_turns=False, is_async=True)
     if (seed := how.seed) is not None:

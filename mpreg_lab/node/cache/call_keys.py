@@ -35,6 +35,7 @@ from mpreg_lab.values.packing import arriving_classes
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref, follow, substitute
 from mpreg_lab.workflow.plan import SENT_FUNCTION
+from mpreg_lab.workflow.steps.blocks import AFTER
 from mpreg_lab.workflow.steps.text import whole
 
 from .key_parts import key_argument, key_parts, name_of, parameter_names
@@ -372,6 +373,8 @@ def read_arguments(
     shown = parameter_names(function, len(args)) if first else [_SENT, *parameter_names(args[0], len(args) - 1)]
     sees_order = type(function) is not FunctionType or function.__code__.co_flags & inspect.CO_VARKEYWORDS
     for name in kwargs if sees_order else sorted(kwargs):
+        if name == AFTER:
+            continue
         named[f"argument {name!r}"] = kwargs[name]
         shown.append(f"argument `{name}`")
     if call.seed is not None:  # Like an argument, it differs between the items of a loop.

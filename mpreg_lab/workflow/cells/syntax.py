@@ -15,7 +15,7 @@ import zlib
 from collections import ChainMap
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from types import CodeType, MappingProxyType
+from types import CodeType, MappingProxyType, ModuleType
 from typing import Any, Literal, NamedTuple, NoReturn, Self, cast
 
 from mpreg_lab.errors import NotationError
@@ -51,6 +51,10 @@ _DRAWS = re.compile(r"rand|rng|sample|choice|permut|shuffle|uuid|^next$")
 """Parts of the names of functions and methods that give another value each time."""
 
 
+class PlainPython(Exception):  # noqa: N818  # It is no error.
+    """A statement is no line of the notation, so Python must run it."""
+
+
 class Source:
     """A text in the notation. Creates errors with positions in it.
 
@@ -58,11 +62,13 @@ class Source:
         text: The text, without the indentation that its lines have in common.
         lines: The lines without line endings, split in the same way as by Python.
         functions: The names of options that the notebook uses for functions of its own.
+        variables: The names of the notebook, except modules.
         doubts: Messages about lines that can be read in two ways.
     """
 
     def __init__(self, text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> None:
         self.functions = {name for name in cell_words() - FIRST_OPTIONS if callable(namespace.get(name))}
+        self.variables = {name for name, value in list(namespace.items()) if type(value) is not ModuleType}
         self.doubts: list[str] = []
         self.text = dedented(text)
         self.lines = re.split(r"\r\n?|\n", self.text)
@@ -102,10 +108,9 @@ class Source:
         text = self.lines[line - 1] if line <= len(self.lines) else ""
         return NotationError(message, line=line, column=column, end_column=end_column, text=text, step=step)
 
-    def refers_to_itself(self, node: ast.Name) -> NotationError:
-        """Return an error at a name that is used in its own assignment."""
-        message = f"step {node.id!r} refers to itself: here {node.id!r} is this step, not a variable of the notebook"
-        return self.error(node, f"{message}. Rename one of them", step=node.id)
+    def words(self, node: ast.stmt) -> set[str]:
+        """Return the words in the lines of a statement."""
+        return set(re.findall(r"\w+", self.only(node)))
 
     def syntax_error(self, exc: SyntaxError) -> NotationError:
         """Convert a SyntaxError of Python."""
@@ -261,12 +266,14 @@ class Line:
         source: The text.
         kinds: All names that the text defines.
         free_names: Receives the names that the line uses from the notebook.
+        steps: The step that each name means. None: the step of that name.
 
     Attributes:
         name: The name of the step or fan-out. Like all other attributes, it is set by `read`.
         statement: The line. Its syntax tree is modified.
         function: The name of the function.
         text: The source code of the call or expression.
+        is_expression: Whether its first argument is a function that evaluates the text.
         is_group: Whether it is a fan-out whose number of steps is known before the run.
         code: Evaluates to (args, (kwargs, ...), options), where options are fields of Step. For a group, to an iterator
             of (values of the loop variables, call).
@@ -277,7 +284,9 @@ class Line:
         key_variables: See `Assignment`.
         options: The expression of each option, by the field of Step.
         written: How the line names each of these options, such as `timeout(s)` or `backoff=`.
-        uses: The steps and fan-outs that it refers to.
+        uses: The steps and fan-outs that it refers to, by their names in the line.
+        after: The steps and fan-outs that it only waits for.
+        always_runs: Whether it stays out of the cache, unless it has that option.
         has_inner_steps: Whether an argument contains an expression with results.
         local_calls: The calls of named functions inside arguments, which run in the notebook.
     """
@@ -286,8 +295,14 @@ class Line:
     function: FunctionName
     code: CodeType
 
-    def __init__(self, source: Source, kinds: Mapping[str, Kind], free_names: set[str]) -> None:
-        self._source, self._free_names = source, free_names
+    def __init__(
+        self,
+        source: Source,
+        kinds: Mapping[str, Kind],
+        free_names: set[str],
+        steps: Mapping[str, StepName] | None = None,
+    ) -> None:
+        self._source, self._free_names, self._steps = source, free_names, steps
         self._kinds = ChainMap[str, Kind]({}, kinds)  # type: ignore[arg-type]  # only the first mapping is modified
         self._file = FILENAME
         self.name = StepName("")
@@ -298,20 +313,22 @@ class Line:
         self.variables: dict[str, None] = {}
         self.options: dict[str, ast.expr] = {}
         self.written: dict[str, str] = {}
-        self.uses: set[StepName] = set()
+        self.uses: dict[str, StepName] = {}
+        self.after: list[StepName] = []
+        self.always_runs = self.is_expression = False
         self.local_calls: list[ast.Call] = []
 
-    def read(self, name: StepName, assignment: Assignment) -> Self:
+    def read(self, name: StepName, assignment: Assignment, kind: Kind) -> Self:
         """Parse an assignment.
 
         Raises:
-            NotationError: If it is not valid in the notation.
+            NotationError: If its options are invalid.
+            PlainPython: If it is no line of the notation.
         """
         statement, text, self._is_plain, self.key_variables = assignment
         self.name, self.statement = name, statement
         self._file = _LINE_FILE % zlib.crc32(self._source.only(statement).encode())
         value = statement.value
-        kind = self._kinds[name]  # A loop variable can have the same name.
         self.is_group = kind == "group"
         if kind == "step" or not isinstance(value, ast.ListComp):
             self.function, expression = self._call(value)
@@ -347,6 +364,7 @@ class Line:
             kwargs = [self._keyword(keyword) for keyword in call.keywords]
         else:
             function, args = SENT_FUNCTION, self._as_function(call)
+            self.is_expression = True
         for op, right in followers:
             if isinstance(op, ast.BitOr):
                 self._read_option(right)
@@ -378,18 +396,16 @@ class Line:
             return self._split_expression(value)
         if not (isinstance(call, ast.Call) and only_options) and self._has_result(value):
             return self._split_expression(value)
-        if isinstance(call, ast.ListComp) and followers:
-            self._refuse(value, "@ and | belong to the call, inside the brackets: [function(x) @ ... for x in xs]")
-        if isinstance(call, ast.ListComp):
-            self._refuse(value, "expected one list. Write [function(x, y) for y in ys for x in xs]")
         if not isinstance(call, ast.Call):
-            self._refuse_value(value)
-        if resource := _unquoted(followers[::-1]):
+            raise PlainPython
+        if (resource := _unquoted(followers[::-1])) and resource[1:].partition("-")[0] not in self._source.variables:
             self._refuse(value, f"the name of a resource is a string. Write @ {resource}")
-        if not any(isinstance(op, (ast.MatMult, ast.BitOr)) for op, _ in followers) and followers:
-            self._refuse(value, "an expression is a step only if it uses a result. Write the call as a separate step")
         if not only_options:
-            self._refuse(value, "only @ and | can follow the call. Put expressions with other operators in parentheses")
+            if any(isinstance(op, ast.MatMult) and are_strings(right) for op, right in followers):
+                self._refuse(
+                    value, "only @ and | can follow the call. Put expressions with other operators in parentheses"
+                )
+            raise PlainPython
         match followers[-1:]:
             case [(ast.BitOr(), ast.Call(func=ast.Name(id=name)) as right)] if name in self._source.functions:
                 advice = f"To combine their results, make {self._source.segment(call)} a step of its own"
@@ -402,17 +418,15 @@ class Line:
         while isinstance(value, ast.BinOp) and self._ends_with_option(value):
             followers.append((value.op, value.right))
             value = value.left
-        if isinstance(value, ast.BinOp) and isinstance(value.op, ast.MatMult) and _are_strings(value.right):
+        if isinstance(value, ast.BinOp) and isinstance(value.op, ast.MatMult) and are_strings(value.right):
             followers.append((value.op, value.right))
             value = value.left
         for part in ast.walk(value):
-            if isinstance(part, ast.BinOp) and isinstance(part.op, ast.MatMult) and _are_strings(part.right):
+            if isinstance(part, ast.BinOp) and isinstance(part.op, ast.MatMult) and are_strings(part.right):
                 resources = self._source.segment(part.right)
                 self._refuse(part, f"@ binds tighter than other operators. Write name = (expression) @ {resources}")
-        if isinstance(value, ast.Name):
-            self._refuse(value, f"{self.name!r} would be a second name for step {value.id!r}. Use {value.id!r} itself")
-        if isinstance(value, ast.GeneratorExp):
-            self._refuse(value, f"a fan-out must be a list. Write {self.name} = [function(x) for x in xs]")
+        if isinstance(value, ast.Name | ast.GeneratorExp):
+            raise PlainPython
         return value, followers[::-1]
 
     def _ends_with_option(self, value: ast.BinOp) -> bool:
@@ -436,7 +450,7 @@ class Line:
             return False
         if (call := _option_call(left)) is not None:
             return ast.unparse(call.func) not in self._source.functions or self._follows_option(left.left)
-        return isinstance(left.op, ast.MatMult) and _are_strings(left.right)
+        return isinstance(left.op, ast.MatMult) and are_strings(left.right)
 
     def _doubt(self, call: ast.Call, message: str) -> None:
         self._source.doubts.append(f"line {call.lineno}: | {self._source.segment(call)} {message}")
@@ -445,7 +459,7 @@ class Line:
         root = root_of(func)
         assert isinstance(root, ast.Name)  # Otherwise, it is a method.
         if self._kinds.get(root.id) == "value":
-            self._refuse(func, f"{root.id!r} is a loop variable. Write the name of a function")
+            raise PlainPython
         return FunctionName(ast.unparse(func))
 
     def _is_method(self, call: ast.Call) -> bool:
@@ -492,6 +506,8 @@ class Line:
             names = self._loop_variables(generator.target)
             self._kinds.update(dict.fromkeys(names, kind))
             variables.update(dict.fromkeys(names))
+            if any(self._kinds.get(name.id) == "group" for test in generator.ifs for name in free_names(test)):
+                raise PlainPython
             generator.ifs = [self._known_before(test) for test in generator.ifs]
         function, call = self._call(fan_out.elt)
         # A lambda around the call gives each member its own variables. Otherwise, lambdas in the arguments would all
@@ -512,7 +528,7 @@ class Line:
         if not isinstance(iterable, ast.Name):
             return "mixed"  # Such as zip(scores, names).
         if not isinstance(generator.target, ast.Name):
-            self._refuse(generator.target, f"the steps of {iterable.id!r} cannot be unpacked. Write one loop variable")
+            raise PlainPython
         return "member"
 
     def _fan_out_over_result(self, fan_out: ast.ListComp) -> tuple[FunctionName, ast.expr]:
@@ -523,7 +539,7 @@ class Line:
         whole = len(fan_out.generators) == 1 and isinstance(first.target, ast.Name) and not first.ifs
         if whole and isinstance(first.iter, ast.Name) and self._kinds.get(first.iter.id) == "list":
             self._use(first.iter)
-            self.items = StepName(first.iter.id)
+            self.items = self.uses[first.iter.id]
         else:
             names: list[ast.expr] = [ast.Name(name, ast.Load()) for name in variables]
             item = names[0] if len(names) == 1 else ast.Tuple(names, ast.Load())
@@ -553,7 +569,7 @@ class Line:
     def _loop_variables(self, target: ast.expr) -> list[str]:
         nodes = list(ast.walk(target))
         if any(isinstance(node, (ast.Attribute, ast.Subscript)) for node in nodes):
-            self._refuse(target, "a loop variable must be a plain name")
+            raise PlainPython
         return [node.id for node in nodes if isinstance(node, ast.Name)]
 
     # --- arguments ---
@@ -574,7 +590,7 @@ class Line:
                 ]
                 for key in filter(None, node.keys):
                     self._note_calls(key)
-                    self._refuse_references(key, "{name!r} is a step, so its result cannot be the key of a dict")
+                    self._note_plain(key)
             case _ if self._is_reference(node):
                 return self._reference(node) if _has_constant_keys(node) else self._part_or_step(node)
             case ast.Subscript(value=ast.Name() as value, slice=key) if _is_text(key):
@@ -673,7 +689,7 @@ class Line:
         """Return the expression for an argument after * or **."""
         whole = isinstance(node, ast.Name) and self._kinds.get(node.id) in ("group", "mixed")
         if not (whole or isinstance(node, (ast.List, ast.Tuple, ast.Set, ast.Dict))):
-            self._refuse_references(node, f"{_NO_VALUE}, so it cannot be unpacked")
+            self._note_plain(node)
         return self._argument(node)
 
     # --- references ---
@@ -707,7 +723,7 @@ class Line:
                 node.value = self._part(node.value)
                 self._known_before(node.slice)
             case ast.Attribute(value=ast.Name(id=name)) if self._kinds[name] == "group":
-                self._refuse(node, f"{name!r} is a list of steps. Take a field of one: {name}[0].{node.attr}")
+                raise PlainPython
             case ast.Attribute():
                 field = ast.Attribute(self._part(node.value), "attr", ast.Load())
                 return ast.copy_location(ast.Call(field, [ast.Constant(node.attr)], []), node)
@@ -716,47 +732,28 @@ class Line:
     def _use(self, node: ast.Name) -> None:
         if self._kinds[node.id] in ("member", "mixed"):
             return
-        if node.id == self.name:
-            raise self._source.refers_to_itself(node)
-        self.uses.add(StepName(node.id))
+        step = (self._steps or {}).get(node.id, StepName(node.id))
+        if step == self.name:
+            raise PlainPython
+        self.uses[node.id] = step
 
     def _known_before(self, node: ast.expr) -> ast.expr:
         """Return the expression for a value that must not depend on results."""
         mixed = [name for name in free_names(node) if self._kinds.get(name.id) == "mixed"]
         if not mixed:
-            self._refuse_references(node, f"{_NO_VALUE}, but this value is needed earlier")
+            for name in free_names(node):
+                if self._kinds.get(name.id, "value") != "value":
+                    self._refuse(node, f"{_NO_VALUE.format(name=name.id)}, but this value is needed earlier")
+            self._note_names(node)
             return node
         text = ast.Constant(self._source.segment(node))
         return ast.copy_location(ast.Call(ast.Name(KNOWN, ast.Load()), [text, *self._as_function(node)], []), node)
 
-    def _refuse_references(self, node: ast.expr, message: str) -> None:
-        for name in free_names(node):
-            kind = self._kinds.get(name.id)
-            if kind is None:
-                self._free_names.add(name.id)
-            elif kind != "value" and name.id == self.name:
-                raise self._source.refers_to_itself(name)
-            elif kind != "value":
-                self._refuse(node, message.format(name=name.id))
-
-    # --- errors ---
-
-    def _refuse_value(self, value: ast.expr) -> NoReturn:
-        """Report a right side that is not a call."""
-        name = self.name or "name"
-        whole = value
-        while isinstance(whole, (ast.Attribute, ast.Subscript)):
-            whole = whole.value
-        if isinstance(whole, ast.Call) and whole is not value:
-            call = self._source.segment(whole)
-            part = self._source.segment(value).removeprefix(call)
-            first, then = f"result = {call}", f"{name} = result{part}"
-            if self.variables:
-                first, then = f"results = [{call} for ...]", f"{name} = [result{part} for result in results]"
-            self._refuse(value, f"a call is a step of its own. Write two lines: {first} and {then}")
-        if isinstance(value, _COMPREHENSIONS):
-            self._refuse(value, f"a fan-out must be a list. Write {name} = [function(x) for x in xs]")
-        self._refuse(value, "expected a call, such as function(...). Assign other values in a separate cell")
+    def _note_plain(self, node: ast.expr) -> None:
+        """Note the names in an expression in whose place a reference cannot stand."""
+        if self._has_result(node):
+            raise PlainPython
+        self._note_names(node)
 
     def _refuse(self, node: ast.expr, message: str) -> NoReturn:
         raise self._source.error(node, message, step=self.name or None)
@@ -782,7 +779,7 @@ def without_options(value: ast.expr) -> ast.expr:
     """Return a call or expression without what looks like its resources and options."""
     while isinstance(value, ast.BinOp) and _option_call(value) is not None:
         value = value.left
-    if isinstance(value, ast.BinOp) and isinstance(value.op, ast.MatMult) and _are_strings(value.right):
+    if isinstance(value, ast.BinOp) and isinstance(value.op, ast.MatMult) and are_strings(value.right):
         return value.left
     return value
 
@@ -800,7 +797,7 @@ def _fits(option: StepOption, call: ast.Call) -> bool:
     )
 
 
-def _are_strings(node: ast.expr) -> bool:
+def are_strings(node: ast.expr) -> bool:
     """Whether the node consists of literal strings, as the resources of a step that is an expression must."""
     items = node.elts if isinstance(node, (ast.Tuple, ast.List, ast.Set)) else [node]
     return all(isinstance(item, ast.Constant) and isinstance(item.value, str) for item in items)

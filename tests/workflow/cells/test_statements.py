@@ -135,14 +135,6 @@ def test_the_exported_text_gives_the_same_results(cluster, text):
     assert sorted(step.retries for step in again.steps) == sorted(step.retries for step in workflow.steps)
 
 
-def test_a_method_that_seems_to_change_a_value_for_later_lines_is_reported():
-    (doubt,) = parse("model = make()\nmodel.save('x')\nmodel.fit(1)\nscore(model)\nmodel.fit(2)").doubts
-
-    assert "line 3: model.fit(1) works on a copy of 'model', so line 4" in doubt
-    assert parse("rows.sort()\nf(rows)", {"rows": []}).doubts
-    assert not parse("pytest.skip()\npkg.save()\nf(pytest.x, pkg.y)", {"pytest": pytest}).doubts
-
-
 def test_one_draw_for_all_items_of_a_result_is_not_silent():
     for call in ("resample(data)", "rng.normal()", "table.sample(frac=1)"):
         (doubt,) = parse(f"seeds = make()\nmeans = [mean({call}) for seed in seeds]").doubts

@@ -1,0 +1,109 @@
+"""What the functions and methods of libraries do, judged by their names. The code of the user is read instead.
+
+A name that matches by mistake joins or orders lines. That costs parallelism, and never a result.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+
+def _names(patterns: str) -> Callable[[str], object]:
+    return re.compile("|".join(patterns.split())).fullmatch
+
+
+# --- by the last part of the name ---
+
+stores_arguments = _names("append(left)? extend(left)? insert add update setdefault put push heappush insort setattr")
+changes_container = _names(
+    """append(left)? extend(left)? insert add update setdefault put push pop.* remove discard clear sort reverse fill
+    rotate resize .*_update move_to_end __(set|del).*"""
+)
+changes_object = _names(
+    """pop(item|left)? setdefault get_nowait (partial_)?fit(_.*)? set_(params|output) train(_on_batch)? step reset
+    load_(state_dict|weights) zero_grad add_(?!prefix|suffix).* optimize solve __next__ [a-z_]*[a-z]_"""
+)
+"""Methods that change their object even if their result is used."""
+changes_first_argument = _names(
+    """next shuffle heap(push|pop|ify|replace).* insort.* (set|del)attr fill_diagonal copyto put(mask)? place at
+    [a-z_]*[a-z]_"""
+)
+only_reads = _names(
+    """to_.* save.* write_.* dump.* export.* plot.* hist boxplot show.* info head tail describe summary sample
+    value_counts n?unique count sum mean median std var min max corr any all is.* not(na|null) keys values items get
+    index predict.* score transform groupby agg query copy astype reshape tolist format join split strip lower upper
+    mkdir unlink touch exists debug warning error"""
+)
+"""Methods that do not change their object even if they stand alone on a line."""
+returns_part = _names(
+    """get pop.* setdefault next getattr vars min max choice as(any|contiguous)?array atleast_.d reshape ravel view
+    squeeze transpose swapaxes moveaxis expand_dims flip.* diagonal [hv]split array_split to_numpy numpy from_numpy
+    detach to cpu cuda train eval (partial_)?fit set_(params|output) .*parameters memoryview"""
+)
+keeps_items = _names("list tuple set sorted copy deque dict sample")
+keeps_arguments = _names(
+    "(?!.*CV$)[A-Z].* make_(pipeline|union) partial dict defaultdict groupby rolling keys values items"
+)
+is_iterator = _names(
+    """iter zip map filter enumerate reversed StringIO BytesIO default_rng RandomState Random Generator Faker
+    .*Queue"""
+)
+"""Each use of the result changes it."""
+is_local = _names(
+    """open urlopen connect cursor execute create_engine iter(rows|tuples|items|dir) [ri]glob walk scandir finditer
+    reader writer Dict(Reader|Writer) Excel(Writer|File) ZipFile PdfPages .*Temporary.* .*Executor Pool Thread R?Lock
+    tqdm trange"""
+)
+"""The result cannot be sent to another step."""
+plain_attribute = _names("shape size ndim dtypes? name")
+indexer = _names("i?loc i?at flat")
+
+prints = _names("p?print.* display.* info summary help")
+plots = _names(
+    "plot(_.*)? .*_plot .*plot hist imshow scatter_matrix dendrogram draw(_.*)? from_(estimator|predictions)"
+)
+opens_figure = _names("figure subplots subplot_mosaic (pair|joint|cat|rel|lm|dis)plot clustermap .*Grid")
+closes_figure = _names("show close")
+writes_file = _names(
+    """to_(csv|parquet|excel|json|pickle|feather|hdf|sql|file|netcdf|zarr) save.* (im)?write.* sink_.* dump tofile
+    mkdir makedirs unlink rmdir touch extractall urlretrieve download.* commit"""
+)
+reads_file = _names("(im)?read.* scan_.* load(txt|mat|_model|_weights)? genfromtxt fromfile open.* connect .*File")
+lists_files = _names("[ri]?glob listdir iterdir scandir walk exists is_?(file|dir) stat getsize")
+seeds = _names("seed manual_seed set_(random_)?seed seed_everything")
+draws = _names(
+    "sample rvs shuffle resample .*rand.* train_test_split make_(?!pipeline|union|column|scorer).* permutation.*"
+)
+draws_later = _names(
+    """.*(Random|Forest|Tree|Boost|Bagging|KMeans|MLP|SGD|TSNE|MDS|Mixture|PCA|SVD|NMF|ICA|Shuffle|SMOTE|LinearSV|Spectral
+    Dirichlet|UMAP|DataLoader).*"""
+)
+"""Classes whose objects use the global random generator, unless they have a seed."""
+
+# --- by the full name ---
+
+of_pyplot = _names(
+    r"""(matplotlib\.pyplot|pylab)\.(?!cm\.|get_cmap).* seaborn\.(?!.*(load_dataset|palette)).*
+    .*\.plotting\..*"""
+)
+of_generator = _names(
+    r"""(numpy\.)?random\.(.*\.)?(?!default_rng)[a-z_]+ (torch|keras|tensorflow)\..*
+    networkx\..*(layout|graph)"""
+)
+of_iterator = _names(r"itertools\..* re\.(match|search|fullmatch) hashlib\..*")
+of_file_system = _names(r"(shutil|subprocess)\..* (os|posix|nt)\.(remove|rename|replace|system|symlink)")
+of_clock = _names(r"time\.(time|perf_counter|monotonic)(_ns)? timeit\.default_timer datetime\.datetime\.now")
+of_frontend = _names(r"(ipywidgets|plotly|bokeh|getpass)\..* (builtins|ipykernel.*)\.(raw_)?input .*\.get_ipython")
+sets_context = _names(r".*\.(option_context|rc_context|style\.context|axes_style|catch_warnings|redirect_std...)")
+sets_style = _names(
+    r"""(matplotlib|pylab)\.(.*\.)?(rc|rcdefaults|use|ion|ioff|rcParams.*|RcParams.*)
+    seaborn\.(.*\.)?(re)?set(_.*)? .*\.set_matplotlib_formats"""
+)
+sets_format = _names(r"pandas\..*((re)?set_option|options.*) .*\.set_printoptions polars\..*Config.* .*\.init_printing")
+sets_process = _names(
+    r""".*warnings\.(filterwarnings|simplefilter|resetwarnings) logging\.(basicConfig|disable)
+    (os|posix|nt)\.(chdir|umask)
+    .*\.(seterr|set_config|set_default_dtype|setrecursionlimit|load_dotenv) importlib\.reload"""
+)
+returns_settings = _names(r"decimal\.getcontext logging\.getLogger")

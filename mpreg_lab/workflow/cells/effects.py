@@ -1,0 +1,658 @@
+"""Finds what a statement reads, assigns and changes, by following its syntax and that of the user's functions."""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import importlib
+import inspect
+import re
+from collections import ChainMap, Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, MutableMapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from . import conventions
+from .library_calls import ACTS_BY_NAME, Act, LibraryCall
+from .objects import (
+    NOTHING,
+    Code,
+    Definition,
+    Existing,
+    Object,
+    Trait,
+    Value,
+    constant,
+    has,
+    items,
+    may_change,
+    new,
+    part,
+    reach,
+    union,
+)
+
+_IN_QUERY = re.compile(r"(?<![\w.])@([^\W\d]\w*)")
+_IS_CODE = re.compile(r"\w.*~|\bselect\b.*\bfrom\b", re.I | re.S)
+_WORD = re.compile(r"[^\W\d]\w*")
+_MOST_VISITS = 4
+"""How often the calls of one function inside other functions are followed for a statement."""
+_DEEPEST = 8
+
+
+@dataclass
+class Effects:
+    """What a statement may do.
+
+    Attributes:
+        reads: The variables that it reads before it assigns them, with their first use.
+        assigns: The variables that it may assign, in order.
+        certain: Those that it always assigns or deletes.
+        changes: The objects that it changes.
+        hidden: The objects that it changes, or may change, without showing it.
+        acts: What it does, also in functions.
+        own_acts: What it does outside of functions.
+        settings: The full names of the settings that it changes.
+        texts: The strings that it uses, which may be paths.
+        defined: The functions and classes that it defines.
+        called: The functions of the user that it calls itself.
+        local: Its calls whose results cannot be sent.
+    """
+
+    reads: dict[str, ast.AST] = field(default_factory=dict)
+    assigns: dict[str, None] = field(default_factory=dict)
+    certain: set[str] = field(default_factory=set)
+    deletes: set[str] = field(default_factory=set)
+    changes: set[Object] = field(default_factory=set)
+    hidden: set[Object] = field(default_factory=set)
+    acts: set[Act] = field(default_factory=set)
+    own_acts: set[Act] = field(default_factory=set)
+    settings: set[str] = field(default_factory=set)
+    texts: set[str] = field(default_factory=set)
+    defined: set[Object] = field(default_factory=set)
+    called: set[Code] = field(default_factory=set)
+    local: set[ast.AST] = field(default_factory=set)
+
+
+@dataclass
+class _Frame:
+    """The cell, or a call of a function.
+
+    Attributes:
+        names: The local variables. In the cell, those of comprehensions and classes.
+        is_local: Whether assignments go to `names`.
+        shared: The names in `global` statements.
+    """
+
+    names: MutableMapping[str, Value] = field(default_factory=dict)
+    is_local: bool = False
+    module: Mapping[str, Any] | None = None
+    shared: set[str] = field(default_factory=set)
+    result: Value = NOTHING
+    is_conditional: bool = False
+
+
+class Reader:
+    """Reads the statements of a cell in order.
+
+    Args:
+        mentioned: All names in the cell. Other variables that functions assign belong to the node.
+        skipped: The positions of calls that the notebook makes itself, in order.
+
+    Attributes:
+        variables: The current values of the names so far.
+    """
+
+    def __init__(self, existing: Existing, mentioned: Collection[str], skipped: Collection[object] = ()) -> None:
+        self._existing, self._mentioned, self._skipped = existing, mentioned, skipped
+        self.variables: dict[str, Value] = {}
+        self._effects, self._frame = Effects(), _Frame()
+        self._calls: list[Code] = []
+        self._visits = Counter[Code]()
+        self._replaced: dict[str, Value] = {}
+        self._unused: ast.AST | None = None
+        self._shows_changes = True
+
+    def read(self, statement: ast.stmt, *, is_shown: bool) -> Effects:
+        """Return the effects of the next statement.
+
+        Args:
+            is_shown: Whether it may be there only for its value.
+        """
+        self._effects = Effects()
+        self._visits.clear()
+        self._replaced.clear()
+        self._shows_changes = isinstance(statement, ast.Expr)
+        if is_shown and isinstance(statement, ast.Expr):
+            self._value(statement.value)
+        else:
+            self._run([statement])
+        return self._effects
+
+    def variable(self, name: str) -> Value:
+        """Return the current value of a global variable."""
+        if name not in self.variables and name in self._existing.namespace:
+            self.variables[name] = self._existing.value(self._existing.namespace[name])
+        if name in self.variables:
+            return self.variables[name]
+        return constant(origin=f"builtins.{name}") if hasattr(builtins, name) else NOTHING
+
+    # --- statements ---
+
+    def _run(self, statements: Iterable[ast.stmt]) -> None:
+        for statement in statements:
+            self._statement(statement)
+
+    def _statement(self, node: ast.stmt) -> None:
+        match node:
+            case ast.Expr():
+                self._unused = node.value
+                self._value(node.value)
+            case ast.Assign():
+                self._assign_all(node.targets, node.value)
+            case ast.AnnAssign():
+                self._value(node.annotation)
+                if node.value is not None:
+                    self._assign_all([node.target], node.value)
+            case ast.AugAssign():
+                old = self._value(node.target)
+                self._change(frozenset(each for each in old if not each.origin), items(self._value(node.value)))
+                self._assign(node.target, old | new())
+            case ast.Delete():
+                for target in node.targets:
+                    self._value(target)
+                    self._assign(target, NOTHING)
+            case ast.Import() | ast.ImportFrom():
+                for name, origin in _imported(node):
+                    self._bind(name, self._existing.imported(origin))
+            case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
+                self._define(node)
+            case ast.Return():
+                self._frame.result |= self._value(node.value)
+            case ast.Global():
+                self._frame.shared.update(node.names)
+            case ast.Assert() | ast.Raise():
+                self._act(Act.ASSERTS)
+                self._children(node)
+            case _:
+                self._compound(node)
+
+    def _compound(self, node: ast.stmt) -> None:
+        match node:
+            case ast.If():
+                self._value(node.test)
+                both = self._branch(node.body) & self._branch(node.orelse)
+                self._effects.certain |= both
+            case ast.For() | ast.AsyncFor() | ast.While():
+                source = self._value(node.test if isinstance(node, ast.While) else node.iter)
+                with self._conditional():
+                    # The second time, names have the values of the iteration before.
+                    for _ in range(1 if self._calls else 2):
+                        if not isinstance(node, ast.While):
+                            self._assign(node.target, part(source))
+                        self._run(node.body)
+                self._branch(node.orelse)
+            case ast.With() | ast.AsyncWith():
+                self._with(node)
+            case ast.Try() | ast.TryStar():
+                certain = self._branch([*node.body, *node.orelse])
+                for handler in node.handlers:
+                    self._value(handler.type)
+                    with self._scope({handler.name or "": new()}):
+                        certain &= self._branch(handler.body)
+                self._effects.certain |= certain
+                self._run(node.finalbody)
+            case ast.Match():
+                subject = frozenset(reach(self._value(node.subject)))
+                for case in node.cases:
+                    with self._conditional():
+                        for pattern in ast.walk(case.pattern):
+                            if name := getattr(pattern, "name", None) or getattr(pattern, "rest", None):
+                                self._bind(name, subject)
+                            self._children(pattern)
+                        self._value(case.guard)
+                        self._run(case.body)
+            case _ if isinstance(alias := getattr(node, "name", None), ast.Name):  # `type X = ...`
+                self._bind(alias.id, new())
+
+    def _with(self, node: ast.With | ast.AsyncWith) -> None:
+        settings = set(self._effects.settings)
+        for item in node.items:
+            manager = self._value(item.context_expr)
+            for name in ("__enter__", "__exit__"):
+                self._own_method(manager, name, [], {})
+            if item.optional_vars is not None:
+                self._assign(item.optional_vars, manager)
+        if any("suppress" in ast.unparse(item) for item in node.items):
+            self._branch(node.body)
+        else:
+            self._run(node.body)
+        if Act.RUNS_ALONE in self._effects.acts:  # The context restores them.
+            self._effects.settings = settings
+
+    def _branch(self, statements: Iterable[ast.stmt]) -> set[str]:
+        """Read statements that may not run. Return the variables that are certain to be assigned if they do."""
+        with self._conditional():
+            self._run(statements)
+            return self._effects.certain
+
+    @contextmanager
+    def _conditional(self) -> Iterator[None]:
+        certain, was_conditional = set(self._effects.certain), self._frame.is_conditional
+        self._frame.is_conditional = True
+        yield
+        self._effects.certain, self._frame.is_conditional = certain, was_conditional
+
+    @contextmanager
+    def _scope(self, names: dict[str, Value], *, is_local: bool = False) -> Iterator[None]:
+        frame = self._frame
+        before = frame.names, frame.is_local
+        frame.names = ChainMap(names, frame.names)
+        frame.is_local |= is_local
+        yield
+        frame.names, frame.is_local = before
+
+    # --- assignments ---
+
+    def _assign_all(self, targets: Sequence[ast.expr], node: ast.expr) -> None:
+        match targets, node:
+            case [ast.Tuple(elts=names)], ast.Tuple(elts=values) if len(names) == len(values):
+                pairs = list(zip(names, map(self._value, values), strict=True))
+            case _:
+                value = self._value(node)
+                pairs = [(target, value) for target in targets]
+        for target, value in pairs:
+            self._assign(target, value, is_new=isinstance(node, ast.Call))
+
+    def _assign(self, target: ast.expr, value: Value, *, is_new: bool = False) -> None:
+        match target:
+            case ast.Name():
+                self._bind(target.id, value)
+                if isinstance(target.ctx, ast.Del) and not self._frame.is_local:
+                    self._effects.deletes.add(target.id)
+            case ast.Starred():
+                self._assign(target.value, new(parts=value))
+            case ast.Tuple() | ast.List():
+                # The results of a library's `split(X, y)` do not share anything.
+                is_apart = is_new and all(len(each.parts) == 1 and not each.traits for each in value)
+                for each in target.elts:
+                    self._assign(each, new() if is_apart else part(value))
+            case ast.Attribute() | ast.Subscript():
+                owner = self._value(target.value)
+                self._change(owner, value)
+                if isinstance(target, ast.Subscript):
+                    self._value(target.slice)
+
+    def _bind(self, name: str, value: Value) -> None:
+        frame = self._frame
+        if frame.is_local and name not in frame.shared:
+            frame.names[name] = value | frame.names.get(name, NOTHING) if frame.is_conditional else value
+        elif not self._calls or (name in self._mentioned and frame.module is None):
+            if frame.is_conditional or self._calls:
+                # What an earlier loop has left in a variable is not what this loop works on.
+                is_own = name in self._effects.assigns or name in self._effects.reads
+                value |= self.variables.get(name, NOTHING) if is_own or self._calls else NOTHING
+            self._replaced.setdefault(name, self.variable(name))
+            self.variables[name] = value
+            self._effects.assigns[name] = None
+            if not self._calls:
+                self._effects.certain.add(name)
+
+    def _change(self, value: Value, stored: Value = NOTHING, *, is_hidden: bool = False) -> None:
+        is_hidden |= bool(self._calls) and not self._shows_changes
+        if value and not self._calls and not is_hidden and all(each.origin for each in value):
+            self._effects.settings.update(each.origin for each in value)
+        for each in value:
+            # An attribute of an instance may be one of its class, but is not the class itself.
+            if Trait.CONSTANT not in each.traits and (each.code is None or len(value) == 1):
+                changed = self._effects.hidden if is_hidden else self._effects.changes
+                changed.add(each)
+                changed.update(each.parts if Trait.VIEW in each.traits else ())
+                each.parts |= stored
+
+    def _act(self, act: Act) -> None:
+        self._effects.acts.add(act)
+        if not self._calls:
+            self._effects.own_acts.add(act)
+
+    # --- definitions ---
+
+    def _define(self, node: ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef) -> None:
+        if isinstance(node, ast.ClassDef):
+            bases = union(self._value(base) for base in [*node.bases, *(each.value for each in node.keywords)])
+            methods: dict[str, Value] = {}
+            with self._scope(methods, is_local=True):
+                self._run(node.body)
+            inherited = ChainMap(methods, *[each.code.methods or {} for each in bases if each.code])
+            value = new(parts=bases | union(methods.values()), code=Code(frozenset(), methods=dict(inherited)))
+            self._effects.defined |= value
+        else:
+            value = self._function(node)
+        for decorator in reversed(node.decorator_list):
+            for each in self._value(decorator):
+                if each.code is not None:
+                    value |= self._follow(each, [value], {})
+        self._bind(node.name, value)
+
+    def _function(self, node: Definition) -> Value:
+        defaults = union(map(self._value, [*node.args.defaults, *node.args.kw_defaults]))
+        for each in (node, *ast.iter_child_nodes(node.args)):
+            self._value(getattr(each, "annotation", None) or getattr(each, "returns", None))
+        frame = self._frame
+        names = outer_names(node)
+        outer = {name: frame.names[name] for name in names if name in frame.names}
+        if self._calls or not frame.is_local:  # A method does not see the names of its class.
+            names = frozenset() if frame.module is not None else names - outer.keys()
+        code = Code(names, node, outer=outer, module=frame.module)
+        code.is_plain = not frame.is_local and not getattr(node, "decorator_list", ())
+        keeps_state = bool(self._calls) and any(isinstance(each, ast.Nonlocal) for each in ast.walk(node))
+        traits = [Trait.ITERATOR, Trait.LOCAL] if keeps_state else []
+        value = new(*traits, parts=defaults | union(outer.values()), code=code)
+        self._effects.defined |= value
+        return value
+
+    # --- expressions ---
+
+    def _value(self, node: ast.expr | None) -> Value:
+        match node:
+            case ast.Constant(value=str(text)):
+                self._effects.texts.add(text)
+                return constant(text)
+            case None | ast.Constant():
+                return NOTHING
+            case ast.Name():
+                return self._name(node.id, node)
+            case ast.Attribute():
+                return self._attribute(self._value(node.value), node.attr)
+            case ast.Subscript():
+                whole = self._value(node.value)
+                self._value(node.slice)
+                return new() if isinstance(node.slice, ast.List | ast.Compare) else part(whole)
+            case ast.Call():
+                return self._call(node)
+            case ast.Lambda():
+                return self._function(node)
+            case ast.NamedExpr():
+                value = self._value(node.value)
+                with self._conditional():
+                    self._bind(node.target.id, value)
+                return value
+            case ast.ListComp() | ast.SetComp() | ast.DictComp() | ast.GeneratorExp():
+                return self._comprehension(node)
+        inside = self._children(node)
+        match node:
+            case ast.IfExp() | ast.BoolOp() | ast.Await():
+                return inside
+            case ast.Starred():
+                return items(inside)
+            case ast.List() | ast.Tuple() | ast.Set() | ast.Dict():
+                return new(parts=inside | items(inside) if None in getattr(node, "keys", ()) else inside)
+            case ast.BinOp(op=ast.Add() | ast.Mult() | ast.BitOr()):
+                return new(parts=items(inside))
+            case ast.Yield() | ast.YieldFrom():
+                self._frame.result |= new(Trait.ITERATOR, Trait.LOCAL, parts=inside)
+            case ast.Compare(ops=[ast.Is() | ast.IsNot()], comparators=[other]):
+                if not self._calls and not isinstance(other, ast.Constant):
+                    self._change(inside, is_hidden=True)  # Like a change, it tells an object from its copy.
+        return new(parts=[each for each in inside if each.text])
+
+    def _children(self, node: ast.AST) -> Value:
+        return union([self._value(child) for child in ast.iter_child_nodes(node) if isinstance(child, ast.expr)])
+
+    def _name(self, name: str, node: ast.AST) -> Value:
+        frame = self._frame
+        if name in frame.names:
+            return frame.names[name]
+        if frame.module is not None:
+            return self._existing.value(frame.module.get(name, getattr(builtins, name, None)))
+        if not self._calls and name not in self._effects.certain:
+            self._effects.reads.setdefault(name, node)
+        value = self.variable(name)
+        if name not in self._effects.certain:
+            value |= self._replaced.get(name, NOTHING)
+        for each in reach(value):
+            self._effects.texts.add(each.text)
+            if Trait.ITERATOR in each.traits:
+                self._change(frozenset([each]))
+            if Trait.FIGURE in each.traits:
+                self._change(frozenset([each]), is_hidden=True)
+        return value
+
+    def _attribute(self, owner: Value, name: str) -> Value:
+        if owner and all(each.origin for each in owner):
+            return union(self._existing.imported(f"{each.origin}.{name}") for each in owner)
+        if not owner:
+            return NOTHING
+        if conventions.plain_attribute(name):
+            return new()
+        if conventions.changes_container(name):  # As in `add = rows.append`.
+            return part(owner) | {Object(parts=set(owner), method=name)}
+        return owner if conventions.indexer(name) else part(owner)
+
+    def _comprehension(self, node: ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp) -> Value:
+        names: dict[str, Value] = {}
+        is_unused = node is self._unused
+        with self._scope(names):
+            for loop in node.generators:
+                item = part(self._value(loop.iter))
+                if not isinstance(loop.target, ast.Name):
+                    item = part(item)
+                names.update({each.id: item for each in ast.walk(loop.target) if isinstance(each, ast.Name)})
+                for test in loop.ifs:
+                    self._value(test)
+            if is_unused and isinstance(node, ast.ListComp):
+                self._unused = node.elt
+            inside = self._children(node)
+        if not isinstance(node, ast.GeneratorExp):
+            return new(parts=inside)
+        code = None if self._calls else Code(outer_names(node))
+        value = new(Trait.ITERATOR, Trait.LOCAL, parts=inside, code=code)
+        self._effects.defined |= value
+        return value
+
+    # --- calls ---
+
+    def _call(self, node: ast.Call) -> Value:
+        if self._calls or position_of(node) not in self._skipped:
+            value = self._evaluate_call(node)
+        else:
+            effects, self._effects = self._effects, Effects()
+            value = self._evaluate_call(node)
+            self._effects, found = effects, self._effects
+            effects.reads |= found.reads
+            effects.texts |= found.texts
+            effects.acts |= found.acts
+        if has(value, Trait.LOCAL):
+            self._effects.local.add(node)
+        return value
+
+    def _evaluate_call(self, node: ast.Call) -> Value:
+        is_unused = node is self._unused
+        owner, function, name = NOTHING, NOTHING, getattr(node.func, "id", "")
+        if isinstance(node.func, ast.Attribute):
+            owner, name = self._value(node.func.value), node.func.attr
+            if all(each.origin for each in owner):
+                owner, function = NOTHING, self._attribute(owner, name)
+        else:
+            function = self._value(node.func)
+            for each in function:
+                if each.method:
+                    owner, name = frozenset(each.parts), each.method
+        args = [self._value(each) for each in node.args]
+        keywords = {each.arg or "": self._value(each.value) for each in node.keywords}
+
+        results = [self._follow(each, args, keywords) for each in function if each.code]
+        results += self._own_method(owner, name, args, keywords)
+        for special in ("__call__", "forward"):
+            results += self._own_method(frozenset(each for each in function if not each.code), special, args, keywords)
+        if results:
+            return union(results) or new()
+
+        given = union([*args, *keywords.values()])
+        for each in given | items(function):  # A library may call the functions that it receives.
+            if each.code is not None and each.code.methods is None:
+                self._follow(each, list(map(part, args[1:])) if name == "map" else [], {})
+        origin = min((each.origin for each in function if each.origin), default="")
+        if not (owner or function or name == "display"):
+            return new()  # Only the cluster knows this function.
+        call = LibraryCall(node, origin.rpartition(".")[2] or name, origin, owner, args, keywords, given, is_unused)
+        self._read_texts(call)
+        if call.is_setting():
+            self._effects.settings.update(() if self._calls else [origin])
+            return NOTHING
+        acts = set(call.acts())
+        if Act.PLOTS in acts:
+            self._effects.acts.discard(Act.CLOSES_FIGURE)
+        if Act.PLOTS in self._effects.acts:
+            acts.discard(Act.OPENS_FIGURE)
+        for act in acts:
+            self._act(act)
+        self._library_changes(call, has_purpose=bool(acts - {Act.DRAWS}))
+        return call.result(plots=Act.PLOTS in acts)
+
+    def _library_changes(self, call: LibraryCall, *, has_purpose: bool) -> None:
+        name, owner = call.name, call.owner
+        stored = call.given | items(call.given) if conventions.stores_arguments(name) else NOTHING
+        self._change(call.keywords.get("out", NOTHING))
+        if call.is_on("inplace") or (conventions.changes_container(name) and call.is_unused and owner):
+            self._change(owner, stored)
+        elif conventions.changes_object(name) or (call.is_unused and not conventions.only_reads(name)):
+            inside = [each for each in reach(owner) if Trait.INSTANCE in each.traits]
+            is_shallow = conventions.changes_container(name)
+            self._change(owner if is_shallow else owner.union(inside), stored)
+        elif conventions.changes_container(name):  # `table.add(1)` changes nothing, but `seen.add(1) or x` does.
+            self._change(owner, stored, is_hidden=True)
+        if conventions.changes_first_argument(name) and call.args and (call.is_unused or name != "shuffle"):
+            self._change(call.args[0], stored)
+        elif call.is_unused and call.origin and call.args and not has_purpose and not self._calls:
+            self._change(call.args[0], is_hidden=True)
+        elif name in ("id", "shares_memory", "may_share_memory") and not self._calls:
+            self._change(call.given, is_hidden=True)
+
+    def _read_texts(self, call: LibraryCall) -> None:
+        """Note the variables that a query, a formula or `eval` finds in the namespace of its caller."""
+        is_builtin = call.origin.startswith("builtins.")
+        evaluates = call.name in ("eval", "exec") and bool(call.origin)
+        names: list[str] = []
+        if evaluates or (is_builtin and call.name in ("globals", "locals", "vars", "dir") and not call.args):
+            self._act(Act.NEEDS_FRONTEND)
+        for text in sorted(each.text for each in part(call.given) if each.text and not is_builtin):
+            if call.name in ("query", "eval"):
+                names += _IN_QUERY.findall(text)
+            if _IS_CODE.match(text.strip()):
+                names += _WORD.findall(text)
+        for name in names:
+            if not self._calls and (name in self.variables or name in self._existing.namespace):
+                self._name(name, call.node)
+                if call.name in ("query", "eval"):
+                    self._act(Act.NEEDS_NAMESPACE)
+
+    def _own_method(self, owner: Value, name: str, args: list[Value], keywords: dict[str, Value]) -> list[Value]:
+        """Follow the methods of this name in the classes of the user that an object may have."""
+        classes = [each.code.methods for each in owner | items(owner) if each.code and each.code.methods]
+        instance = frozenset(each for each in owner if not each.code) or owner
+        shows_changes = self._shows_changes
+        self._shows_changes |= not self._calls
+        results = []
+        for method in union(methods.get(name, NOTHING) for methods in classes):
+            if method.code is not None:
+                is_static = "staticmethod" in map(ast.unparse, getattr(method.code.node, "decorator_list", ()))
+                results.append(self._follow(method, args if is_static else [instance, *args], keywords))
+        self._shows_changes = shows_changes
+        return results
+
+    def _follow(self, function: Object, args: list[Value], keywords: dict[str, Value]) -> Value:
+        """Read the body of a function or class of the user for a call, and return its result."""
+        code = function.code
+        assert code is not None
+        given = union([*args, *keywords.values()])
+        if code.methods is not None:
+            traits = [Trait.ITERATOR] if "__next__" in code.methods else []
+            instance = new(Trait.INSTANCE, *traits, parts=[function, *given])
+            self._own_method(instance, "__init__", args, keywords)
+            return instance
+        self._visits[code] += bool(self._calls)
+        if code in self._calls or len(self._calls) > _DEEPEST or (self._calls and self._visits[code] > _MOST_VISITS):
+            return new()
+        if not self._calls:
+            self._effects.called.add(code)
+        outer, self._frame = self._frame, _Frame(dict(code.outer), True, code.module)
+        self._calls.append(code)
+        if code.node is None:
+            self._guess(code, given)
+        else:
+            self._pass(code.node.args, args, keywords, frozenset(function.parts))
+            self._run([ast.Return(code.node.body)] if isinstance(code.node, ast.Lambda) else code.node.body)
+        self._calls.pop()
+        result, self._frame = self._frame.result, outer
+        if isinstance(code.node, ast.AsyncFunctionDef) or not has(result, Trait.LOCAL):
+            return result
+        return result | new(parts=[function])  # A generator reads its global variables later.
+
+    def _pass(self, parameters: ast.arguments, args: list[Value], keywords: dict[str, Value], defaults: Value) -> None:
+        positional = [each.arg for each in (*parameters.posonlyargs, *parameters.args)]
+        given = dict(zip(positional, args, strict=False)) | keywords
+        optional = dict(zip(reversed(positional), reversed(parameters.defaults), strict=False))
+        for name in (*positional, *(each.arg for each in parameters.kwonlyargs)):
+            is_shared = name in optional and not isinstance(optional[name], ast.Constant)
+            self._frame.names[name] = given.get(name, defaults if is_shared else new())
+        for rest in filter(None, (parameters.vararg, parameters.kwarg)):
+            self._frame.names[rest.arg] = new(parts=union([*args[len(positional) :], *keywords.values()]))
+
+    def _guess(self, code: Code, given: Value) -> None:
+        """Judge a function without source code by its instructions."""
+        if code.compiled is None:
+            return
+        if code.compiled.co_flags & inspect.CO_GENERATOR:
+            self._frame.result = new(Trait.ITERATOR, Trait.LOCAL, parts=given)
+        if may_change(code.compiled):
+            self._change(given, is_hidden=True)
+        for name in code.compiled.co_names:
+            for act, matches in ACTS_BY_NAME.items():
+                if matches(name):
+                    self._act(act)
+
+
+def position_of(node: ast.expr) -> object:
+    """Return what identifies an expression in each syntax tree of a text."""
+    return node.lineno, node.col_offset, node.end_lineno, node.end_col_offset
+
+
+def outer_names(node: ast.AST) -> frozenset[str]:
+    """Return the variables that a function or comprehension takes from outside, also in queries."""
+    used, own, shared = set[str](), set[str](), set[str]()
+    todo = list(ast.iter_child_nodes(node))
+    for each in todo:
+        if isinstance(each, Definition | ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp | ast.ClassDef):
+            used |= outer_names(each)
+            own.add(getattr(each, "name", ""))
+            continue
+        todo += ast.iter_child_nodes(each)
+        match each:
+            case ast.Name(ctx=ast.Load()):
+                used.add(each.id)
+            case ast.Name(id=name) | ast.arg(arg=name):
+                own.add(name)
+            case ast.Global() | ast.Nonlocal():
+                shared.update(each.names)
+            case ast.Constant(value=str(text)):
+                used.update(_IN_QUERY.findall(text))
+    for loop in getattr(node, "generators", ())[:1]:
+        shared |= outer_names(ast.Expr(loop.iter))
+    return frozenset(used - own | shared)
+
+
+def _imported(node: ast.Import | ast.ImportFrom) -> Iterator[tuple[str, str]]:
+    """Yield the variables of an import, with the full names of their values."""
+    for alias in node.names:
+        if isinstance(node, ast.Import):
+            package = alias.name.partition(".")[0]
+            yield (alias.asname, alias.name) if alias.asname else (package, package)
+        elif alias.name != "*":
+            yield alias.asname or alias.name, f"{node.module}.{alias.name}"
+        else:
+            with suppress(Exception):  # The statement raises it again when it runs.
+                known = vars(importlib.import_module(node.module or ""))
+                for name in known.get("__all__") or [name for name in known if not name.startswith("_")]:
+                    yield name, f"{getattr(known.get(name), '__module__', None) or node.module}.{name}"

@@ -1,0 +1,385 @@
+"""Follows the variables of a cell from statement to statement, and decides which statements run in the notebook."""
+
+from __future__ import annotations
+
+import ast
+import builtins
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from . import conventions
+from .effects import Effects, Reader
+from .library_calls import Act
+from .objects import NOTHING, Existing, Object, Trait, Value, has, reach, union
+from .rewriting import Written, is_definition, names_in
+from .syntax import root_of
+
+
+@dataclass(eq=False)
+class Version:
+    """The value that a statement on a node gives to a variable.
+
+    Attributes:
+        is_certain: False: the statement may leave the variable as it is.
+        previous: The version before it. None: the variable of the notebook, if there is one.
+    """
+
+    name: str
+    maker: Statement
+    is_certain: bool
+    previous: Version | None
+
+    def candidates(self) -> Iterator[Version]:
+        """Yield this version, and the earlier ones that the variable may still have."""
+        version: Version | None = self
+        while version is not None:
+            yield version
+            version = None if version.is_certain else version.previous
+
+
+@dataclass(eq=False)
+class Statement:
+    """A statement with its place in the flow of the cell.
+
+    Attributes:
+        inputs: The version of each variable that it needs. None: the value is in the notebook.
+        changed: The variables that it changes in place.
+        late: The global variables of the functions that it may call.
+        detached: The functions that must see the variables of the cell instead of their own global ones.
+        shared: The objects that it makes reachable through several variables.
+        joined: The statements that must run in the same step.
+        waits: The statements that must end before it starts, although it uses none of their variables.
+        is_block: Whether it cannot be a line of the notation, even if it looks like one.
+        seeded: The generators whose states it takes from the notebook. None: it does not return their states either.
+    """
+
+    position: int
+    written: Written
+    effects: Effects
+    inputs: dict[str, Version | None] = field(default_factory=dict)
+    outputs: dict[str, Version] = field(default_factory=dict)
+    changed: list[str] = field(default_factory=list)
+    late: set[str] = field(default_factory=set)
+    detached: set[str] = field(default_factory=set)
+    shared: set[Object] = field(default_factory=set)
+    joined: set[Statement] = field(default_factory=set)
+    waits: set[Statement] = field(default_factory=set)
+    is_here: bool = False
+    is_block: bool = False
+    seeded: tuple[str, ...] | None = None
+
+    @property
+    def node(self) -> ast.stmt:
+        """Its syntax tree, without options."""
+        return self.written.node
+
+
+@dataclass
+class Rules:
+    """How to read a cell.
+
+    Attributes:
+        assigns: Whether its variables become those of the notebook.
+        is_notation: Whether it is a valid text of single assignments. Only changes that it shows to later lines count.
+        skipped: See `Reader`.
+        on_nodes: The positions of definitions that cannot run in the notebook.
+        here: How many statements from the top must run in the notebook.
+        reason: Why the last of these must.
+    """
+
+    assigns: bool
+    is_notation: bool
+    skipped: Collection[object] = ()
+    on_nodes: set[int] = field(default_factory=set)
+    here: int = 0
+    reason: str = ""
+
+
+def flow_of(written: Sequence[Written], namespace: Mapping[str, object], rules: Rules) -> Flow:
+    """Return the flow of a cell. A statement can decide where earlier ones run, so this takes several passes."""
+    while True:
+        before = len(rules.on_nodes), rules.here
+        flow = Flow(written, namespace, rules)
+        if before == (len(rules.on_nodes), rules.here):
+            return flow
+
+
+class Flow:
+    """One pass over the statements of a cell.
+
+    Attributes:
+        here: The statements that run in the notebook, before the run.
+        steps: The others.
+        latest: The last version of each variable that these assign or change.
+        made_here: The statement in the notebook that has last assigned each variable.
+        needed: The variables of the notebook that statements and their functions name.
+        doubts: Messages about changes that are not followed.
+    """
+
+    def __init__(self, written: Sequence[Written], namespace: Mapping[str, object], rules: Rules) -> None:
+        self.rules, self._namespace = rules, namespace
+        self.here: list[Statement] = []
+        self.steps: list[Statement] = []
+        self.latest: dict[str, Version] = {}
+        self.made_here: dict[str, Statement] = {}
+        self.doubts: list[str] = []
+        self._last_use = {name: (at, each) for at, each in enumerate(written) for name in names_in(each.node)}
+        self.needed = set(self._last_use)
+        self.needed.update(name for each in written for _, option in each.options for name in names_in(option))
+        self._used_by_steps: set[str] = set()
+        self._makers: dict[Object, Statement] = {}
+        self._existing = Existing(namespace)
+        self._reader = Reader(self._existing, self._last_use, rules.skipped)
+        self._values: dict[str, Value] = {}
+        """The variables that the cell has assigned before the current statement."""
+        for position, each in enumerate(written):
+            is_shown = each is written[-1] and each.has_value and not rules.assigns
+            self._add(Statement(position, each, self._reader.read(each.node, is_shown=is_shown)))
+
+    def calls_registered(self, statement: Statement) -> bool:
+        """Whether a statement calls a function that only the cluster can have."""
+        roots = [root_of(each.func) for each in ast.walk(statement.node) if isinstance(each, ast.Call)]
+        names = {root.id for root in roots if isinstance(root, ast.Name) and not statement.inputs.get(root.id, True)}
+        return any(not (name in self._namespace or name in self.made_here or hasattr(builtins, name)) for name in names)
+
+    def _add(self, statement: Statement) -> None:
+        effects = statement.effects
+        for name in statement.written.functions:
+            effects.reads.pop(name, None)
+        self._makers.update(dict.fromkeys(effects.defined, statement))
+        code = self._code_in(union(map(self._before, effects.reads)) | effects.defined)
+        late = statement.late = _names_of(code)
+        self.needed |= late | effects.reads.keys()
+        statement.is_here = statement.position < self.rules.here or self._can_run_first(statement)
+        if statement.is_here:
+            self.here.append(statement)
+            if statement.position < self.rules.here:
+                self._follow_functions(statement, code)
+            self.made_here.update(dict.fromkeys(effects.assigns, statement))
+        else:
+            self._add_step(statement, code)
+            self._used_by_steps |= late | statement.inputs.keys() | statement.outputs.keys()
+            self._used_by_steps.update(name for _, option in statement.written.options for name in names_in(option))
+        for name in effects.assigns:
+            if name not in effects.certain and (name in self._values or not isinstance(statement.node, ast.For)):
+                self._reader.variables[name] |= self._before(name)
+            self._values[name] = self._reader.variables[name]
+
+    def _add_step(self, statement: Statement, code: set[Object]) -> None:
+        effects = statement.effects
+        self._read(statement, effects.reads)
+        statement.inputs.update(dict.fromkeys(statement.written.functions))
+        self._follow_changes(statement, _names_of(code))
+        self._follow_functions(statement, code)
+        self._check_place(statement)
+        for name in (*effects.assigns, *statement.changed):
+            is_certain = name in effects.certain or name in statement.inputs
+            statement.outputs[name] = Version(name, statement, is_certain, self.latest.get(name))
+        self.latest |= statement.outputs
+        reached = {name: reach(self._reader.variable(name)) for name in statement.outputs}
+        written = set[Object]().union(*reached.values())
+        for name in statement.inputs:
+            reached[name] = reached.get(name, set()) | reach(self._before(name))
+        counts = Counter(each for objects in reached.values() for each in objects & written)
+        statement.shared = {each for each, count in counts.items() if count > 1}
+        self.steps.append(statement)
+
+    def _before(self, name: str) -> Value:
+        if name in self._values:
+            return self._values[name]
+        return self._existing.value(self._namespace[name]) if name in self._namespace else NOTHING
+
+    def _read(self, statement: Statement, names: Iterable[str]) -> None:
+        statement.inputs.update({name: self.latest.get(name) for name in names})
+
+    def _join(self, statement: Statement, other: Statement) -> None:
+        if not other.is_here:
+            statement.joined |= {other} - {statement}
+        elif other.position < self.rules.here:
+            self._run_here(statement, f"belongs to line {other.node.lineno}")
+        else:
+            self.rules.on_nodes.add(other.position)
+
+    # --- the notebook ---
+
+    def _can_run_first(self, statement: Statement) -> bool:
+        """Whether a statement does no work, and no step above it would notice that it has run already."""
+        effects, node = statement.effects, statement.node
+        if statement.written.options or statement.position in self.rules.on_nodes:
+            return False
+        if any(name in self.latest for name in (*effects.reads, *effects.assigns)):
+            return False
+        if isinstance(node, ast.Import | ast.ImportFrom) or statement.written.is_setup:
+            return True
+        if not self._used_by_steps.isdisjoint(effects.assigns):
+            return False
+        if effects.settings:
+            return not hasattr(node, "body") and not any(map(self._affects_steps, effects.settings))
+        computes = any(
+            isinstance(each, ast.operator | ast.unaryop | ast.cmpop | ast.Attribute | ast.For)
+            for each in ast.walk(node)
+        )
+        return is_definition(node, self._is_small if computes else lambda _: True)
+
+    def _is_small(self, name: str) -> bool:
+        return name in self.made_here or all(Trait.CONSTANT in each.traits or each.code for each in self._before(name))
+
+    def _affects_steps(self, setting: str) -> bool:
+        if conventions.sets_style(setting):
+            return any(Act.PLOTS in each.effects.acts for each in self.steps)
+        if conventions.sets_format(setting):
+            return any(Act.PRINTS in each.effects.acts for each in self.steps)
+        return bool(self.steps) and not setting.startswith(("sys.path", "logging", "warnings", "_py_warnings"))
+
+    def _check_place(self, statement: Statement) -> None:
+        """Keep a statement with the values that cannot be sent to it."""
+        is_free = not self.rules.is_notation
+        if statement.effects.settings and not statement.written.options:
+            self._run_here(statement, "changes a setting")
+        if is_free and Act.NEEDS_FRONTEND in statement.effects.own_acts:
+            self._run_here(statement, "needs the notebook itself")
+        for name, version in statement.inputs.items():
+            if has(reach(self._before(name)), Trait.LOCAL):
+                if version is not None:
+                    self._join(statement, version.maker)
+                elif is_free or (has(self._before(name), Trait.FIGURE) and Act.PLOTS in statement.effects.acts):
+                    self._run_here(statement, f"uses {name!r}, which cannot be sent to a node")
+        if Act.PLOTS in statement.effects.acts and Act.OPENS_FIGURE not in statement.effects.acts:
+            plots = [each for each in (*self.here, *self.steps) if Act.PLOTS in each.effects.acts]
+            if plots and plots[-1].is_here and Act.CLOSES_FIGURE not in plots[-1].effects.acts:
+                self._join(statement, plots[-1])
+
+    def _run_here(self, statement: Statement, reason: str) -> None:
+        if statement.position >= self.rules.here:
+            self.rules.here = statement.position + 1
+            if not reason.startswith("belongs"):
+                self.rules.reason = f"line {statement.node.lineno} {reason}"
+
+    # --- changes in place ---
+
+    def _follow_changes(self, statement: Statement, late: set[str]) -> None:
+        """Give each variable that sees a change a new version, and join the statements that made them share it."""
+        effects = statement.effects
+        if Act.DIFFERENTIATES in effects.own_acts:
+            self._run_here(statement, "computes gradients")
+        if self.rules.assigns and isinstance(statement.node, ast.Assign) and isinstance(statement.node.value, ast.Name):
+            # Later cells may change it, so both names must come from one result.
+            effects.hidden.update(each for each in self._before(statement.node.value.id) if each.code is None)
+        changes = effects.changes if self.rules.is_notation else effects.changes | effects.hidden
+        if self.rules.is_notation:
+            self._doubt_hidden_changes(statement)
+        seeing = self._seeing(changes, effects.reads.keys() | late)
+        seeing = [name for name in seeing if name in effects.reads or name not in effects.certain]
+        statement.changed = [name for name in seeing if self._is_used_after(name, statement)]
+        if not statement.changed:
+            for name in seeing:
+                if name not in self.latest and isinstance(statement.node, ast.Expr):
+                    self.doubts.append(
+                        f"line {statement.node.lineno} works on a copy of {name!r}. To change the variable of the "
+                        "notebook, add --assign"
+                    )
+            return
+        statement.is_block = True
+        self._read(statement, statement.changed)
+        names = [name for name in seeing if name in statement.inputs]
+        if len(names) > 1 or not self.rules.is_notation:
+            statement.joined.update(each for each in self.steps if not each.shared.isdisjoint(changes))
+            if sum(name not in self.latest for name in names) > 1 and has(union(map(self._before, names)), Trait.VIEW):
+                self._run_here(statement, f"changes an array that {names[0]!r} and {names[1]!r} share")
+        for name in names:
+            # Functions and classes are not copied for a step, so their state cannot have versions.
+            for each in reach(self._before(name)):
+                if each.code is not None and not changes.isdisjoint(reach([each])):
+                    each.traits.add(Trait.LOCAL)
+                    if each in self._makers:
+                        self._join(statement, self._makers[each])
+
+    def _seeing(self, changes: set[Object], used: Collection[str]) -> list[str]:
+        """Return the variables through which changes can be seen, if the cell names one of them."""
+        if not changes or all(changes.isdisjoint(reach(self._before(name))) for name in used):
+            return []
+        names = {*self._values, *self._last_use}
+        changes = changes & reach(union(map(self._before, names)))
+        if self.rules.assigns and changes:
+            names.update(name for name in list(self._namespace) if name[:1] != "_" and name not in ("In", "Out"))
+        return sorted(name for name in names if not changes.isdisjoint(reach(self._before(name))))
+
+    def _is_used_after(self, name: str, statement: Statement) -> bool:
+        if not self.rules.is_notation or self._last_use.get(name, (-1,))[0] > statement.position:
+            return True
+        later = [other for other, (at, _) in self._last_use.items() if at > statement.position]
+        return name in _names_of(self._code_in(union(map(self._before, later))))
+
+    def _doubt_hidden_changes(self, statement: Statement) -> None:
+        effects = statement.effects
+        hidden = {each for each in effects.hidden - effects.changes if Trait.FIGURE not in each.traits}
+        for name in (
+            self._seeing(hidden, effects.reads) if effects.called or isinstance(statement.node, ast.Expr) else ()
+        ):
+            position, user = self._last_use.get(name, (-1, statement.written))
+            if position > statement.position and name in effects.reads:
+                self.doubts.append(
+                    f"line {statement.node.lineno} may change {name!r} in a function, which has a copy, so line "
+                    f"{user.node.lineno} does not see that. Return the changed value, or add --assign"
+                )
+
+    # --- functions that name variables of the cell ---
+
+    def _code_in(self, value: Iterable[Object]) -> set[Object]:
+        """Return the functions and classes in a value, and those that they name."""
+        found: set[Object] = set()
+        while more := {each for each in reach(value) if each.code} - found:
+            found |= more
+            value = union(map(self._before, _names_of(more)))
+        return found
+
+    def _follow_functions(self, statement: Statement, code: set[Object]) -> None:
+        """Let the functions that a statement may call see the current values of their global variables."""
+        names = statement.effects.reads.keys() | _names_of(code)
+        for function in code:
+            assert function.code is not None
+            maker = self._makers.get(function)
+            if maker is statement:
+                self._read(statement, function.code.names - statement.effects.certain)
+                continue
+            used = [(name, each) for each in self._code_in([function]) for name in _names_of([each])]
+            stale = sorted(name for name, user in used if self._is_stale(name, user, statement))
+            if not stale:
+                continue
+            self._read(statement, function.code.names - statement.effects.certain)
+            holders = [name for name in names if function in reach(self._before(name))]
+            is_named = all(self._before(name) == {function} and name not in self.latest for name in holders)
+            if function.code.is_plain and is_named:
+                statement.detached.update(holders)
+            elif maker is not None:
+                self._join(statement, maker)
+            elif self.rules.assigns:
+                if not all(name in self.made_here and name not in self.latest for name in stale):
+                    self._run_here(statement, f"uses {min(holders)!r}, whose code reads the variable {stale[0]!r}")
+            else:
+                self.doubts.append(
+                    f"line {statement.node.lineno}: the code of {min(holders)!r} reads {stale[0]!r} from the notebook, "
+                    "and not from this cell. Pass it as an argument, or add --assign"
+                )
+            # The function may be called before the statement assigns one of its variables.
+            if not hasattr(statement.node, "body") or function.code.names & self._values.keys():
+                self._read(statement, function.code.names)
+
+    def _is_stale(self, name: str, function: Object, statement: Statement) -> bool:
+        """Whether a function would find another value in its own global variables than the cell has."""
+        maker, effects = self._makers.get(function), statement.effects
+        if self.rules.is_notation and name in self._namespace and callable(self._namespace[name]):
+            return False
+        is_target = isinstance(statement.node, ast.Assign) and name in effects.certain
+        if name in statement.changed or (name in effects.assigns and not is_target):
+            return True
+        if name in self.latest:
+            return maker is None or maker.is_here or self.latest[name].maker.position > maker.position
+        if name not in self.made_here or maker is not None:
+            return False
+        return name not in self._namespace or not isinstance(self.made_here[name].node, ast.Import | ast.ImportFrom)
+
+
+def _names_of(code: Iterable[Object]) -> set[str]:
+    return {name for each in code if each.code for name in each.code.names}

@@ -1,0 +1,203 @@
+"""Decides which statements of a cell form one step, and which wait for each other. In doubt, they do."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from graphlib import CycleError, TopologicalSorter
+
+from .flow import Flow, Statement, Version
+from .library_calls import Act
+
+_SEEDING = re.compile(r"^([\w.]*seed(?:_everything|_all)?)\([^)]", re.M)
+_SEEDED = {"random.seed": "random", "np.random.seed": "numpy.random", "torch.manual_seed": "torch"}
+_PATH = re.compile(r"\S*\.[A-Za-z]\w*")
+_FILES = frozenset((Act.READS_FILE, Act.LISTS_FILES, Act.WRITES_FILE))
+
+
+def link(flow: Flow, namespace: Mapping[str, object]) -> None:
+    """Join and order the statements that share something other than variables."""
+    _join_figures(flow.steps)
+    _join_draws(flow, namespace)
+    _order(flow)
+
+
+def _join_figures(statements: Iterable[Statement]) -> None:
+    plotting = [each for each in statements if Act.PLOTS in each.effects.acts]
+    is_one = any(Act.SELECTS_FIGURE in each.effects.own_acts for each in plotting)
+    previous = None
+    for each in plotting:
+        acts = each.effects.acts
+        if is_one or Act.OPENS_FIGURE not in acts:
+            if previous is not None and (is_one or Act.CLOSES_FIGURE not in previous.effects.acts):
+                each.joined.add(previous)
+            # All items draw in one figure.
+            each.is_block |= each.written.is_fan_out and Act.PLOTS in each.effects.own_acts
+        previous = each
+
+
+def _join_draws(flow: Flow, namespace: Mapping[str, object]) -> None:
+    """After a seed, the numbers that a statement draws depend on all draws before it."""
+    users = [each for each in flow.steps if each.effects.acts & {Act.SEEDS, Act.DRAWS}]
+    # A function that seeds before it draws needs no other statement.
+    open_ended = [
+        each for each in users if Act.SEEDS in each.effects.own_acts or not each.effects.acts >= {Act.SEEDS, Act.DRAWS}
+    ]
+    if not open_ended:
+        return
+    seeded = _seeded_before(namespace)
+    if any(Act.SEEDS in each.effects.acts for each in flow.here):
+        seeded = tuple(_SEEDED.values())
+    if not any(Act.SEEDS in each.effects.acts for each in (open_ended if flow.rules.is_notation else users)):
+        if not seeded or any(each.written.options for each in users):
+            return
+        if flow.rules.is_notation:
+            flow.doubts.append(
+                f"line {open_ended[0].node.lineno} may draw random numbers, which do not follow the seed of the "
+                "notebook. Set the seed in this cell, or add --assign"
+            )
+            return
+    first = users[0]
+    first.is_block = True
+    first.joined.update(users[1:])
+    first.seeded = () if Act.SEEDS in first.effects.acts else seeded
+
+
+def _seeded_before(namespace: Mapping[str, object]) -> tuple[str, ...]:
+    """Return the modules whose generators cells have seeded. Only the history of IPython shows this."""
+    cells = namespace.get("In")
+    found: set[str] = set()
+    for cell in cells if type(cells) is list else ():
+        # The history has the text of a cell magic as a literal.
+        for function in _SEEDING.findall(re.sub(r"\\n|', ['\"]", "\n", str(cell))):
+            found.update([_SEEDED[function]] if function in _SEEDED else _SEEDED.values())
+    return tuple(sorted(found))
+
+
+def _order(flow: Flow) -> None:
+    gates: list[Statement] = []
+    with_files: list[Statement] = []
+    writers: list[Statement] = []
+    # One reading of the clock is a date. Several measure the lines between them.
+    alone = [each for each in flow.steps if Act.RUNS_ALONE in each.effects.own_acts]
+    for position, each in enumerate(flow.steps):
+        acts = each.effects.acts
+        each.waits.update(gates[-1:])
+        if each in alone and (len(alone) > 1 or isinstance(each.node, ast.With)):
+            each.waits.update(flow.steps[:position])
+            gates.append(each)
+        elif Act.ASSERTS in each.effects.own_acts:
+            gates.append(each)
+        if acts & _FILES:
+            others = with_files if Act.WRITES_FILE in acts else writers
+            each.waits.update(other for other in others if _may_share_file(other, each))
+            with_files.append(each)
+            if Act.WRITES_FILE in acts:
+                writers.append(each)
+
+
+def _may_share_file(earlier: Statement, later: Statement) -> bool:
+    first, second = earlier.effects, later.effects
+    paths, others = (
+        [text for text in each.texts if _PATH.fullmatch(text[-200:].replace(" ", ""))] for each in (first, second)
+    )
+    is_named = any(path in other or other in path for path in paths for other in others)
+    if not (first.own_acts | second.own_acts) & _FILES:
+        # Functions that only write, or calls of one function, usually have a file each or share a log.
+        is_read = Act.WRITES_FILE in first.acts and second.acts & {Act.READS_FILE, Act.LISTS_FILES}
+        if first.called == second.called or not is_read:
+            return False
+        if Act.WRITES_FILE in second.acts:
+            return is_named
+    return is_named or not paths or not others or Act.LISTS_FILES in first.acts | second.acts
+
+
+class Groups:
+    """The statements of a cell, in groups that can each be a step.
+
+    Attributes:
+        ordered: The groups. Each follows those that it needs.
+    """
+
+    def __init__(self, flow: Flow) -> None:
+        self._flow = flow
+        self._groups = {each: [each] for each in flow.steps}
+        for each in flow.steps:
+            self._merge([each, *each.joined])
+        while any([self._merge(statements) for statements in list(self._conflicts())]):  # noqa: C419  # merges all
+            pass
+        self.ordered: list[list[Statement]] = []
+        done: set[Statement] = set()
+        todo = [self.of(each)[0] for each in reversed(flow.steps)]
+        while todo:
+            first = todo.pop()
+            if first in done:
+                continue
+            if missing := self._needs(first) - done:
+                todo += first, *sorted(missing, key=lambda each: -each.position)
+            else:
+                done.add(first)
+                self.ordered.append(self.of(first))
+
+    def of(self, statement: Statement) -> list[Statement]:
+        """Return the group of a statement, in the order of the cell."""
+        return self._groups[statement]
+
+    def outside(self, version: Version | None, group: Sequence[Statement]) -> list[Version | None]:
+        """Return the version from outside that a group needs in order to have this one. Empty: it needs none."""
+        while version is not None and self.of(version.maker) is group:
+            if version.is_certain:
+                return []
+            version = version.previous
+        return [version]
+
+    def _merge(self, statements: Iterable[Statement]) -> bool:
+        firsts = {self.of(each)[0] for each in statements}
+        if len(firsts) > 1:
+            merged = sorted((each for first in firsts for each in self.of(first)), key=lambda each: each.position)
+            self._groups.update(dict.fromkeys(merged, merged))
+        return len(firsts) > 1
+
+    def _needs(self, first: Statement) -> set[Statement]:
+        needed: set[Statement] = set()
+        for each in self.of(first):
+            needed |= each.waits
+            for version in filter(None, (*each.inputs.values(), *each.outputs.values())):
+                needed.update(candidate.maker for candidate in version.candidates())
+        return {self.of(each)[0] for each in needed} - {first}
+
+    def _conflicts(self) -> Iterator[Iterable[Statement]]:
+        """Yield statements that must be joined because others are."""
+        steps = self._flow.steps
+        firsts = [each for each in steps if self.of(each)[0] is each]
+        for group in map(self.of, firsts):
+            yield from self._conflicts_of_versions(group)
+            # The output of a step is shown in one piece.
+            shown = [each.position for each in group if shows(each)]
+            if len(shown) > 1:
+                yield group[0], *(each for each in steps if shown[0] < each.position < shown[-1] and shows(each))
+        try:
+            TopologicalSorter(
+                {first: sorted(self._needs(first), key=lambda each: each.position) for first in firsts}
+            ).prepare()
+        except CycleError as error:
+            yield error.args[1]
+
+    def _conflicts_of_versions(self, group: list[Statement]) -> Iterator[Iterable[Statement]]:
+        """A step receives one version of each variable, before its first statement, and returns one."""
+        seen: dict[str, Version | None] = {}
+        for each in group:
+            kept = [(name, version.previous) for name, version in each.outputs.items() if not version.is_certain]
+            for name, version in (*each.inputs.items(), *kept):
+                current = seen.setdefault(name, version)
+                if version is not None:
+                    last = next(other for other in reversed(self.of(version.maker)) if name in other.outputs)
+                    if current is not version or last is not version.maker:
+                        yield each, version.maker
+            seen |= each.outputs
+
+
+def shows(statement: Statement) -> bool:
+    """Whether a statement adds to the output of the cell at once."""
+    return bool(statement.effects.acts & {Act.PRINTS, Act.CLOSES_FIGURE})

@@ -1,0 +1,148 @@
+"""What a call into a library does and returns, according to `conventions`."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from . import conventions
+from .objects import Trait, Value, constant, has, items, new, part, reach
+
+
+class Act(Enum):
+    """Something that a statement does outside of its variables."""
+
+    PRINTS = auto()
+    PLOTS = auto()
+    OPENS_FIGURE = auto()  # Before it plots anything.
+    CLOSES_FIGURE = auto()  # After all that it plots.
+    SELECTS_FIGURE = auto()
+    SEEDS = auto()
+    DRAWS = auto()
+    READS_FILE = auto()
+    LISTS_FILES = auto()
+    WRITES_FILE = auto()
+    RUNS_ALONE = auto()  # It reads the clock, or changes a setting for a while.
+    ASSERTS = auto()
+    DIFFERENTIATES = auto()  # Gradients flow back through the statements before it.
+    NEEDS_FRONTEND = auto()
+    NEEDS_NAMESPACE = auto()  # It names variables in a text.
+
+
+ACTS_BY_NAME = {
+    Act.PRINTS: conventions.prints,
+    Act.PLOTS: conventions.plots,
+    Act.DRAWS: conventions.draws,
+    Act.READS_FILE: conventions.reads_file,
+    Act.LISTS_FILES: conventions.lists_files,
+    Act.WRITES_FILE: conventions.writes_file,
+}
+
+
+@dataclass
+class LibraryCall:
+    """A call of a function or method whose code is not the user's.
+
+    Attributes:
+        origin: The full name of a function. Empty for a method.
+        owner: The object of a method.
+        given: All arguments.
+        is_unused: Whether its result is discarded, so that it is there for its effect.
+    """
+
+    node: ast.Call
+    name: str
+    origin: str
+    owner: Value
+    args: list[Value]
+    keywords: dict[str, Value]
+    given: Value
+    is_unused: bool
+
+    def is_on(self, keyword: str) -> bool:
+        """Whether a keyword argument is given, and may be something else than False or None."""
+        values = [each.value for each in self.node.keywords if each.arg == keyword]
+        return any(not isinstance(each, ast.Constant) or repr(each.value) not in ("False", "None") for each in values)
+
+    def is_setting(self) -> bool:
+        """Whether it changes a setting of the process."""
+        origin = self.origin
+        if conventions.sets_style(origin) or conventions.sets_format(origin) or conventions.sets_process(origin):
+            return self.name not in ("get", "keys", "items", "copy")
+        # Such as `sys.path.append`, but not `os.remove`.
+        return (
+            self.is_unused
+            and origin.count(".") > 1
+            and self.name in ("append", "insert", "update", "setdefault", "setLevel")
+        )
+
+    def acts(self) -> Iterator[Act]:
+        """Yield what it does outside of its arguments."""
+        name, origin = self.name, self.origin
+        yield from (act for act, matches in ACTS_BY_NAME.items() if matches(name) and act is not Act.DRAWS)
+        accessor = getattr(getattr(self.node.func, "value", None), "attr", "")
+        if conventions.of_pyplot(origin) or accessor == "plot" or (self.is_unused and has(self.owner, Trait.FIGURE)):
+            yield Act.PLOTS
+            if name == "figure" and (self.args or "num" in self.keywords):
+                yield Act.SELECTS_FIGURE
+            elif origin and conventions.opens_figure(name):
+                yield Act.OPENS_FIGURE
+            elif origin and conventions.closes_figure(name):
+                yield Act.CLOSES_FIGURE
+        if origin and conventions.seeds(name):
+            yield Act.SEEDS
+        elif self._draws():
+            yield Act.DRAWS
+        has_mode = any(re.fullmatch("[wax][bt+]*", each.text) for each in self.given)
+        if conventions.of_file_system(origin) or (has_mode and conventions.reads_file(name)):
+            yield Act.WRITES_FILE
+        if conventions.of_clock(origin) or conventions.sets_context(origin):
+            yield Act.RUNS_ALONE
+        if conventions.of_frontend(origin):
+            yield Act.NEEDS_FRONTEND
+        if name == "backward" or ".autograd." in origin:
+            yield Act.DIFFERENTIATES
+
+    def _has_seed(self) -> bool:
+        return any(map(self.is_on, ("random_state", "seed", "rng")))
+
+    def _draws(self) -> bool:
+        if self._has_seed() or has(self.owner, Trait.ITERATOR):
+            return False
+        if conventions.of_generator(self.origin) or conventions.draws(self.name):
+            return True
+        return has(reach(self.owner | self.given), Trait.RANDOM) and not conventions.only_reads(self.name)
+
+    def result(self, *, plots: bool) -> Value:
+        """Return its result, with what that shares with the arguments."""
+        name = self.name
+        inputs = self.owner | self.given
+        if conventions.returns_settings(self.origin):
+            return constant(origin=self.origin)
+        if plots or has(self.owner, Trait.FIGURE):
+            return frozenset(each for each in inputs if Trait.FIGURE in each.traits) or new(Trait.FIGURE)
+        is_lazy = self.is_on("chunksize") or (name == "glob" and not self.origin)
+        is_lazy |= name == "split" and has(self.owner, Trait.INSTANCE)
+        if is_lazy or conventions.of_iterator(self.origin) or conventions.is_local(name):
+            if not self.origin.startswith("PIL."):
+                return new(Trait.ITERATOR, Trait.LOCAL, parts=inputs | items(inputs))
+        elif conventions.is_iterator(name):
+            traits = [Trait.LOCAL] if has(inputs, Trait.LOCAL) else []
+            return new(Trait.ITERATOR, *traits, parts=inputs | items(inputs))
+        if conventions.returns_part(name) and not (self.owner and name in ("min", "max")):
+            is_itself = self.owner and name.endswith("fit")
+            return self.owner if is_itself else part(self.owner or self.given) | new()
+        parts = {each for each in inputs if each.text}
+        if conventions.keeps_items(name):
+            parts |= {each for each in items(inputs) if Trait.ITERATOR not in each.traits}
+        if conventions.keeps_arguments(name):
+            parts |= {each for each in inputs | items(self.owner) if Trait.LOCAL not in each.traits}
+        if not name[:1].isupper() and not name.startswith("make_p"):
+            return new(parts=parts)
+        is_random = conventions.draws_later(name) or self.is_on("shuffle")
+        if (is_random and not self._has_seed()) or has(reach(inputs), Trait.RANDOM):
+            return new(Trait.INSTANCE, Trait.RANDOM, parts=parts)
+        return new(Trait.INSTANCE, parts=parts)

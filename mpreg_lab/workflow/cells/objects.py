@@ -1,0 +1,265 @@
+"""What is known before a run about the objects that a cell uses: which contain each other, and which have code."""
+
+from __future__ import annotations
+
+import ast
+import dis
+import functools
+import inspect
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from pathlib import PurePath
+from types import CodeType, FunctionType, MethodType, ModuleType
+from typing import Any
+
+from mpreg_lab.parsing import parse_module
+from mpreg_lab.workflow.steps.attributes import attribute_of
+from mpreg_lab.workflow.steps.blocks import is_local, parts_in
+
+from . import conventions
+
+Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
+
+
+class Trait(Enum):
+    """A property of an object."""
+
+    CONSTANT = auto()
+    INSTANCE = auto()  # A method of an object that contains it may change it, as a pipeline fits its stages.
+    ITERATOR = auto()  # Each use changes it.
+    LOCAL = auto()  # A copy of it is of no use, so the statements that use it run together.
+    FIGURE = auto()
+    RANDOM = auto()  # It uses a global random generator.
+    VIEW = auto()  # Variables of the notebook share it in a way that their copies would not.
+
+
+@dataclass(eq=False)
+class Code:
+    """A function or class of the user.
+
+    Attributes:
+        names: The global variables of the notebook that it names.
+        node: The definition of a function. None for a class, or if the source code is unknown.
+        compiled: The code of a function that exists already.
+        outer: The variables of the functions around it.
+        module: Its global variables, unless they are those of the notebook.
+        methods: The attributes of a class. None for a function.
+        is_plain: Whether it is a function without decorators, which can be given other global variables.
+    """
+
+    names: frozenset[str]
+    node: Definition | None = None
+    compiled: CodeType | None = None
+    outer: Mapping[str, Value] = field(default_factory=dict)
+    module: Mapping[str, Any] | None = None
+    methods: dict[str, Value] | None = None
+    is_plain: bool = False
+
+
+@dataclass(eq=False)
+class Object:
+    """An object, or several that cannot be told apart.
+
+    Attributes:
+        parts: The objects that it refers to.
+        origin: The full name of a module, or of something in a library.
+        text: Its value, if it is a string or a path.
+        method: Its name, if it may be a method of its parts.
+    """
+
+    traits: set[Trait] = field(default_factory=set)
+    parts: set[Object] = field(default_factory=set)
+    code: Code | None = None
+    origin: str = ""
+    text: str = ""
+    method: str = ""
+
+
+Value = frozenset[Object]
+"""The objects that an expression may evaluate to."""
+NOTHING: Value = frozenset()
+
+
+def new(*traits: Trait, parts: Iterable[Object] = (), code: Code | None = None) -> Value:
+    """Return a new object. A further part stands for its unknown contents."""
+    return frozenset([Object(set(traits), {Object(), *parts}, code)])
+
+
+def constant(text: str = "", *, origin: str = "") -> Value:
+    """Return an object that has no versions: an immutable value, or something in a library."""
+    return frozenset([Object({Trait.CONSTANT}, origin=origin, text=text)])
+
+
+def union(values: Iterable[Value]) -> Value:
+    """Return the objects of all values."""
+    return NOTHING.union(*values)
+
+
+def items(value: Value) -> Value:
+    """Return what a shallow copy of a value shares with it."""
+    return frozenset(part for each in value for part in each.parts or [each])
+
+
+def part(value: Value) -> Value:
+    """Return what an item or attribute of a value may be. A view of an array counts as the array."""
+    return frozenset(each for each in value | items(value) if each not in value or Trait.ITERATOR not in each.traits)
+
+
+def reach(value: Iterable[Object]) -> set[Object]:
+    """Return some objects, and all that they contain."""
+    found = set(value)
+    todo = list(found)
+    for each in todo:
+        todo += each.parts - found
+        found |= each.parts
+    return found
+
+
+def has(value: Iterable[Object], trait: Trait) -> bool:
+    """Whether one of the objects has a trait."""
+    return any(trait in each.traits for each in value)
+
+
+class Existing:
+    """Describes the values of a notebook. Runs none of their code."""
+
+    def __init__(self, namespace: Mapping[str, object]) -> None:
+        self.namespace = namespace
+        self._named = {id(value) for name, value in list(namespace.items()) if not name.startswith("_")}
+        self._known: dict[int, tuple[object, Object]] = {}
+
+    def value(self, real: Any) -> Value:
+        """Return the description of a value, which is the same each time."""
+        if id(real) not in self._known:
+            self._known[id(real)] = real, Object()
+            self._describe(real, self._known[id(real)][1])
+        return frozenset([self._known[id(real)][1]])
+
+    def imported(self, origin: str) -> Value:
+        """Return the description of something in a module, given its full name."""
+        module, _, name = origin.rpartition(".")
+        real = attribute_of(sys.modules.get(module), name)
+        if type(real) in (FunctionType, type) and _is_own(real):
+            return self.value(real)
+        return constant(origin=origin)
+
+    def _describe(self, real: Any, made: Object) -> None:
+        kind = type(real)
+        if real is None or issubclass(kind, int | float | complex | str | bytes | range | PurePath):
+            made.traits.add(Trait.CONSTANT)
+            made.text = str(real) if kind is str or issubclass(kind, PurePath) else ""
+        elif (kind is FunctionType or issubclass(kind, type)) and _is_own(real):
+            made.code = self._function(real) if kind is FunctionType else self._class(real)
+            inside = made.code.methods or made.code.outer
+            made.parts |= {each for each in union(inside.values()) if each.code}
+        elif origin := self._origin(real):
+            made.traits.add(Trait.CONSTANT)
+            made.origin = origin
+        else:
+            self._describe_data(real, made)
+
+    def _origin(self, real: Any) -> str:
+        kind = type(real)
+        if issubclass(kind, ModuleType):
+            return str(attribute_of(real, "__name__"))
+        if kind.__name__ in ("RcParams", "_Environ", "Logger") or kind.__module__.startswith("mpreg_lab."):
+            return f"{kind.__module__}.{kind.__name__}"
+        name, owner = attribute_of(real, "__name__"), attribute_of(real, "__self__")
+        is_method = owner is not None and not issubclass(type(owner), ModuleType) and id(owner) in self._named
+        if not callable(real) or type(name) is not str or is_method or _is_own(real):
+            return ""
+        return f"{attribute_of(real, '__module__') or type(owner).__module__}.{name}"
+
+    def _describe_data(self, real: Any, made: Object) -> None:
+        kind = type(real)
+        package = kind.__module__.partition(".")[0]
+        made.parts.add(Object())
+        if _is_own(kind):
+            made.parts |= self.value(kind)
+        if _is_own(kind) or hasattr(kind, "fit") or package == "torch":
+            made.traits.add(Trait.INSTANCE)
+        if hasattr(kind, "__next__") or conventions.is_iterator(kind.__name__):
+            made.traits.add(Trait.ITERATOR)
+        if is_local(real) or package in ("plotly", "bokeh"):
+            made.traits.add(Trait.LOCAL)
+        if hasattr(kind, "get_figure") or hasattr(kind, "savefig"):
+            made.traits |= {Trait.FIGURE, Trait.LOCAL}
+        if conventions.draws_later(kind.__name__) and attribute_of(real, "random_state") is None:
+            made.traits.add(Trait.RANDOM)
+        if package == "numpy" and (base := attribute_of(real, "base")) is not None:
+            made.traits.add(Trait.VIEW)
+            made.parts |= self.value(base)
+        if (owner := attribute_of(real, "__self__")) is not None:
+            made.method = str(attribute_of(real, "__name__"))
+            made.parts |= self.value(owner)
+        for inner in self._inside(real, 3):
+            made.parts |= self.value(inner)
+
+    def _inside(self, real: Any, depth: int) -> Iterator[Any]:
+        """Yield the variables, models and code of the user that a value contains."""
+        parts = [real.func, *real.args] if type(real) is functools.partial else parts_in(real)
+        for inner in parts:
+            kind = type(inner)
+            if id(inner) in self._named or kind in (FunctionType, MethodType) or hasattr(kind, "fit"):
+                yield inner
+                continue
+            if _is_own(kind):
+                yield kind
+            if depth > 1:
+                yield from self._inside(inner, depth - 1)
+
+    def _function(self, function: FunctionType) -> Code:
+        code, known = function.__code__, function.__globals__
+        cells = zip(code.co_freevars, function.__closure__ or (), strict=True)
+        outer = {name: self.value(attribute_of(cell, "cell_contents")) for name, cell in cells}
+        node = _definition(code, code.co_filename)
+        if known.get("__name__") != self.namespace.get("__name__"):
+            return Code(frozenset(), node, code, outer, known)
+        return Code(global_names(code), node, code, outer, is_plain=True)
+
+    def _class(self, kind: type) -> Code:
+        methods = {}
+        for base in filter(_is_own, reversed(kind.__mro__)):
+            for name, member in vars(base).items():
+                function = attribute_of(member, "fget") or attribute_of(member, "__func__") or member
+                if type(function) is FunctionType:
+                    methods[name] = self.value(function)
+        return Code(frozenset(), methods=methods)
+
+
+def _is_own(definition: Any) -> bool:
+    """Whether a function or class is the user's, and not one of Python or a library."""
+    module = str(attribute_of(definition, "__module__") or ("" if type(definition) is FunctionType else "builtins"))
+    package = module.partition(".")[0]
+    if package == "mpreg_lab" or package in sys.stdlib_module_names:
+        return False
+    return module == "__main__" or "-packages" not in str(attribute_of(sys.modules.get(package), "__file__"))
+
+
+@functools.lru_cache(1024)
+def _definition(code: CodeType, _file: str) -> Definition | None:
+    try:
+        text = inspect.getsource(code)
+        tree = parse_module(f"if 1:\n{text}" if text[0].isspace() else text, "<function>")
+    except Exception:  # noqa: BLE001  # The file is missing or was edited, or a lambda is a part of a longer statement.
+        return None
+    found = [node for node in ast.walk(tree) if isinstance(node, Definition)]
+    found = [node for node in found if getattr(node, "name", "<lambda>") == code.co_name]
+    return found[0] if len(found) == 1 else None
+
+
+@functools.lru_cache(1024)
+def global_names(code: CodeType) -> frozenset[str]:
+    """Return the global variables that the functions in some code name."""
+    names = frozenset(each.argval for each in dis.get_instructions(code) if each.opname.endswith("_GLOBAL"))
+    return names.union(*[global_names(inner) for inner in code.co_consts if type(inner) is CodeType])
+
+
+def may_change(code: CodeType) -> bool:
+    """Whether some code has an instruction or names a method that changes an object."""
+    stores = "STORE_SUBSCR", "STORE_SLICE", "STORE_ATTR", "DELETE_SUBSCR"
+    if any(each.opname in stores for each in dis.get_instructions(code)) or "'inplace'" in repr(code.co_consts):
+        return True
+    return any(conventions.changes_container(name) or conventions.changes_object(name) for name in code.co_names)

@@ -1,0 +1,74 @@
+"""What a cell leaves behind, as Python would: its variables, and the value of its last line."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import cache
+from typing import Any
+
+from mpreg_lab.workflow.model import Ref, follow, substitute
+from mpreg_lab.workflow.steps.blocks import Missing, set_generators
+
+ResultOf = Callable[[str], Any]
+"""Returns the result of a step or fan-out."""
+
+
+@dataclass
+class Outcome:
+    """Where the final values of a cell are.
+
+    Attributes:
+        names: The variables that the cell assigns or changes, with their last lines.
+        values: Those whose final values were made in the notebook, such as imports, functions and constants.
+        results: For the others, the places to look in order. Variables that share objects are parts of one result.
+        changed: The variables of the notebook that it changes in place.
+        deleted: The variables that the cell may delete.
+        ran_here: Whether statements have run in the notebook, so that the cell needs no steps.
+        has_value: Whether the last statement is an expression without a semicolon.
+        last: Its value, with references in place of results.
+        generators: The states in which steps leave the global random generators.
+    """
+
+    names: dict[str, int] = field(default_factory=dict)
+    values: dict[str, Any] = field(default_factory=dict)
+    results: dict[str, list[Ref]] = field(default_factory=dict)
+    changed: set[str] = field(default_factory=set)
+    deleted: set[str] = field(default_factory=set)
+    ran_here: bool = False
+    has_value: bool = False
+    last: Any = None
+    generators: Ref | None = None
+
+    def variables(self, result_of: ResultOf) -> tuple[dict[str, Any], list[str], list[str]]:
+        """Return the final values, the deleted names, and messages about values that have stayed on a node.
+
+        Variables whose steps have no result are left out.
+        """
+        result_of = cache(result_of)
+        values, messages = dict(self.values), []
+        deleted = sorted(self.deleted - self.results.keys() - values.keys())
+        for name, places in self.results.items():
+            try:
+                found = (follow(result_of(place.step), place) for place in places)
+                value = next((each for each in found if type(each) is not Missing or each.kind), Missing())
+            except Exception:  # noqa: BLE001  # It is the exception of the step, which the run reports.
+                continue
+            if type(value) is not Missing:
+                values[name] = value
+            elif value.kind:
+                messages.append(
+                    f"line {self.names[name]}: {name!r} is not assigned: a {value.kind} cannot leave its node"
+                )
+            elif name in self.deleted:
+                deleted.append(name)
+        return values, deleted, messages
+
+    def value(self, result_of: ResultOf) -> Any:
+        """Return the value of the last statement. None if a notebook would not show it."""
+        return substitute(self.last, lambda ref: follow(result_of(ref.step), ref)) if self.has_value else None
+
+    def finish(self, result_of: ResultOf) -> None:
+        """Let the seeded generators of this process continue where the steps have left theirs."""
+        if self.generators is not None:
+            set_generators(follow(result_of(self.generators.step), self.generators))

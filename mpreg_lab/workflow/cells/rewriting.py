@@ -1,0 +1,337 @@
+"""Prepares the statements of a cell: separates their options, and rewrites magics and loops that only collect."""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import re
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from types import ModuleType
+
+from mpreg_lab.parsing import parse_module
+from mpreg_lab.workflow.steps.limits import MAX_STEPS
+from mpreg_lab.workflow.steps.step_options import FIRST_OPTIONS, option_name
+
+from .statements import at, is_call
+from .syntax import FILENAME, Source, are_strings, free_names, root_of
+
+Options = list[tuple[ast.operator, ast.expr]]
+
+_NO_AWAIT = "await is not allowed here. Use a separate cell"
+_MAGIC = re.compile(r"(\s*)((?:\w+\s*=\s*)?)(?:%(\w+) *|!)(.*)")
+_SETUP = re.compile(r"\s*(%(matplotlib|config|(re)?load_ext|autoreload|precision)|[%!] *(pip|conda))\b")
+
+
+@dataclass(eq=False)
+class Written:
+    """A statement of a cell.
+
+    Attributes:
+        node: The statement without its options.
+        options: The operators and operands that follow its call, or the call of its fan-out.
+        has_value: Whether a notebook shows its value.
+        is_setup: Whether it is a magic that concerns no variable.
+        by_name: The names whose calls mean a function, although a step has the same name.
+        functions: Those of them that are only called.
+        loop: The loop that it replaces.
+    """
+
+    node: ast.stmt
+    options: Options = field(default_factory=list)
+    has_value: bool = False
+    is_setup: bool = False
+    by_name: set[str] = field(default_factory=set)
+    functions: set[str] = field(default_factory=set)
+    loop: ast.For | None = None
+
+    @property
+    def is_fan_out(self) -> bool:
+        """Whether its value is a comprehension that can have a step for each item."""
+        return isinstance(self.node, ast.Assign | ast.Expr) and isinstance(self.node.value, ast.ListComp | ast.DictComp)
+
+
+def statements_of(source: Source, namespace: Mapping[str, object]) -> list[Written]:
+    """Return the statements of a text.
+
+    Raises:
+        SyntaxError: If it is not valid Python.
+    """
+    nodes = _tree(source, has_magics="get_ipython" in namespace).body
+    assigned = {name for node in nodes for name in _assigned(node)}
+    # A text of the cell can name a resource.
+    assigned -= {
+        name for node in nodes if isinstance(node, ast.Assign) and are_strings(node.value) for name in _assigned(node)
+    }
+    found = []
+    for node in nodes:
+        _refuse_await(source, node)
+        if isinstance(node, ast.AnnAssign) and node.value is not None:
+            node = at(node, ast.Assign([node.target], node.value))
+        written = Written(node, is_setup=bool(_SETUP.match(source.lines[node.lineno - 1])))
+        if isinstance(node, ast.Assign | ast.Expr):
+            owner, place = call_place(node)
+            while isinstance(value := getattr(owner, place), ast.BinOp) and _is_option(value, namespace, assigned):
+                written.options.insert(0, (value.op, value.right))
+                setattr(owner, place, value.left)
+            if written.options and owner is node and isinstance(node.value, ast.ListComp):
+                message = "@ and | belong to the call, inside the brackets: [function(x) @ ... for x in xs]"
+                raise source.error(with_options(node.value, written.options), message)
+        found.append(written)
+    if nodes and isinstance(last := nodes[-1], ast.Expr):
+        rest = source.lines[(last.end_lineno or 0) - 1].encode()[last.end_col_offset :]
+        found[-1].has_value = not rest.lstrip().startswith(b";")
+    return found
+
+
+def _refuse_await(source: Source, statement: ast.stmt) -> None:
+    todo: list[ast.AST] = [statement]
+    for node in todo:
+        if isinstance(node, ast.Await | ast.AsyncFor | ast.AsyncWith):
+            raise source.error(node, _NO_AWAIT)
+        if isinstance(node, ast.comprehension) and node.is_async:
+            raise source.error(node.iter, _NO_AWAIT)
+        if not isinstance(node, ast.AsyncFunctionDef):
+            todo += ast.iter_child_nodes(node)
+
+
+def _tree(source: Source, *, has_magics: bool) -> ast.Module:
+    """Parse a text. Only a line that Python refuses is a magic: others can be inside strings or brackets."""
+    lines = list(source.lines)
+    while True:
+        try:
+            return source.tree() if lines == source.lines else parse_module("\n".join(lines), FILENAME)
+        except SyntaxError as error:
+            number = min(error.lineno or 1, len(lines)) - 1
+            if not has_magics or not (found := _MAGIC.fullmatch(lines[number])):
+                raise
+            indentation, target, name, rest = found.groups()
+            if name == "time":  # The run shows the time of each step.
+                call = rest
+            elif name:
+                call = f"get_ipython().run_line_magic({name!r}, {rest!r})"
+            else:
+                call = f"get_ipython().{'getoutput' if target else 'system'}({rest!r})"
+            lines[number] = indentation + target + call
+            if name == "time":
+                source.lines[number] = lines[number]
+                source.text = "\n".join(source.lines)
+
+
+def call_place(node: ast.Assign | ast.Expr) -> tuple[ast.AST, str]:
+    """Return the node and the field that have the call of a line: its value, or the item of its fan-out."""
+    if isinstance(node.value, ast.ListComp):
+        return node.value, "elt"
+    return node.value if isinstance(node.value, ast.DictComp) else node, "value"
+
+
+def with_options(value: ast.expr, options: Options) -> ast.expr:
+    """Return an expression that is followed by options."""
+    for operator, operand in options:
+        value = ast.copy_location(ast.BinOp(value, operator, operand), value)
+        value.end_lineno, value.end_col_offset = max(
+            (each.end_lineno or 0, each.end_col_offset or 0) for each in (value, operand)
+        )
+    return value
+
+
+def _is_option(value: ast.BinOp, namespace: Mapping[str, object], assigned: Collection[str]) -> bool:
+    """Whether `|` or `@` is meant as in the notation. It is if Python could not evaluate it."""
+    right = value.right
+    names = [name.id for name in free_names(right)]
+    follows_call = is_call(value.left)
+    if isinstance(value.op, ast.MatMult):
+        if are_strings(right):
+            return True
+        kinds = [type(namespace.get(name)) for name in names]
+        is_matrix = any(hasattr(kind, "__matmul__") or kind is ModuleType for kind in kinds)
+        return follows_call and not is_matrix and not any(name in assigned for name in names)
+    if not isinstance(value.op, ast.BitOr):
+        return False
+    match right:
+        case ast.Call(func=ast.Name(id=name)) if option_name(name):
+            return follows_call or name in FIRST_OPTIONS or not (name in assigned or callable(namespace.get(name)))
+        case ast.Call(func=ast.Name(id=name)):
+            return follows_call and not (name in assigned or name in namespace or hasattr(builtins, name))
+    return False
+
+
+def names_in(node: ast.AST) -> set[str]:
+    """Return all names in a statement, except local ones of its expressions."""
+    return {name.id for name in free_names(node)} | set(_assigned(node))
+
+
+def _assigned(node: ast.AST) -> Iterator[str]:
+    match node:
+        case ast.Name(ctx=ast.Store() | ast.Del()):
+            yield node.id
+        case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
+            yield node.name
+        case ast.alias():
+            yield node.asname or node.name.partition(".")[0]
+        case _ if not isinstance(node, ast.comprehension):
+            for child in ast.iter_child_nodes(node):
+                yield from _assigned(child)
+
+
+def is_definition(node: ast.AST, is_small: Callable[[str], bool]) -> bool:
+    """Whether a statement only imports, defines, or computes with constants."""
+    match node:
+        case ast.Import() | ast.ImportFrom() | ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
+            return True
+        case ast.Lambda() | ast.Name(ctx=ast.Store()):
+            return True
+        case ast.Name():
+            return is_small(node.id) and isinstance(node.ctx, ast.Load)
+        case ast.Call() | ast.Subscript() | ast.comprehension() | ast.Attribute(ctx=ast.Store() | ast.Del()):
+            return False
+        case ast.AugAssign() | ast.While() | ast.With() | ast.Assert() | ast.Raise() | ast.Await():
+            return False
+        case ast.Assign(value=ast.Compare()):  # The notation has always made it a step.
+            return False
+        case ast.For() if not isinstance(node.body[0], ast.Pass):
+            return False
+    return all(is_definition(child, is_small) for child in ast.iter_child_nodes(node))
+
+
+# --- lines in any order ---
+
+
+def note_functions(statements: Sequence[Written], namespace: Mapping[str, object]) -> None:
+    """Find the calls that mean a function although a step has its name, as after `clean = clean(raw)`."""
+    results: set[str] = set()
+    assigned = {name for each in statements for name in _assigned(each.node)}
+    for each in statements:
+        calls = [call.func for call in ast.walk(each.node) if isinstance(call, ast.Call)]
+        called = {function.id for function in calls if isinstance(function, ast.Name)}
+        values = {name.id for name in free_names(each.node) if name not in calls}
+        each.by_name = (called & assigned) - results
+        each.functions = each.by_name - values
+        starts = set(map(root_of, calls))
+        roots = {name.id for name in free_names(each.node) if name in starts}
+        # Otherwise, the text uses registered functions, whose names are not known here.
+        if all(name in namespace or name in results or hasattr(builtins, name) for name in roots):
+            for name in _assigned(each.node):
+                known = namespace.get(name, getattr(builtins, name, None))
+                if not callable(known) or getattr(known, "__qualname__", "") != name:
+                    results.add(name)
+
+
+def in_order(statements: Sequence[Written], defined: Collection[str]) -> tuple[list[Written], dict[str, int]] | None:
+    """Move each line before the first one that uses its name. None if lines need each other.
+
+    Args:
+        defined: The names that have a value before the cell, so that their lines stay.
+
+    Returns:
+        The statements, and the line that uses each name too early.
+    """
+    counts = Counter(name for each in statements for name in _assigned(each.node))
+    simple = [each for each in statements if isinstance(each.node, ast.Assign | ast.Expr)]
+    makers = {name: each for each in simple for name in _assigned(each.node) if counts[name] == 1}
+    needs = {}
+    for each in simple:
+        if not isinstance(getattr(each.node, "value", None), ast.Lambda):
+            names = [name.id for name in free_names(each.node) if name.id not in each.functions]
+            needs[each] = [name for name in names if makers.get(name, each) is not each and name not in defined]
+    done: dict[Written, None] = {}
+    early: dict[str, int] = {}
+    waiting: set[Written] = set()
+    todo = list(reversed(statements))
+    while todo:
+        each = todo.pop()
+        missing = [name for name in needs.get(each, ()) if makers[name] not in done]
+        if not missing:
+            done[each] = None
+        elif each in waiting:
+            return None
+        else:
+            waiting.add(each)
+            early |= dict.fromkeys(missing, each.node.lineno)
+            todo += each, *(makers[name] for name in reversed(missing))
+    return list(done), early
+
+
+# --- loops ---
+
+
+def with_fan_outs(
+    statements: Sequence[Written], namespace: Mapping[str, object], kept: Collection[ast.For], *, assigns: bool
+) -> list[Written]:
+    """Replace each `for x in xs: out.append(f(x))` with a comprehension, except the loops in `kept`."""
+    found: list[Written] = []
+    for position, each in enumerate(statements):
+        loop = each.node
+        if not isinstance(loop, ast.For) or loop in kept or (collected := _collected(loop, namespace)) is None:
+            found.append(each)
+            continue
+        name, items = collected
+        targets = set(_assigned(loop))
+        needs_targets = assigns or any(targets & _reads(later.node) for later in statements[position + 1 :])
+        last = next((other for other in reversed(found) if name in names_in(other.node)), None)
+        if last is not None and ast.unparse(last.node) == f"{name} = []":
+            found.remove(last)
+            made: list[ast.stmt] = [ast.Assign([ast.Name(name, ast.Store())], items)]
+        else:
+            part = ast.unparse(items.elt)
+            append = ast.Call(
+                ast.Attribute(ast.Name(name, ast.Load()), "append", ast.Load()), [ast.Name("_", ast.Load())], []
+            )
+            each_item = ast.comprehension(ast.Name("_", ast.Store()), ast.Name(part, ast.Load()), [], 0)
+            appends = ast.If(ast.Constant(True), [ast.Expr(ast.ListComp(append, [each_item]))], [])
+            made = [ast.Assign([ast.Name(part, ast.Store())], items), appends]
+        found.append(Written(at(loop, made[0]), loop=loop))
+        found += [Written(at(loop, node), loop=loop) for node in made[1:]]
+        if needs_targets:  # A loop leaves its last item in its variable.
+            empty: ast.stmt = ast.Pass()
+            for level in reversed(items.generators):
+                for test in reversed(level.ifs) if isinstance(empty, ast.For) else ():
+                    empty = ast.If(test, [empty], [])
+                empty = ast.For(level.target, level.iter, [empty], [])
+            found.append(Written(at(loop, empty), loop=loop))
+    return found
+
+
+def _reads(node: ast.AST) -> set[str]:
+    names = {name.id for name in free_names(node)}
+    return names - set(_assigned(node.target)) | _reads(node.iter) if isinstance(node, ast.For) else names
+
+
+def _collected(loop: ast.For, namespace: Mapping[str, object]) -> tuple[str, ast.ListComp] | None:
+    """Return the list to which a loop only appends, and the comprehension for what it appends."""
+    levels: list[ast.comprehension] = []
+    node: ast.stmt = loop
+    while isinstance(node, ast.For | ast.If) and len(node.body) == 1 and not node.orelse:
+        if isinstance(node, ast.For):
+            levels.append(ast.comprehension(node.target, node.iter, [], 0))
+        else:
+            levels[-1].ifs.append(node.test)
+        node = node.body[0]
+    match node:
+        case ast.Expr(ast.Call(ast.Attribute(ast.Name(id=name), "append"), [item], [])):
+            items = ast.copy_location(ast.ListComp(item, levels), loop)
+            if name not in _reads(items) and has_work(item) and not is_too_long(items, namespace):
+                return name, items
+    return None
+
+
+def has_work(item: ast.expr) -> bool:
+    """Whether an expression calls something other than a built-in function or a method of strings."""
+    functions = [node.func for node in ast.walk(item) if isinstance(node, ast.Call)]
+    return not all(
+        hasattr(builtins, getattr(each, "id", "")) or hasattr(str, getattr(each, "attr", "")) for each in functions
+    )
+
+
+def is_too_long(items: ast.ListComp | ast.DictComp, namespace: Mapping[str, object]) -> bool:
+    """Whether a comprehension is known to have more items than a workflow has steps."""
+    count = 1
+    for level in items.generators:
+        match level.iter:
+            case ast.Call(ast.Name(id="range"), [*_, ast.Constant(value=int(length))]):
+                count *= length
+            case ast.Call(ast.Name(id="range"), [ast.Name(id=name)]) | ast.Name(id=name):
+                known = namespace.get(name)
+                count *= known if type(known) is int else len(known) if isinstance(known, list | tuple | range) else 1
+    return count >= MAX_STEPS

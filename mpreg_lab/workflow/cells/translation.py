@@ -1,0 +1,602 @@
+"""Translates the statements of a cell into lines of the notation.
+
+A statement that is such a line stays one. Any other, and each group of joined statements, calls `run_block`.
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import copy
+import linecache
+import zlib
+from collections import ChainMap, Counter
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+from mpreg_lab.errors import NotationError
+from mpreg_lab.parsing import parse_expression
+from mpreg_lab.types import StepName
+from mpreg_lab.workflow.model import SENT_FUNCTION, Ref
+from mpreg_lab.workflow.steps.blocks import GENERATORS, VALUE, detached, generator_states, run_block, variable
+from mpreg_lab.workflow.steps.step_options import option_name
+
+from .effects import position_of
+from .flow import Flow, Rules, Statement, Version, flow_of
+from .joining import Groups, link, shows
+from .library_calls import Act
+from .outcome import Outcome
+from .rewriting import (
+    Written,
+    call_place,
+    has_work,
+    in_order,
+    is_too_long,
+    names_in,
+    note_functions,
+    statements_of,
+    with_fan_outs,
+    with_options,
+)
+from .statements import Statements, at, free_name, is_call
+from .syntax import Kind, Line, PlainPython, Source, are_strings, free_names, root_of
+
+Scope = Mapping[str, Any]
+
+
+class Cell:
+    """The lines of a cell, and what it runs in the notebook.
+
+    Attributes:
+        lines: The line of each step and fan-out.
+        returned: The last line, if it names the results to return.
+        free_names: The names that it needs from the notebook.
+        first: The statements that run in the notebook, with their code.
+        helpers: Make the values of the names that the translation has added, from the variables of the notebook.
+        flow: None if the text is all notation.
+    """
+
+    def __init__(self) -> None:
+        self.lines: dict[StepName, Line] = {}
+        self.returned: Line | None = None
+        self.free_names: set[str] = set()
+        self.first: list[tuple[Statement, CodeType]] = []
+        self.helpers: dict[str, Callable[[Scope], object]] = {}
+        self.outcome = Outcome()
+        self.flow: Flow | None = None
+
+
+def translate(source: Source, namespace: Scope, *, assigns: bool, earlier: Collection[str]) -> Cell:
+    """Return the lines of a text. See `parse` for the arguments.
+
+    Raises:
+        NotationError: If it misuses the notation.
+        SyntaxError: If it is not valid Python.
+    """
+    written = statements_of(source, namespace)
+    try:
+        cell = _as_notation(source, namespace, written)
+    except (NotationError, PlainPython, SyntaxError):
+        cell = None
+    ordered = None
+    if cell is not None:
+        note_functions(written, namespace)
+        ordered = in_order(written, ())
+        if ordered is None and in_order(written, namespace) is None:
+            return cell  # Its validation names the cycle.
+    is_notation = cell is not None and ordered is not None and not assigns and cell.lines.keys() >= {*earlier}
+    if not is_notation:
+        ordered = in_order(written, {*namespace, *vars(builtins)} - {*earlier})
+    written, early = ordered or (written, {})
+    doubts = [
+        f"line {line}: {name!r} is the step further down, and not the variable of the notebook"
+        for name, line in early.items()
+        if name in namespace and name not in earlier and not callable(namespace[name])
+    ]
+    if cell is not None and is_notation:
+        skipped = {position_of(call) for line in cell.lines.values() for call in line.local_calls}
+        flow = _linked_flow(written, namespace, Rules(assigns, is_notation, skipped))
+        if not _needs_repair(flow):
+            source.doubts += doubts + flow.doubts
+            return cell
+    kept: set[ast.For] = set()
+    while True:
+        flow = _linked_flow(
+            with_fan_outs(written, namespace, kept, assigns=assigns), namespace, Rules(assigns, is_notation)
+        )
+        loops = {each.written.loop for each in (*flow.here, *flow.steps) if each.written.loop and _must_loop(each)}
+        if not loops:
+            break
+        kept |= loops
+    source.doubts[:] = doubts + flow.doubts
+    return _Translation(source, namespace, flow, earlier).cell
+
+
+def _linked_flow(written: Sequence[Written], namespace: Scope, rules: Rules) -> Flow:
+    flow = flow_of(written, namespace, rules)
+    link(flow, namespace)
+    return flow
+
+
+def _as_notation(source: Source, namespace: Scope, written: Sequence[Written]) -> Cell:
+    """Read a text of single assignments, whose order does not matter."""
+    cell, read = Cell(), Statements(source, namespace)
+    read.read_all(source.tree().body)
+    for name, assignment in read.assigned.items():
+        cell.lines[name] = line = Line(source, read.kinds, cell.free_names).read(name, assignment, read.kinds[name])
+        line.always_runs = line.function in ("print", "display")
+        if name.isidentifier():
+            cell.outcome.names[name] = line.statement.lineno
+            cell.outcome.results[name] = [Ref(name)]
+    if read.last is not None:
+        cell.returned = Line(source, read.kinds, cell.free_names).read_returned(read.last, read.returned)
+    if written and written[-1].has_value:
+        cell.outcome.has_value = True
+        cell.outcome.last = Ref(next(reversed(cell.lines), ""))
+    return cell
+
+
+def _needs_repair(flow: Flow) -> bool:
+    """Whether a text of single assignments would differ from Python if each line were a step of its own."""
+    joined = {other for each in flow.steps if each.is_block or each.joined for other in (each, *each.joined)}
+    for each in flow.steps:
+        if each in joined and flow.calls_registered(each):
+            flow.doubts.append(
+                f"line {each.node.lineno} calls a registered function, so it works on copies, and other lines do not "
+                "see what it changes"
+            )
+            return False
+    if joined or flow.rules.here or any(each.effects.settings for each in flow.here):
+        return True
+    return any(each.waits or (not flow.calls_registered(each) and _is_misread(each, flow)) for each in flow.steps)
+
+
+def _must_loop(statement: Statement) -> bool:
+    """Whether a statement that replaces a loop would not do the same."""
+    if isinstance(statement.node, ast.For):  # It evaluates the iterable once more.
+        return bool(statement.changed or statement.effects.called or statement.effects.acts)
+    if isinstance(
+        statement.node, ast.If
+    ):  # It appends the results to a list, which the items may know by another name.
+        return statement.is_here or len(statement.changed) > 1
+    assert statement.written.loop is not None
+    is_seen = not statement.late.isdisjoint(names_in(statement.written.loop) - statement.effects.reads.keys())
+    return is_seen or statement.is_here or statement.is_block or bool(statement.joined)
+
+
+def _is_misread(statement: Statement, flow: Flow) -> bool:
+    """Whether the notation would take a statement apart, or look up its functions, differently from Python."""
+    node, effects = statement.node, statement.effects
+    if not isinstance(node, ast.Assign | ast.Expr) or statement.detached or Act.NEEDS_NAMESPACE in effects.own_acts:
+        return True
+    named = {name.id for name in free_names(node)}
+    if any(version or name in flow.made_here for name, version in statement.inputs.items() if name not in named):
+        return True
+    if effects.assigns.keys() - effects.certain:
+        return True
+
+    def has_result(value: ast.expr) -> bool:
+        return any(statement.inputs.get(name.id) for name in free_names(value))
+
+    def is_misread(call: ast.expr) -> bool:
+        if isinstance(call, ast.BinOp) and isinstance(call.op, ast.MatMult | ast.BitOr):
+            is_mistake = any(option_name(name.id) for name in free_names(call.right)) or are_strings(call.right)
+            return _is_named_call(call.left, statement) and not is_mistake
+        if isinstance(call, ast.Attribute):
+            return call.attr.startswith("_") and call is not top
+        if not isinstance(call, ast.Call) or not _is_named_call(call, statement):
+            return False
+        if has_result(call.func) and ast.unparse(call.func) not in statement.written.by_name:
+            return True
+        for each in (*call.args, *(keyword.value for keyword in call.keywords)):
+            if isinstance(each, ast.GeneratorExp) and (not has_result(each) or ast.unparse(call.func) == "next"):
+                return True
+            if each in effects.local or (has_result(each) and not isinstance(each, ast.BinOp) and is_misread(each)):
+                return True
+        return False
+
+    top = getattr(*call_place(node))
+    return top in effects.local or any(map(is_misread, top.elts if isinstance(top, ast.Tuple) else [top]))
+
+
+def _is_named_call(call: ast.expr, statement: Statement) -> bool:
+    while isinstance(call, ast.BinOp) and isinstance(call.op, ast.MatMult | ast.BitOr):
+        call = call.left
+    if not isinstance(call, ast.Call) or not isinstance(root := root_of(call.func), ast.Name):
+        return False
+    return root is call.func or not statement.inputs.get(root.id)
+
+
+class _Block(NamedTuple):
+    """Statements for `run_block`.
+
+    Attributes:
+        text: The whole cell, for exports.
+        definitions: The modules, and the functions and classes of the cell, that they use.
+    """
+
+    name: str
+    text: str
+    code: CodeType
+    outputs: str | tuple[str, ...]
+    definitions: Collection[str]
+    detached: Collection[str]
+
+    def function(self, scope: Scope) -> Callable[..., Any]:
+        """Return the function of the step."""
+        names = {name: scope[name] for name in self.definitions if name in scope}
+        names |= {name: detached(names[name]) for name in self.detached if name in names}
+        # A node imports the submodules whose names the code has, such as `request` of `urllib`.
+        attributes = {each for name in self.detached for each in scope[name].__code__.co_names}
+        code = self.code.replace(co_names=(*self.code.co_names, *sorted(attributes)))
+        body = FunctionType(code, {"__name__": "__main__", "__builtins__": builtins, **names})
+        body.__doc__ = self.text
+        function = partial(run_block, body, self.outputs)
+        vars(function)["__name__"] = self.name
+        return function
+
+
+class _Translation:
+    """Makes the lines for the groups of statements, each after those that it needs."""
+
+    def __init__(self, source: Source, namespace: Scope, flow: Flow, earlier: Collection[str]) -> None:
+        self._unknown_to_cluster = {*flow.made_here, *earlier}
+        self._source, self._namespace, self._flow = source, namespace, flow
+        self._groups = Groups(flow)
+        self._kinds: dict[str, Kind] = {}
+        self._steps: dict[Version, StepName] = {}
+        self._ends: dict[Statement, list[StepName]] = {}
+        self._counts = Counter[str]()
+        self._last = max([*flow.here, *flow.steps], key=lambda each: each.position, default=None)
+        self._read_later = {
+            version
+            for each in flow.steps
+            for version in each.inputs.values()
+            if version and self._groups.of(version.maker) is not self._groups.of(each) and _is_straight(each.node)
+        }
+        self.cell = Cell()
+        self.cell.flow = flow
+        outcome = self.cell.outcome
+        outcome.has_value = self._last is not None and self._last.written.has_value
+        for each in sorted([*flow.here, *flow.steps], key=lambda each: each.position):
+            names = filter(str.isidentifier, [*each.effects.assigns, *each.changed])
+            outcome.names |= dict.fromkeys(names, each.node.lineno)
+            outcome.changed.update(
+                name for name in each.changed if not each.inputs[name] and name not in flow.made_here
+            )
+            outcome.deleted |= each.effects.deletes
+            self.cell.free_names.update(name for name in each.effects.reads if not each.inputs.get(name))
+        self._add_first()
+        for group in self._groups.ordered:
+            self._add_group(group)
+        self.cell.free_names -= {*flow.made_here, *self.cell.helpers}
+
+    def _add_first(self) -> None:
+        rules = self._flow.rules
+        for each in self._flow.here:
+            if each.written.options:
+                message = f"this line has options, but must run in the notebook, because {rules.reason}. Split the cell"
+                raise self._source.error(each.node, message)
+            node = each.node
+            if each is self._last and isinstance(node, ast.Expr):
+                node = _assignment(VALUE, node.value)
+            is_magic = "get_ipython" in each.effects.reads and not each.written.is_setup
+            if (
+                is_magic
+                and not rules.assigns
+                and self._source.words(node) & self._flow.made_here.keys() - each.effects.certain
+            ):
+                raise self._source.error(node, "a magic only sees the variables of the notebook. Add --assign")
+            self.cell.first.append((each, self._compiled([node], "cell")))
+        if rules.here:
+            last = self._flow.here[rules.here - 1].node.end_lineno
+            self._source.doubts.append(f"{rules.reason}, so the cell runs in the notebook up to line {last}")
+
+    def _add_group(self, group: list[Statement]) -> None:
+        before = len(self.cell.lines)
+        outputs = {name: version for each in group for name, version in each.outputs.items()}
+        for name, version in outputs.items():
+            self._counts[name] += 1
+            is_deleted = isinstance(version.maker.node, ast.Delete) and name in version.maker.effects.deletes
+            is_last = self._flow.latest[name] is version and not is_deleted
+            self._steps[version] = StepName(name if is_last else f"{name} ({self._counts[name]})")
+            if self._flow.latest[name] is version and name.isidentifier():
+                self.cell.outcome.results[name] = [Ref(self._steps[version])]
+        if len(group) > 1 or group[0].is_block or not self._add_line(group[0]):
+            self._add_block(group, outputs)
+        added = [name for name, _ in zip(reversed(self.cell.lines), range(len(self.cell.lines) - before), strict=False)]
+        awaited = {self._groups.of(other)[0] for each in group for other in each.waits} - {group[0]}
+        after = sorted({name for other in awaited for name in self._ends[other]})
+        # Others, such as the parts of a result, follow these.
+        self._ends[group[0]] = [name for name in added if not {*self.cell.lines[name].uses.values()} & {*added}]
+        for name in self._ends[group[0]]:
+            self.cell.lines[name].after = after
+            self.cell.lines[name].always_runs = _is_for_output(group)
+
+    # --- lines of the notation ---
+
+    def _add_line(self, statement: Statement) -> bool:
+        """Add a statement as a line of the notation, if it can be one."""
+        if not isinstance(statement.node, ast.Assign | ast.Expr):
+            return False
+        written, node = statement.written, copy.deepcopy(statement.node)
+        if isinstance(node.value, ast.ListComp | ast.DictComp) and is_too_long(node.value, self._namespace):
+            return False
+        if not self._needs_python(statement) and self._try_line(statement, node):
+            return True
+        node = copy.deepcopy(statement.node)
+        if (
+            not isinstance(node.value, ast.ListComp | ast.DictComp)
+            or statement.effects.assigns.keys() - statement.effects.certain
+        ):
+            return False
+        # Each item is a block, and the notation evaluates the loops.
+        owner, place = call_place(node)
+        item = getattr(owner, place)
+        setattr(owner, place, ast.Constant(None))
+        variables = {
+            each.id for loop in node.value.generators for each in ast.walk(loop.target) if isinstance(each, ast.Name)
+        }
+        in_loops = {name.id for name in free_names(node)}
+        if in_loops & statement.detached or (statement.detached and variables & statement.late):
+            return False
+        if not (has_work(item) or written.options) or (statement.waits and Act.LISTS_FILES in statement.effects.acts):
+            return False
+        named = {name.id for name in free_names(item)}
+        inputs = {
+            name: version for name, version in statement.inputs.items() if name not in in_loops - named - statement.late
+        }
+        text = self._source.segment(item)
+        given = variables if Act.NEEDS_NAMESPACE in statement.effects.acts or "@" in text else variables & named
+        call = self._block_call([statement], text, [_assignment(VALUE, item)], inputs, VALUE, given)
+        setattr(owner, place, at(item, call))
+        return self._try_line(statement, node)
+
+    def _needs_python(self, statement: Statement) -> bool:
+        """Whether the calls of a line must be made by Python on a node, and not by name or before the run."""
+        assert isinstance(statement.node, ast.Assign | ast.Expr)
+        if self._flow.calls_registered(statement):
+            return False
+        if _is_misread(statement, self._flow):
+            return True
+        top = getattr(*call_place(statement.node))
+        calls = [each for each in ast.walk(statement.node) if isinstance(each, ast.Call)]
+        roots = {root.id for call in calls if isinstance(root := root_of(call.func), ast.Name)}
+        if any(not statement.inputs.get(name) for name in roots & self._unknown_to_cluster) or any(
+            map(self._is_of_cell, statement.inputs)
+        ):
+            return True
+        acts = statement.effects.acts
+        is_ordered = bool(statement.waits) and bool(acts - {Act.PRINTS, Act.ASSERTS, Act.DRAWS})
+        is_early = any(
+            call is not top and not any(statement.inputs.get(name.id) for name in free_names(call))
+            for call in (calls if is_ordered else ast.walk(top))
+            if isinstance(call, ast.Call)
+        )
+        if is_early and (is_ordered or statement.written.loop is not None):
+            return True
+        # Steps for the arguments would print in any order, and the notebook before all steps.
+        return not self._flow.rules.is_notation and len(calls) > 1 and Act.PRINTS in statement.effects.acts and is_early
+
+    def _try_line(self, statement: Statement, node: ast.Assign | ast.Expr) -> bool:
+        owner, place = call_place(node)
+        setattr(owner, place, with_options(getattr(owner, place), copy.deepcopy(statement.written.options)))
+        targets = {name: self._steps[version] for name, version in statement.outputs.items()}
+        doubts = len(self._source.doubts)
+        try:
+            name = self._add(node, self._seen([statement], statement.inputs), targets, is_last=statement is self._last)
+        except PlainPython:
+            del self._source.doubts[doubts:]
+            return False
+        if statement is self._last:
+            self.cell.outcome.last = Ref(name)
+        return True
+
+    def _seen(self, group: Sequence[Statement], inputs: Mapping[str, Version | None]) -> dict[str, StepName]:
+        """Return the step for each name that means one. Options cannot use results, which `Line` reports."""
+        in_options = [name.id for each in group for _, option in each.written.options for name in free_names(option)]
+        steps = {name: StepName(name) for name in in_options if name in self._kinds and name not in inputs}
+        return steps | {name: self._steps[version] for name, version in inputs.items() if version}
+
+    def _add(
+        self, node: ast.stmt, seen: Mapping[str, StepName], targets: Mapping[str, StepName], *, is_last: bool = False
+    ) -> StepName:
+        """Add the lines for a statement in the notation, and return the name of the last one."""
+        read = Statements(self._source, self._namespace)
+        read.read_one(
+            node, {name: self._kinds[step] for name, step in seen.items()}, targets, self._kinds, is_last=is_last
+        )
+        lines = {}
+        for name, assignment in read.assigned.items():
+            line = Line(self._source, read.visible, self.cell.free_names, seen)
+            lines[name] = line.read(name, assignment, read.kinds[name])
+        if read.last is not None:
+            line = Line(self._source, read.visible, self.cell.free_names, seen)
+            self.cell.returned = line.read_returned(read.last, read.returned)
+        self.cell.lines |= lines
+        self._kinds |= read.kinds
+        return next(reversed(lines), StepName(""))
+
+    # --- blocks ---
+
+    def _add_block(self, group: list[Statement], outputs: dict[str, Version]) -> None:
+        inputs: dict[str, Version | None] = {}
+        body: list[ast.stmt] = []
+        values: dict[str, Statement] = {}
+        for each in group:
+            for name, version in each.inputs.items():
+                inputs.update((name, outside) for outside in self._groups.outside(version, group))
+            # A call without a name is a step of the notation, so it keeps its name and its result.
+            is_step = len(group) == 1 or self._flow.rules.is_notation
+            if isinstance(each.node, ast.Expr) and (is_step or (each is self._last and each.written.has_value)):
+                key = f"<value {len(values)}>"
+                values[key] = each
+                body.append(_assignment(key, each.node.value))
+            else:
+                body.append(each.node)
+        names = {name: self._steps[version] for name, version in outputs.items()}
+        for key, each in values.items():
+            names[key] = self._free_name(self._source.segment(each.node.value), names.values())  # type: ignore[attr-defined]  # It is an expression.
+        keys = [*names, *(GENERATORS for each in group if each.seeded is not None)]
+        is_single = len(keys) <= 1 and GENERATORS not in keys and all(each.is_certain for each in outputs.values())
+        title = self._title(group)
+        step = names[keys[0]] if is_single and keys else self._free_name(title, names.values())
+        call = self._block_call(group, title, body, inputs, next(iter(keys), VALUE) if is_single else tuple(keys))
+        anchor = next(filter(shows, group), group[0]).node
+        options = [option for each in group for option in each.written.options]
+        if options and any(each.written.is_fan_out and each.written.options for each in group):
+            self._source.doubts.append(f"line {anchor.lineno}: the items depend on each other, so they are one step")
+        value = with_options(at(anchor, call), options)
+        self._add(at(anchor, _assignment(VALUE, value)), self._seen(group, inputs), {VALUE: step})
+        if not is_single:
+            for key, name in names.items():
+                self._add_part(step, key, name, outputs.get(key) or values[key])
+        if GENERATORS in keys:
+            self.cell.outcome.generators = Ref(step)[GENERATORS]
+        for key, each in values.items():
+            if each is self._last:
+                self.cell.outcome.last = Ref(names[key])
+                if isinstance(each.node, ast.Expr) and not is_call(each.node.value):
+                    last = at(each.node, ast.Expr(_name(VALUE)))
+                    self._add(last, {VALUE: names[key]}, {}, is_last=True)
+
+    def _add_part(self, block: StepName, key: str, step: StepName, source: Version | Statement) -> None:
+        """Add the step for one variable of a block, or for the value of one of its expressions."""
+        statement = source.maker if isinstance(source, Version) else source
+        seen = {VALUE: block}
+        args = [self._helper(lambda _: variable), ast.Constant(key), ast.Constant(source in self._read_later)]
+        args.append(ast.Subscript(_name(VALUE), ast.Constant(key), ast.Load()))
+        if isinstance(source, Version):
+            for previous in self._groups.outside(source, self._groups.of(statement)):
+                if previous is not None:
+                    seen[key] = self._steps[previous]
+                if (
+                    previous is not None
+                    or key in self._flow.made_here
+                    or (key in self._namespace and self._is_read(source))
+                ):
+                    args.append(_name(key))
+            if self._flow.latest[key] is source and key.isidentifier():
+                self.cell.outcome.results[key].insert(0, Ref(block)[key])
+        call = at(statement.node, ast.Call(_name(SENT_FUNCTION), args, []))
+        self._add(_assignment(key, call), seen, {key: step})
+
+    def _is_read(self, version: Version) -> bool:
+        inputs = (each.inputs.get(version.name) for each in self._flow.steps)
+        return any(version in each.candidates() for each in inputs if each)
+
+    def _block_call(
+        self,
+        group: Sequence[Statement],
+        title: str,
+        body: list[ast.stmt],
+        inputs: Mapping[str, Version | None],
+        outputs: str | tuple[str, ...],
+        variables: Collection[str] = (),
+    ) -> ast.expr:
+        """Return the call in the notation that runs statements. The variables are those of a fan-out."""
+        functions = {name for each in group for name in each.detached}
+        definitions = []
+        keywords = [ast.keyword(name, _name(name)) for name in sorted(variables)]
+        for name in sorted(inputs.keys() - {*variables}):
+            if inputs[name] is not None:
+                keywords.append(ast.keyword(name, _name(name)))
+            elif self._is_of_cell(name) or (
+                name not in self._flow.made_here and type(self._namespace.get(name)) is ModuleType
+            ):
+                definitions.append(name)
+            elif name in functions:
+                keywords.append(ast.keyword(name, self._helper(partial(_detached_variable, name))))
+            elif name in self._namespace or name in self._flow.made_here:
+                if (
+                    name != "display"
+                    or name in self._flow.made_here
+                    or self._namespace[name] is not vars(builtins).get(name)
+                ):
+                    keywords.append(ast.keyword(name, self._argument(name, body)))
+            elif not hasattr(builtins, name):
+                # Its evaluation in the notebook reports it, before anything runs.
+                uses = [each.effects.reads.get(name) for each in group if _is_straight(each.node)]
+                keywords += [ast.keyword(name, at(use, _name(name))) for use in uses if isinstance(use, ast.Name)][:1]
+        for seeded in filter(None, (each.seeded for each in group)):
+            keywords.append(ast.keyword(GENERATORS, self._helper(partial(_states, seeded))))
+        if definitions:  # A function is sent and compared with those of its global variables that it names.
+            names = parse_expression(f"lambda: [{', '.join(definitions)}]")
+            for part in ast.walk(names):
+                ast.copy_location(part, body[0])
+            body = [at(body[0], ast.Expr(names)), *body]
+        block = _Block(title, self._source.text, self._compiled(body, "workflow"), outputs, definitions, functions)
+        return ast.Call(_name(SENT_FUNCTION), [self._helper(block.function)], keywords)
+
+    def _argument(self, name: str, body: list[ast.stmt]) -> ast.expr:
+        """Return the expression for a variable of the notebook. Of an earlier run, only the results are sent."""
+        if not type(self._namespace.get(name)).__module__.startswith("mpreg_lab.") or name in self._flow.made_here:
+            return _name(name)
+        items = [each for node in body for each in ast.walk(node) if isinstance(each, ast.Subscript)]
+        items = [each for each in items if ast.unparse(each.value) == name and isinstance(each.slice, ast.Constant)]
+        return ast.Dict([each.slice for each in items], [*copy.deepcopy(items)]) if items else _name(name)
+
+    def _compiled(self, body: list[ast.stmt], kind: str) -> CodeType:
+        text = self._source.text
+        file = f"<{kind} {zlib.crc32(text.encode()):08x}>"
+        linecache.cache[file] = len(text), None, [f"{line}\n" for line in self._source.lines], file
+        futures = [each.node for each in self._flow.here if getattr(each.node, "module", "") == "__future__"]
+        module = ast.Module([*futures, *body], [])
+        return compile(ast.fix_missing_locations(module), file, "exec", dont_inherit=True)
+
+    def _helper(self, make: Callable[[Scope], object]) -> ast.expr:
+        name = f"<helper {len(self.cell.helpers)}>"
+        self.cell.helpers[name] = make
+        return _name(name)
+
+    def _is_of_cell(self, name: str) -> bool:
+        """Whether a name is an import, a function or a class of the cell."""
+        maker = self._flow.made_here.get(name)
+        if maker is None or isinstance(maker.node, ast.Assign):
+            return maker is not None and isinstance(getattr(maker.node, "value", None), ast.Lambda)
+        return isinstance(maker.node, ast.Import | ast.ImportFrom) or hasattr(maker.node, "decorator_list")
+
+    def _title(self, group: Sequence[Statement]) -> str:
+        first = group[0].node
+        text = ast.unparse(first).partition("\n")[0]
+        if hasattr(first, "body"):
+            text = self._source.lines[first.lineno - 1].partition("  #")[0].strip()
+        # The step that lists the items of a fan-out begins with "for", and a fan-out's member ends with an index.
+        return f"({text} …)" if len(group) > 1 or not isinstance(first, ast.Assert) else text
+
+    def _free_name(self, text: str, others: Iterable[str]) -> StepName:
+        taken = ChainMap[str, Any](dict.fromkeys(others), self._kinds)
+        return free_name(f"({text})" if text.isidentifier() else text, taken)
+
+
+def _is_for_output(group: Sequence[Statement]) -> bool:
+    """Whether statements are there for what they show, which the cache does not keep."""
+    if any(Act.PLOTS in each.effects.own_acts for each in group):
+        return True
+    return any(Act.PRINTS in each.effects.own_acts for each in group) and not any(each.outputs for each in group)
+
+
+def _is_straight(node: ast.stmt) -> bool:
+    """Whether a statement evaluates all its names."""
+    lazy = ast.IfExp | ast.BoolOp | ast.Lambda | ast.NamedExpr
+    return isinstance(node, ast.Assign | ast.AugAssign | ast.Expr) and not any(
+        isinstance(each, lazy) for each in ast.walk(node)
+    )
+
+
+def _detached_variable(name: str, scope: Scope) -> object:
+    return detached(scope[name])
+
+
+def _states(modules: Collection[str], _: Scope) -> object:
+    return generator_states(modules)
+
+
+def _name(name: str) -> ast.Name:
+    return ast.Name(name, ast.Load())
+
+
+def _assignment(name: str, value: ast.expr) -> ast.Assign:
+    return at(value, ast.Assign([ast.Name(name, ast.Store())], value))

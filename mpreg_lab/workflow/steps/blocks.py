@@ -1,0 +1,180 @@
+"""Runs statements of a cell as one step, in a namespace of their own. Stored workflows name these functions."""
+
+from __future__ import annotations
+
+import builtins
+import importlib
+import io
+import sys
+from collections.abc import Collection, Mapping
+from functools import partial
+from itertools import islice
+from types import FunctionType
+from typing import Any, NamedTuple
+
+from .attributes import attribute_of
+from .wrappers import wrapper
+
+AFTER = "<after>"
+"""A keyword argument with the steps that a step only waits for. Functions and cache keys do not get it."""
+VALUE = "<value>"
+"""The variable with the value of an expression."""
+GENERATORS = "<generators>"
+"""The variable with the states of global random generators, by their modules."""
+
+_DETACHED = "<detached>"
+_ACCESSORS = {
+    "random": ("getstate", "setstate"),
+    "numpy.random": ("get_state", "set_state"),
+    "torch": ("get_rng_state", "set_rng_state"),
+}
+_LOCAL_TYPES = ("generator", "coroutine", "Match", "callable_iterator", "DirEntry", "ScandirIterator", "memoryview")
+_LOCAL_PACKAGES = (
+    "_csv",
+    "_duckdb",
+    "_hashlib",
+    "_thread",
+    "duckdb",
+    "h5py",
+    "ipywidgets",
+    "socket",
+    "sqlite3",
+    "tqdm",
+)
+_MOST_PARTS = 100
+
+
+class Missing(NamedTuple):
+    """Takes the place of a variable that statements have not assigned, or whose value cannot leave their node.
+
+    Attributes:
+        kind: The name of the class of that value. Empty: the variable has no value.
+    """
+
+    kind: str = ""
+
+
+@wrapper
+def run_block(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: Any) -> Any:
+    """Run statements, and return one variable or a dict of several.
+
+    Args:
+        body: Has the code of the statements, compiled as a module, and the modules and definitions that they use.
+    """
+    names: dict[str, Any] = {"__builtins__": builtins}
+    for name, value in {**body.__globals__, **inputs}.items():
+        if is_detached(value):
+            names[name] = with_globals(value, names)
+        elif type(value) is not Missing:
+            names[name] = value
+    set_generators(names.pop(GENERATORS, {}))
+    before = generator_states() if GENERATORS in outputs else {}
+    FunctionType(body.__code__, names)()
+    if isinstance(outputs, str):
+        return _output(names, outputs)
+    found = {name: _output(names, name) for name in outputs}
+    if GENERATORS in outputs:
+        # The state of a generator that was not used is arbitrary, so the result would differ each time.
+        states = generator_states().items()
+        found[GENERATORS] = {name: state for name, state in states if _plain(state) != _plain(before.get(name))}
+    return found
+
+
+def _output(names: Mapping[str, Any], name: str) -> Any:
+    value = names.get(name, None if name == VALUE else Missing())
+    return Missing(type(value).__name__) if is_local(value) else value
+
+
+def variable(name: str, is_needed: bool, *versions: Any) -> Any:
+    """Return the first version of a variable that has a value."""
+    value = next((each for each in versions if type(each) is not Missing or each.kind), Missing())
+    if type(value) is Missing and is_needed:
+        if value.kind:
+            raise TypeError(f"{name!r} is a {value.kind}, which cannot be sent to another step. Use it in a function")
+        raise NameError(f"name {name!r} is not defined")
+    return value
+
+
+def body_of(function: object) -> FunctionType | None:
+    """Return the `body` of a function that runs statements. None for other functions."""
+    return function.args[0] if type(function) is partial and function.func is run_block else None
+
+
+def without_waits(kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the keyword arguments of a step that are meant for its function."""
+    return {name: value for name, value in kwargs.items() if name != AFTER}
+
+
+# --- functions that name variables of the cell ---
+
+
+def with_globals(function: FunctionType, names: dict[str, Any]) -> FunctionType:
+    """Return a copy of a function with other global variables."""
+    made = FunctionType(function.__code__, names, function.__name__, function.__defaults__, function.__closure__)
+    made.__kwdefaults__ = function.__kwdefaults__
+    vars(made).update(vars(function))
+    vars(made).pop(_DETACHED, None)
+    return made
+
+
+def detached(function: FunctionType) -> FunctionType:
+    """Return a function without its global variables. `run_block` gives it those of the statements."""
+    made = with_globals(function, {"__name__": "__main__", "__builtins__": builtins})
+    vars(made)[_DETACHED] = True
+    return made
+
+
+def is_detached(value: object) -> bool:
+    """Whether a value is the result of `detached`."""
+    return type(value) is FunctionType and _DETACHED in vars(value)
+
+
+# --- what belongs to a process ---
+
+
+def is_local(value: Any, depth: int = 3) -> bool:
+    """Whether a value is known to be of no use in another process, such as a generator or an open file."""
+    kind = type(value)
+    package = str(kind.__module__).partition(".")[0]
+    if package in _LOCAL_PACKAGES or (package in ("builtins", "re", "posix", "nt") and kind.__name__ in _LOCAL_TYPES):
+        return True
+    if issubclass(kind, io.IOBase):
+        return not issubclass(kind, io.StringIO | io.BytesIO) or value.closed
+    if kind in (enumerate, zip, map, filter):
+        return is_local(value.__reduce__()[1], depth)
+    methods = "__getstate__", "__reduce__", "__reduce_ex__"
+    if not depth or any(getattr(kind, name) is not getattr(object, name) for name in methods):
+        return False
+    return any(is_local(part, depth - 1) for part in parts_in(value))
+
+
+def parts_in(value: Any) -> list[Any]:
+    """Return the first items of a container, or attributes of an object, except numbers and strings."""
+    kind = type(value)
+    if issubclass(kind, dict):
+        parts = dict.values(value)
+    elif kind in (list, tuple, set):
+        parts = value
+    elif issubclass(kind, type | type(sys)) or type(attributes := attribute_of(value, "__dict__")) is not dict:
+        return []
+    else:
+        parts = attributes.values()
+    return [part for part in list(islice(parts, _MOST_PARTS)) if type(part) not in (int, float, str, bool, type(None))]
+
+
+def generator_states(modules: Collection[str] = tuple(_ACCESSORS)) -> dict[str, Any]:
+    """Return the states of the global random generators of those modules that are imported."""
+    getters = {name: getattr(sys.modules.get(name), _ACCESSORS[name][0], None) for name in modules}
+    return {name: getter() for name, getter in getters.items() if getter is not None}
+
+
+def set_generators(states: Mapping[str, Any]) -> None:
+    """Restore the result of `generator_states`."""
+    for name, state in states.items():
+        getattr(importlib.import_module(name), _ACCESSORS[name][1])(state)
+
+
+def _plain(state: Any) -> Any:
+    if type(state) is tuple:
+        return list(map(_plain, state))
+    return state.tolist() if hasattr(state, "tolist") else state

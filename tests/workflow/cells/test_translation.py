@@ -1,0 +1,193 @@
+"""Ordinary statements in a cell give the values and the output of Python."""
+
+from __future__ import annotations
+
+import linecache
+import random
+import sys
+import zlib
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from mpreg_lab import LocalCluster
+from mpreg_lab.workflow.cells.syntax import WITH_ITEMS
+from mpreg_lab.workflow.notation import parse
+from mpreg_lab.workflow.plan import validate
+
+NOTEBOOK = """
+import json, random
+import numpy as np, pandas as pd
+from pathlib import Path
+def load(): return [3, 1, 2]
+def table(): return pd.DataFrame({"km": [1, None, 3], "city": list("aba")})
+def heavy(values, k=1): return k * sum(values)
+def grow(values):
+    values.append(9)
+    return len(values)
+def of_global(k): return k * sum(rows)
+def through(k): return of_global(k) + 1
+def count_up():
+    global count
+    count += 1
+def numbers(): yield from (1, 2, 3)
+class Model:
+    def __init__(self): self.seen = []
+    def learn(self, values):
+        self.seen += values
+        return len(self.seen)
+    def __repr__(self): return f"Model({self.seen})"
+old = [1]
+same = old
+large = np.zeros(300_000)
+holder = {"large": large}
+matrix = np.eye(2)
+corner = matrix[0]
+count = 0
+stream = numbers()
+"""
+
+
+@pytest.fixture(scope="module", params=[False, True], ids=["threads", "processes"])
+def cluster(request):
+    with LocalCluster(2, processes=request.param) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def notebook(tmp_path, monkeypatch):
+    """The variables of the main program, where clusters find functions."""
+    monkeypatch.chdir(tmp_path)
+    names = vars(sys.modules["__main__"])
+    before, states = dict(names), (random.getstate(), np.random.get_state())
+    yield execute(NOTEBOOK, names)
+    for name in names.keys() - before.keys():
+        del names[name]
+    names.update(before)
+    random.setstate(states[0])
+    np.random.set_state(states[1])
+
+
+def execute(text, names):
+    file = f"<input {zlib.crc32(text.encode())}>"
+    linecache.cache[file] = len(text), None, text.splitlines(keepends=True), file
+    exec(compile(text, file, "exec", dont_inherit=True), names)
+    return names
+
+
+def script_of(text, names, *, assigns=False, **options):
+    def evaluate(code, local):
+        return eval(code, {**names, WITH_ITEMS: lambda variable, *_: variable, **local})
+
+    return parse(text, names, assigns=assigns).build(evaluate, scope=names if assigns else None, **options)
+
+
+def before(script, step):
+    """Return the steps for which a step waits, directly or not."""
+    plan = validate(script.workflow)
+    keys = list(plan.needs[plan.keys[step]])
+    for key in keys:
+        keys += plan.needs[key]
+    return {plan.workflow.steps[key].name for key in keys}
+
+
+CELLS = {
+    "versions": [
+        "a = load()\nb = heavy(a)\na = a + [b]\nx = heavy(a), b",
+        "old = old + [2]\nx = heavy(old)",
+        "k = 2\na = heavy(old, k)\nk = 3\nx = a, heavy(old, k)",
+        "a = load()\nb = heavy(a)\na, b = b, a\nx = a, b",
+        "x: int = heavy(old)\nx += 2",
+        "a = b = load()\na.pop()\nx = b",
+        "a = load()\nx = (n := len(a)) + n",
+        "a = load()\nx = heavy(a)\ndel a",
+        "a = load()\nx = max(*a)",
+        "x = np.dot(matrix, 2) @ matrix",
+        "x = set(old) | set(load())",
+        "a = load()\nx = str(a.__class__)",
+        "a = table()\nleast = heavy(old)\nx = a.query('km > @least')",
+    ],
+    "compound": [
+        "x = load()\nif len(x) > 5:\n    x = 0",
+        "if len(load()) > 5:\n    old = 0\nx = heavy(old)",
+        "x = 0\nfor i in load():\n    x += i\nwhile x < 50:\n    x *= i",
+        "try:\n    x = load()[7]\nexcept IndexError as error:\n    x = str(error)",
+        "match load():\n    case [first, *rest]:\n        x = first, rest",
+        "x = []\nfor k in load():\n    if k > 1:\n        x.append(heavy(old, k))\nx.append(k)",
+        "x = load()\nfor k in (1, 2):\n    x.append(heavy(old, k))",
+        "x = []\nb = x\nfor k in (1, 2):\n    x.append(heavy(b, k) + 1)",
+        "x = []\nfor k in (1, 2):\n    x.append(grow(old))",
+        "x = [k * k for k in range(3)]",
+    ],
+    "changes": [
+        "a = table()\nn = len(a)\na.dropna(inplace=True)\nx = n, len(a)",
+        "x = table()\nx['m'] = x.km * 2\nx.loc[0, 'km'] = 7\ndel x['city']",
+        "a = load()\nb = a\nn = len(a)\nb.append(1)\nx = a, n",
+        "a = np.arange(4)\nv = a[:2]\nv += 5\nx = a.sum()",
+        "a = load()\nd = {'a': a}\na.sort()\nd['a'].append(0)\nx = d, a",
+        "x = [load() for _ in range(2)]\nfor each in x:\n    each.clear()",
+        "a = load()\ngrow(a)\nx = len(a)",
+        "m = Model()\nn = m.learn(old)\nx = repr(m)",
+        "old.append(2)\nx = len(same)",
+        "large[0] = 4\nx = holder['large'].sum()",
+        "corner[1] = 4\nx = matrix.sum()",
+        "a = load()\nb = a\nx = a is b",
+        "a = load()\nadd = a.append\nadd(1)\nx = len(a)",
+        "count_up()\ncount_up()\nx = abs(count)",
+    ],
+    "definitions": [
+        "import xml.dom.minidom\nx = xml.dom.minidom.parseString('<a/>').firstChild.tagName",
+        "from math import *\nx = floor(heavy(old) + pi)",
+        "def f(k): return k * sum(a)\na = load()\nb = f(1)\na = a[:1]\nx = b, [f(k) for k in (1, 2)]",
+        "def f(): return 1\na = f()\ndef f(): return 2\nx = a, f()",
+        "rows = load()\nx = [through(k) for k in (1, 2)]",
+        "rows = [5]\nx = {k: of_global(k) for k in load()}",
+        "a = load()\nf = lambda: len(a)\na = a * 2\nx = f()",
+        "a = load()\nclass C:\n    def n(self): return len(a)\nc = C()\na.pop()\nx = c.n()",
+        "class C:\n    made = 0\n    def __init__(self): C.made += 1\nc = C()\nd = C()\nx = C.made",
+        "def make():\n    n = 0\n    def f():\n        nonlocal n\n        n += 1\n        return n\n    return f\n"
+        "f = make()\na = f()\nx = f()",
+        "def f(k, seen=[]):\n    seen.append(k)\n    return len(seen)\na = f(1)\nx = f(2)",
+        "from dataclasses import dataclass\n@dataclass\nclass P:\n    a: int\nx = P(1)\nx.a = heavy(load())",
+        "f = np.poly1d([1, 2])\nx = f(3)",
+    ],
+    "state": [
+        "i = iter(load())\na = next(i)\nx = list(i)",
+        "i = numbers()\nx = list(i)",
+        "x = sum(k for k in old) + sum(numbers())",
+        "k = 1\na = next(stream)\nx = heavy([a, next(stream)])",
+        "np.random.seed(1)\na = np.random.rand(2)\nt = table()\nx = a, t.sample(2)",
+        "random.seed(1)\nx = [random.random() for _ in range(3)]",
+        "g = np.random.default_rng(1)\na = g.normal()\nx = g.normal()",
+        "with open('a.json', 'w') as f:\n    json.dump(load(), f)\nx = Path('a.json').read_text()",
+        "t = table()\nt.to_csv('t.csv')\nx = len(pd.read_csv('t.csv'))",
+        "a = load()\nb = a\nfor k in b:\n    print(k)\nprint(len(old))\nprint(b.pop())\nx = a",
+    ],
+}
+
+
+@pytest.mark.filterwarnings("ignore:The inplace keyword")
+@pytest.mark.parametrize("assigns", [False, True])
+@pytest.mark.parametrize("kind", CELLS)
+def test_a_cell_gives_the_value_and_the_output_of_python(cluster, notebook, kind, assigns, capsys):
+    wrong = {}
+    at_first = set(notebook)
+    for text in CELLS[kind]:
+        expected = repr(execute(text, execute(NOTEBOOK, {"__name__": "__main__"}))["x"]), capsys.readouterr().out
+        for path in Path().glob("*.*"):
+            path.unlink()
+        for name in notebook.keys() - at_first:
+            del notebook[name]
+        try:
+            script = script_of(text, execute(NOTEBOOK, notebook), assigns=assigns)
+            run = cluster.run(script.workflow) if script.workflow.steps else {}
+        except Exception as error:  # noqa: BLE001
+            wrong[text] = error
+            continue
+        steps = sorted(script.workflow.steps, key=lambda step: script.lines[step.name])
+        printed = "".join(run.record.steps[step.name].printed for step in steps)
+        found = repr(script.outcome.variables(run.__getitem__)[0]["x"]), printed
+        if found != expected:
+            wrong[text] = found, expected
+    assert not wrong, "\n".join(f"{text!r}: {found!r}" for text, found in wrong.items())
