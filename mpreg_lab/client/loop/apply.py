@@ -122,6 +122,7 @@ class PandasEngine:
             gone = rows[results.gaps].tolist()
         else:
             results = self._loop(function, parts, series, "value", values.__getitem__)
+            results.hide_fallbacks()
             gone = np.flatnonzero(series.isin([values[position] for position in results.gaps])).tolist()
         return results.mended(_replayed(method, results.values), gone)
 

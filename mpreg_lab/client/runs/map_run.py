@@ -127,7 +127,7 @@ def _call_of(run: weakref.ref[MapRun], owner: RowOwner, place: CurrentStep, step
     function = step.args[0] if step.function == SENT_FUNCTION else owner.function(step.function)
     if function is None:
         raise DebugError(f"the function {step.function!r} was not registered by this program", step=step.name)
-    return call_of(place, step, function, {}.__getitem__, None)
+    return call_of(place, step, function, dict[StepName, Any]().__getitem__, None)
 
 
 class _ResultsByName(dict[StepName, Payload]):

@@ -82,3 +82,12 @@ def test_the_value_can_have_a_part_for_each_column(cluster, fallback):
     found = cluster.options(on_error=fallback).apply(TABLE["a"], unless_bad, bad=(0,), result=RESULTS[2])
 
     assert found.to_dict("list") == {"x": [1, 7, 7], "y": [2, 7, 7], "z": [3, 7, 7]}
+
+
+@pytest.mark.parametrize(("result", "fallback"), [((7, 7), None), (7, []), (7, -1)], ids=repr)
+def test_a_bad_category_has_the_value_in_all_its_rows(cluster, result, fallback):
+    data = pd.Series([0, 1, 0], dtype="category")
+
+    found = cluster.options(on_error=fallback).apply(data, unless_bad, bad=(0,), result=result)
+
+    assert found.tolist() == [fallback, result, fallback]
