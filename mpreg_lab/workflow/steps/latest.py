@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import sys
-from functools import _lru_cache_wrapper, partial
+from functools import cache, partial
 from types import FunctionType
 from typing import Any
 
 from .wrappers import contents_of
 
-_FUNCTIONS = (FunctionType, _lru_cache_wrapper)
+_FUNCTIONS = (FunctionType, type(cache(len)))
 
 
 def latest_version(function: Any, *, is_wrapped: bool = False) -> Any:
