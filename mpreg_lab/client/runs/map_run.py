@@ -19,7 +19,7 @@ from mpreg_lab.workflow.columns import keys_where
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.ranges import RangeValues
-from mpreg_lab.workflow.record import RunRecord, StepStatus
+from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.scheduling.results import discarded_result
 
 from .failed_items import debug_note, set_note
@@ -101,8 +101,9 @@ class MapRun(RowRun):
 
     def _show_item(self, error: Exception, name: StepName, step: Step) -> None:
         super()._show_item(error, name, step)
-        record = self.record.steps[name]
-        if step.function != EARLIER_RESULT and not self.table.needs[self.queue.keys[name]]:
+        key = self.queue.keys[name]
+        record = StepRecord(self.table, key)  # `record.steps` would create one for each item.
+        if step.function != EARLIER_RESULT and not self.table.needs[key]:
             # This call needs nothing of the run. See `failed_items.py`.
             place = CurrentStep(self.id, name, max(1, record.attempts), record.node or NodeName("notebook"))
             set_note(error, debug_note(partial(_call_of, weakref.ref(self), self._owner, place, step)))
