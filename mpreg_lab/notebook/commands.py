@@ -36,6 +36,7 @@ from mpreg_lab.workflow.steps.names import normal_name
 from mpreg_lab.workflow.steps.text import plain
 
 from . import settings
+from .cell_names import cell_names
 from .clusters import Notebook, members, start, stop
 from .command_line import PARAMETERS, Command, Parameter, delay, in_columns, names
 from .run_display import watch
@@ -393,6 +394,7 @@ def _rerun(
         raise MagicError("%mpreg rerun: --from-failed and --from STEP cannot be combined. Use one of them")
     with program:
         again, reuse = start_rerun(old, from_failed, from_, from_outdated, timeout)
+        cell_names(notebook.names).add_rerun(old, again)
         remedy = shlex.join(["%mpreg", "rerun", "--from-outdated", *(("-c", cluster) if cluster else ())])
         if text := reuse.message(remedy):
             notebook.say(text)

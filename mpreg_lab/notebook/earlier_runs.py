@@ -2,16 +2,56 @@
 
 from __future__ import annotations
 
+import ast
 import json
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import NamedTuple
 
 from mpreg_lab.client.cache.outdated import outdated_results
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
+from mpreg_lab.errors import NotationError
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line
 from mpreg_lab.workflow.cache_notes import CacheNote
+from mpreg_lab.workflow.cells.effects import Reader
+from mpreg_lab.workflow.cells.objects import Existing
+from mpreg_lab.workflow.cells.rewriting import statements_of
+from mpreg_lab.workflow.cells.syntax import Source, free_names
 from mpreg_lab.workflow.record import RunRecord, RunStatus
+
+
+class Mentioned(NamedTuple):
+    """The names in a cell.
+
+    Attributes:
+        read: Those that it may read before it assigns them.
+    """
+
+    read: set[str]
+    assigned: set[str]
+    called: set[str]
+
+
+def names_of_cell(text: str, variables: Mapping[str, object]) -> Mentioned:
+    """Return the names in the text of a cell. There are none if it is invalid, which its parser reports."""
+    found = Mentioned(set(), set(), set())
+    with suppress(SyntaxError, NotationError, RecursionError, MemoryError):
+        reader = Reader(Existing({}), (), ())
+        certain: set[str] = set()
+        in_functions: set[str] = set()
+        for statement in statements_of(Source(text, variables), variables):
+            effects = reader.read(statement.node, is_shown=False)
+            in_options = {name.id for _, option in statement.options for name in free_names(option)}
+            found.read.update((effects.reads.keys() | in_options) - certain)
+            found.assigned.update(effects.assigns)
+            certain |= effects.certain
+            in_functions.update(name for each in effects.defined if each.code for name in each.code.names)
+            functions = [node.func for node in ast.walk(statement.node) if isinstance(node, ast.Call)]
+            found.called.update(function.id for function in functions if isinstance(function, ast.Name))
+        found.read.update(in_functions - certain)
+    return found
 
 
 def is_refused(run: Run) -> bool:
@@ -29,11 +69,11 @@ def hint_for(name: str, variables: Mapping[str, object], records: Iterable[RunRe
     }
     if having:
         newest = max(having, key=lambda variable: having[variable].record.began_at or 0.0)
-        return f"{name!r} is a step of an earlier cell. Write {_item(newest, name)}"
+        return f"{name!r} is a step of an earlier cell. Write {item_of(newest, name)}"
     if any(_has(record, name) for record in records):
         return (
             f"{name!r} is a step of an earlier cell. Keep its run in a variable with %%mpreg_workflow -o prep, "
-            f"and write {_item('prep', name)}"
+            f"and write {item_of('prep', name)}"
         )
     return ""
 
@@ -58,12 +98,13 @@ class UsedResults:
             steps = {key: run.record.members(run.record.known(key)) for key in keys}
             found = outdated_results(client.submitter, run, [step for members in steps.values() for step in members])
             notes |= {(run, step): note for step, note in found.items()}
-            variable = next((n for n, value in dict(variables).items() if value is run and n[:1] != "_"), "run")
+            variable = variable_of(run, variables)
             for key, members in steps.items():
                 reasons = {reason: None for step in members if step in found for reason in found[step].reasons}
                 if reasons:
                     why = line(CacheNote(reasons=tuple(reasons)).why, 300)
-                    texts.append(f"{line(_item(variable, key))} is outdated: {why}. Run its cell again")
+                    written = item_of(variable, key) if variable else repr(key)
+                    texts.append(f"{line(written)} is outdated: {why}. Run its cell again")
         return texts, notes
 
 
@@ -71,5 +112,11 @@ def _has(record: RunRecord, name: str) -> bool:
     return name in record.table.names or record.group(name) is not None
 
 
-def _item(variable: str, key: str) -> str:
+def variable_of(run: Run, variables: Mapping[str, object]) -> str:
+    """Return the name of a variable that holds a run. Empty if there is none."""
+    return next((name for name, value in dict(variables).items() if value is run and name[:1] != "_"), "")
+
+
+def item_of(variable: str, key: str) -> str:
+    """Return the expression for a result, such as `run["rows"]`."""
     return f"{variable}[{json.dumps(key, ensure_ascii=False)}]"

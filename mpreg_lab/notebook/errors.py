@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
@@ -32,6 +33,7 @@ from .step_output import line_of
 
 _RED, _BOLD, _END = "\x1b[31m", "\x1b[1m", "\x1b[0m"
 _SHOWN = 5
+_BLOCK_LINE = re.compile(r'File "<workflow>", line (\d+), in <module>')
 
 
 def displayed_as(error: BaseException, lines: Sequence[str]) -> BaseException:
@@ -113,7 +115,7 @@ def _failed_step(run: Run, step: StepRecord, cell: str, lines: Mapping[StepName,
     lead = []
     if (own := own_frame(trace)) is not None and ((number := _cell_of(own)) or len(parts) > 1):
         lead = [f"  {replace(own, file=f'Cell In[{number}]') if number else own}"]
-    return [title, *lead, *_mark(cell, lines, step.name), "", *frames]
+    return [title, *lead, *_mark(cell, lines, step.name, trace), "", *frames]
 
 
 def _cell_of(frame: Frame) -> int | None:
@@ -128,10 +130,11 @@ def _cell_of(frame: Frame) -> int | None:
     return None
 
 
-def _mark(cell: str, lines: Mapping[StepName, int], step: str) -> list[str]:
-    """Return the line of the cell that defines a step."""
+def _mark(cell: str, lines: Mapping[StepName, int], step: str, trace: str = "") -> list[str]:
+    """Return the line of the cell that defines a step. Of several lines, return the one in its traceback."""
     text = cell.split("\n")
-    line = line_of(step, lines)
+    in_block = _BLOCK_LINE.findall(trace)
+    line = int(in_block[-1]) if in_block else line_of(step, lines)
     if not 1 <= line <= len(text):
         return []
     return [f"  line {line}: {plain(text[line - 1].strip())[:200]}"]

@@ -16,6 +16,7 @@ from mpreg_lab.client.calls.futures import CallFuture
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.cluster.local import Launched, running_clusters
 
+from .cell_names import cell_names
 from .cluster_display import ClusterDisplay
 from .run_display import release_views, release_with_cell
 
@@ -105,6 +106,7 @@ class Rebinding:
             undo.callback(self._shell.events.unregister, event, hook)
 
     def _before(self, info: ExecutionInfo) -> None:
+        cell_names(self._shell.user_ns).update()
         for shown in release_views(getattr(info, "cell_id", None)):
             self._forget_output(shown)
         self._named = [weakref.ref(cluster) for cluster in self._in_variables()]
@@ -118,6 +120,8 @@ class Rebinding:
                     if call not in self._calls and call.thread == runtime.current_thread().ident:
                         call.cancel()
             _clear_our_frames(result.error_in_exec)
+            cell_names(self._shell.user_ns).explain(result.error_in_exec)
+        cell_names(self._shell.user_ns).update()
         if result is not None and isinstance(result.result, Run):
             release_with_cell(weakref.ref(result.result))
         cell = getattr(getattr(result, "info", None), "cell_id", None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import contextlib
 import traceback
+import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from types import CodeType, ModuleType
@@ -15,7 +16,6 @@ from IPython.core import magic as ipython
 from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 
 from mpreg_lab import runtime, terminal
-from mpreg_lab.client.cache.cache_check import CacheCheck
 from mpreg_lab.client.cache.outdated import mark_outdated
 from mpreg_lab.client.cache.prediction import Prediction
 from mpreg_lab.client.calls.advice import advise
@@ -31,6 +31,7 @@ from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.view.formats.style import duration, line
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.cache_options import every_step, with_cache
+from mpreg_lab.workflow.cells.outcome import Outcome
 from mpreg_lab.workflow.cells.syntax import WITH_ITEMS
 from mpreg_lab.workflow.model import Keep, Workflow
 from mpreg_lab.workflow.notation import Draft, Nested, parse
@@ -39,10 +40,11 @@ from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
 from . import notebook_shell, settings
+from .cell_names import BuiltCell, cell_names
 from .clusters import AnyCluster, Notebook, client_of, members
 from .command_line import PARAMETERS, Command, in_columns, typed_line
 from .commands import command, overview
-from .earlier_runs import UsedResults, hint_for
+from .earlier_runs import UsedResults, hint_for, names_of_cell
 from .errors import displayed_as, error_lines
 from .run_display import WorkflowPreview, shown_if_slow, watch
 
@@ -67,6 +69,10 @@ class WorkflowCell:
         self._lines: Mapping[StepName, int] = {}
         self._cluster: AnyCluster | None = None
         self._used = UsedResults()
+        self._earlier: dict[str, Any] = {}
+        """The values of the names that it uses from earlier workflow cells."""
+        self._out_of_order: set[str] = set()
+        self._outcome = Outcome()
         self._build_s = 0.0
         self._evaluated: list[tuple[CodeType, dict[str, object]]] = []
 
@@ -76,6 +82,8 @@ class WorkflowCell:
         *,
         cluster: str | None = None,
         out: str | None = None,
+        assign: bool = False,
+        no_assign: bool = False,
         timeout: float | None = None,
         keep: Keep = "all",
         detach: bool = False,
@@ -84,12 +92,14 @@ class WorkflowCell:
         plain: bool = False,
         check: bool = False,
         sample: float | None = None,
-    ) -> Run | CacheCheck | Prediction | WorkflowPreview | None:
+    ) -> object:
         """Run the workflow in the cell, and show it.
 
         Args:
             name: The name of the workflow in views
             out: Keep the run in this variable, even if it fails
+            assign: Make the names of the cell variables of the notebook
+            no_assign: Do not, despite `%mpreg config assign on`
             cache: Run only the steps that are outdated
             dry_run: Check and draw the workflow, but do not run it. With the cache, show which steps are outdated
             plain: Show the run as text
@@ -100,9 +110,12 @@ class WorkflowCell:
             raise MagicError("%%mpreg_workflow: --check runs the functions, and --dry-run does not. Use one of them")
         if sample is not None and not check:
             raise MagicError("%%mpreg_workflow: --sample chooses the steps of a check. Add --check")
+        if assign and no_assign:
+            raise MagicError("%%mpreg_workflow: --assign and --no-assign contradict each other. Use one of them")
+        assign = assign or (settings.current.assign == "on" and not no_assign)
         notebook = self._notebook._replace(plain=plain or self._notebook.plain)
         with self._without_traceback():
-            draft = parse(self._text, notebook.names)
+            draft = self._parse(assign=assign)
             for doubt in draft.doubts:
                 notebook.say(doubt)
             if dry_run:
@@ -114,7 +127,7 @@ class WorkflowCell:
                 return checked
             target = self._cluster = notebook.cluster(cluster)
             try:
-                workflow = self._build(draft, name, keep)
+                workflow = self._build(draft, name, keep, is_dry=check, assign=assign and not check)
             except NotationError as error:
                 raise self._advised(error, draft, target) from error.__cause__
             workflow = with_cache(workflow) if cache else workflow
@@ -123,6 +136,11 @@ class WorkflowCell:
                 if out:
                     notebook.names[out] = found
                 return found
+            built = BuiltCell(self._outcome, assign, weakref.ref(target.runs), self._out_of_order)
+            if self._outcome.ran_here and not any(every_step(workflow)):
+                cell_names(notebook.names).add(built, None)
+                cell_names(notebook.names).update()
+                return self._outcome.last if self._outcome.has_value else None
             preview = WorkflowPreview(workflow)
             outdated = self._outdated_inputs(workflow, target)
             if not notebook.silent:
@@ -134,6 +152,8 @@ class WorkflowCell:
                 with self._without_traceback(), shown_if_slow(notebook, preview, out) as shown:
                     run = target.submit(workflow, timeout=timeout or settings.current.timeout)
                 mark_outdated(run, outdated)
+                run.constants = self._outcome.values
+                cell_names(notebook.names).add(built, run)
             except KeyboardInterrupt:
                 if run is not None:
                     run.cancel()
@@ -143,13 +163,20 @@ class WorkflowCell:
             advise(run.record)
         return watched
 
+    def _parse(self, *, assign: bool) -> Draft:
+        names = self._notebook.names
+        mentioned = names_of_cell(self._text, names)
+        self._earlier = cell_names(names).values_for(mentioned, self._used)
+        self._out_of_order = (mentioned.assigned & mentioned.read) - self._earlier.keys()
+        return parse(self._text, {**names, **self._earlier} if self._earlier else names, assigns=assign)
+
     def _dry_run(
         self, draft: Draft, name: str, keep: Keep, cluster: str | None, *, cache: bool
     ) -> Prediction | WorkflowPreview:
         """Return which steps are outdated if some use the cache. Other workflows need no cluster."""
         with contextlib.nullcontext() if cache else contextlib.suppress(MpregError):
             self._cluster = self._notebook.cluster(cluster)
-        target, workflow = self._cluster, self._build(draft, name, keep)
+        target, workflow = self._cluster, self._build(draft, name, keep, is_dry=True)
         if target is None:
             return WorkflowPreview(workflow)
         outdated = self._outdated_inputs(workflow, target)
@@ -174,10 +201,21 @@ class WorkflowCell:
         except (MpregError, KeyboardInterrupt) as error:
             raise displayed_as(error, error_lines(error, self._text, self._lines)) from None
 
-    def _build(self, draft: Draft, name: str, keep: Keep) -> Workflow:
+    def _build(self, draft: Draft, name: str, keep: Keep, *, is_dry: bool, assign: bool = False) -> Workflow:
         self._lines, begun_s = dict(draft.names), runtime.monotonic()
+        scope = None
+        if assign:
+            # Functions of the cell get the global variables of the notebook, so what they use must be there too.
+            scope = self._notebook.names
+            scope.update(self._earlier)
         try:
-            script = draft.build(self._evaluate, retries=settings.current.retries, backoff_s=settings.current.backoff)
+            script = draft.build(
+                self._evaluate,
+                retries=settings.current.retries,
+                backoff_s=settings.current.backoff,
+                scope=scope,
+                is_dry=is_dry,
+            )
         except NotationError as error:
             if isinstance(error.__cause__, NameError) and (missing := error.__cause__.name):
                 records = () if self._cluster is None else self._cluster.runs.records
@@ -194,6 +232,7 @@ class WorkflowCell:
             for unused in names.keys() - {"__builtins__", "__name__", *mentions(code).names, *mentions(code).in_texts}:
                 del names[unused]
         self._evaluated.clear()
+        self._outcome = script.outcome
         self._lines, self._build_s = dict(script.lines), runtime.monotonic() - begun_s
         return msgspec.structs.replace(script.workflow, name=name, keep=keep)
 
@@ -230,7 +269,7 @@ class WorkflowCell:
             self._notebook.say(f"{ran}. To run it on the cluster, write: {advice}")
 
     def _evaluate(self, code: CodeType, local: Mapping[str, object]) -> object:
-        names = {**self._notebook.names, WITH_ITEMS: self._with_items, **local}
+        names = {**self._earlier, **self._notebook.names, WITH_ITEMS: self._with_items, **local}
         self._evaluated.append((code, names))
         # This evaluates the user's own expressions in their own notebook.
         return eval(code, names)  # noqa: S307
@@ -240,6 +279,8 @@ class WorkflowCell:
         return {key: self._result(variable, key) for key in keys} if isinstance(variable, Run) else variable
 
     def _result(self, run: Run, key: str) -> object:
+        if key in run.constants:
+            return run[key]
         cluster = self._cluster
         self._used.add(run, key)
         if cluster is None or not cluster.has_run(run):

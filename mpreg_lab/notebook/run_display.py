@@ -42,7 +42,8 @@ from mpreg_lab.workflow.plan import levels, validate
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 
 from . import settings
-from .earlier_runs import is_refused
+from .cell_names import cell_names
+from .earlier_runs import is_refused, variable_of
 from .errors import displayed_as, error_lines
 from .step_output import StepOutput
 
@@ -198,6 +199,7 @@ class RunDisplay:
         self._replace(*start_rerun(self._run, False, None, True, None), "Re-run of the outdated steps")
 
     def _replace(self, run: Run, reuse: Reuse, said: str) -> None:
+        cell_names(self._names).add_rerun(self._run, run)
         if self._out:
             self._names[self._out] = run
         named = f" {self._out} is now this run." if self._out else ""
@@ -246,7 +248,7 @@ def _variable_of(run: Run) -> tuple[str, dict[str, Any]]:
     """Return the name of the notebook's variable that holds a run, or an empty name, and all variables."""
     shell = get_ipython()
     names: dict[str, Any] = {} if shell is None else shell.user_ns
-    return next((name for name, value in names.copy().items() if value is run and name[:1] != "_"), ""), names
+    return variable_of(run, names), names
 
 
 _views: list[Callable[[], object]] = []
@@ -543,6 +545,7 @@ def watch(
         raise displayed_as(interrupt, error_lines(interrupt, *cell, run)) from None
     if run.done:
         undo_if_refused()
+        cell_names(notebook.names).update()
     else:
         run.at_end(undo_if_refused)
     if run.done and (error := run.exception):

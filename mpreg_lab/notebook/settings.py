@@ -22,6 +22,7 @@ SETTINGS = {
         "plain", "how a cell shows its run: live, plain or none", choices=("live", "plain", "none"), default="live"
     ),
     "variable": Parameter("run", "the variable for runs of cells without -o", read=identifier),
+    "assign": Parameter("on", "whether cells have --assign: on or off", choices=("on", "off"), default="off"),
 }
 """The settings. The placeholder of each is an example."""
 

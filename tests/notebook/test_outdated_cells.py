@@ -50,10 +50,11 @@ def test_a_dry_run_uses_the_switch_of_the_cluster(shell):
     assert run(shell, f"%%mpreg_workflow --dry-run\n{CELL}").headline == "0 of 5 steps will run"
 
 
-def test_a_step_of_an_earlier_cell_gets_a_hint(shell, prepared):
-    with pytest.raises(NotationError, match=r'Write prep\["table"\]'):
-        run(shell, "%%mpreg_workflow\ntotal = sum(table)")
-    run(shell, "%%mpreg_workflow\nother = load(1)")
+def test_a_step_of_a_run_without_a_cell_gets_a_hint(shell, prepared):
+    run(shell, "from mpreg_lab import Step, Workflow\nprep = cluster.run(Workflow([Step('part', 'load', [1])]))")
+    with pytest.raises(NotationError, match=r'Write prep\["part"\]'):
+        run(shell, "%%mpreg_workflow\ntotal = sum(part)")
+    run(shell, "cluster.run(Workflow([Step('other', 'load', [1])]))")
     with pytest.raises(NotationError, match="-o "):
         run(shell, "%%mpreg_workflow --dry-run\ntotal = sum(other)")
 

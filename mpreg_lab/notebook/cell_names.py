@@ -1,0 +1,227 @@
+"""What becomes of the names of a workflow cell: variables with `--assign`, and otherwise inputs of later such cells."""
+
+from __future__ import annotations
+
+import builtins
+import re
+import weakref
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from mpreg_lab import terminal
+from mpreg_lab.client.history import Runs
+from mpreg_lab.client.runs.run import Run
+from mpreg_lab.errors import MagicError, MpregError
+from mpreg_lab.view.formats.style import line, listed
+from mpreg_lab.workflow.cells.outcome import Outcome
+from mpreg_lab.workflow.record import RunStatus
+
+from .earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
+from .step_output import line_of
+
+_VARIABLE = "_mpreg_cell_names"
+_UNDEFINED = re.compile(r"name '(\w+)' is not defined")
+
+
+@dataclass
+class BuiltCell:
+    """A workflow cell, as its run and its reruns have it in common.
+
+    Attributes:
+        history: The runs of its cluster.
+        out_of_order: Its steps that it uses above their lines. The next time, they still mean its own steps.
+    """
+
+    outcome: Outcome
+    assigns: bool
+    history: weakref.ref[Runs]
+    out_of_order: Collection[str]
+
+
+class _Source(NamedTuple):
+    """Where the values of some names are.
+
+    Attributes:
+        run: None if the cell has no steps.
+        variables: The ids of the notebook's variables with these names, when the run began.
+    """
+
+    cell: BuiltCell
+    run: Run | None
+    variables: dict[str, int]
+
+    def is_named_like_function(self, name: str) -> bool:
+        """Whether a step is such as `clean = clean(raw)`. A later call of that name still means the function."""
+        if self.run is None or name in self.cell.outcome.values:
+            return False
+        return hasattr(builtins, name) or name in self.run.record.table.functions
+
+
+def cell_names(variables: dict[str, Any]) -> CellNames:
+    """Return the names of the workflow cells in a notebook. They are among its variables, so `%reset` removes them."""
+    if _VARIABLE not in variables:
+        variables[_VARIABLE] = CellNames(variables)
+    found: CellNames = variables[_VARIABLE]
+    return found
+
+
+class CellNames:
+    """The names of the workflow cells in one notebook."""
+
+    def __init__(self, variables: dict[str, Any]) -> None:
+        self._variables = variables
+        self._cells = weakref.WeakKeyDictionary[Run, BuiltCell]()
+        self._running: list[_Source] = []
+        self._unassigned: dict[str, _Source] = {}
+        """The latest cell that has each name. Like a variable, it keeps the results."""
+
+    def add(self, cell: BuiltCell, run: Run | None) -> None:
+        """Note that a cell has started."""
+        ids = {name: id(self._variables.get(name)) for name in cell.outcome.names}
+        self._running.append(_Source(cell, run, ids))
+        if run is not None:
+            self._cells[run] = cell
+
+    def add_rerun(self, first: Run, rerun: Run) -> None:
+        """Note that a run has started again. Has no effect unless it is that of a cell."""
+        if first in self._cells:
+            self.add(self._cells[first], rerun)
+
+    def update(self) -> None:
+        """Take the names of the runs that have ended. Called between cells, so that no variable changes during one."""
+        for source in [each for each in self._running if each.run is None or each.run.done]:
+            self._running = [each for each in self._running if each is not source]
+            if source.run is None or not is_refused(source.run):
+                self._take(source)
+        for name, source in list(self._unassigned.items()):
+            if source.run is not None and source.run not in (source.cell.history() or ()):
+                del self._unassigned[name]
+
+    def _take(self, source: _Source) -> None:
+        outcome = source.cell.outcome
+        if source.run is not None and source.run.status is RunStatus.DONE:
+            try:
+                outcome.finish(source.run.__getitem__)
+            except MpregError as error:
+                terminal.say(f"The random generators of the notebook do not continue from this cell: {error}")
+        for name in outcome.names:
+            self._unassigned.pop(name, None)
+        if source.cell.assigns:
+            self._assign(source)
+            return
+        self._unassigned |= dict.fromkeys([*outcome.values, *outcome.results], source)
+        if hidden := [name for name in outcome.names if self._has_other_value(name, source)]:
+            remedy = self._remedy(hidden[0], source)
+            terminal.say(f"The notebook keeps its old {listed(map(repr, hidden), 8)}. For the new value, {remedy}")
+
+    def _has_other_value(self, name: str, source: _Source) -> bool:
+        if name not in self._variables or name == "_" or self._variables[name] is source.run:
+            return False
+        value = self._variables[name]
+        if name in source.cell.outcome.values:
+            return value is not source.cell.outcome.values[name]
+        return not (callable(value) and source.is_named_like_function(name))
+
+    def _assign(self, source: _Source) -> None:
+        run = source.run
+        if run is None:
+            return  # Its statements have run with the variables of the notebook.
+        outcome = source.cell.outcome
+        causes: list[str] = []
+
+        def result_of(step: str) -> Any:
+            try:
+                return run[step]
+            except Exception as error:
+                causes.append(f"{type(error).__name__}: {error}")
+                raise
+
+        values, deleted, messages = outcome.variables(result_of)
+        # Python stops at the first error. If later lines counted, running the cell again would repeat their changes.
+        failed = [line_of(step.name, run.cell[1]) for step in run.record.failed if step.fallback is None]
+        missing = []
+        for name in outcome.names:
+            if name in outcome.values:
+                continue
+            if id(self._variables.get(name)) != source.variables[name]:
+                messages.append(f"{name!r} is not assigned from the run, because it got another value meanwhile")
+            elif failed and outcome.names[name] >= min(failed):
+                missing.append(name)
+            elif name in values:
+                self._variables[name] = values[name]
+            elif name in deleted:
+                self._variables.pop(name, None)
+            elif causes:
+                missing.append(name)
+        if missing:
+            cause = line(causes[0], 300) if run.status is RunStatus.DONE else "The run has not finished their lines"
+            messages.append(f"Not assigned: {listed(missing, 8)}. {cause}")
+        for message in messages:
+            terminal.say(message)
+
+    # --- in later cells ---
+
+    def values_for(self, mentioned: Mentioned, used: UsedResults) -> dict[str, Any]:
+        """Return the values that a cell needs from earlier ones. A variable of the notebook takes precedence.
+
+        Args:
+            used: Receives the results.
+
+        Raises:
+            MagicError: If an earlier cell has such a name, but no result for it.
+        """
+        found: dict[str, Any] = {}
+        assigned = mentioned.assigned
+        for name in sorted(mentioned.read):
+            source = self._source_of(name)
+            if source is None or (name in assigned and name in source.cell.out_of_order):
+                continue
+            if name in mentioned.called and source.is_named_like_function(name):
+                continue
+            if name not in self._variables:
+                found |= self._value(name, source, used)
+                continue
+            is_older = id(self._variables[name]) == source.variables[name]
+            if is_older and name not in assigned and self._has_other_value(name, source):
+                said = f"{name!r} is the old variable of the notebook. For the value of the earlier cell"
+                terminal.say(f"{said}, {self._remedy(name, source)}")
+        return found
+
+    def _source_of(self, name: str) -> _Source | None:
+        running = [each for each in self._running if name in each.cell.outcome.names]
+        return running[-1] if running else self._unassigned.get(name)
+
+    def _value(self, name: str, source: _Source, used: UsedResults) -> dict[str, Any]:
+        outcome = source.cell.outcome
+        if name in outcome.values:
+            return {name: outcome.values[name]}
+        run = source.run
+        if run is None or name not in outcome.results:
+            return {}
+        step = outcome.results[name][-1].step
+        try:
+            run[outcome.results[name][0].step]
+        except Exception as error:  # noqa: BLE001  # It can be the exception of the step.
+            cause = line(f"{type(error).__name__}: {error}", 300)
+            raise MagicError(f"{name!r} is a step of an earlier cell, but has no result. {cause}") from None
+        used.add(run, step)
+        alone = Outcome(names=outcome.names, results={name: outcome.results[name]})
+        return alone.variables(run.__getitem__)[0]
+
+    def explain(self, error: BaseException | None) -> None:
+        """Say how to get a step, if an error is the NameError for it."""
+        found = _UNDEFINED.match(str(error)) if type(error) is NameError else None
+        if found and (source := self._source_of(found[1])):
+            remedy = self._remedy(found[1], source)
+            terminal.say(f"{found[1]!r} belongs to a workflow cell, and is not a variable. To use it, {remedy}")
+
+    def _remedy(self, name: str, source: _Source) -> str:
+        if source.cell.assigns:
+            return "wait for the run with %mpreg wait"
+        remedy = "add --assign to %%mpreg_workflow"
+        if source.run is None:
+            return remedy
+        if variable := variable_of(source.run, self._variables):
+            return f"write {item_of(variable, name)}, or {remedy}"
+        return f"{remedy}, or add -o run and write {item_of('run', name)}"

@@ -1,0 +1,140 @@
+"""The names of a workflow cell in later cells."""
+
+import gc
+import weakref
+
+import pytest
+from IPython.utils.capture import capture_output
+
+from mpreg_lab.errors import MagicError, RoutingError
+from tests.notebook import test_magics
+from tests.notebook.test_magics import run
+
+shell = test_magics.shell
+
+
+@pytest.fixture(autouse=True)
+def _started(shell):
+    run(shell, "%mpreg start 2\n%mpreg config view none\ndef load(): return [3, 1, 2]")
+
+
+def said(shell, cell):
+    """Return what a cell prints. It may fail."""
+    with capture_output() as captured:
+        shell.run_cell(cell)
+    return captured.stdout
+
+
+def test_assign_gives_the_notebook_the_variables_of_python(shell):
+    run(shell, "old = rows = 0")
+    cell = "import math\nrows = load()\nsame = rows\nsame.sort()\ndef top(): return rows[-1]\ndel old"
+
+    assert said(shell, f"%%mpreg --assign\n{cell}") == ""
+    assert run(shell, "rows, same is rows, math.factorial(top()), 'old' in dir()") == ([1, 2, 3], True, 6, False)
+
+
+def test_the_setting_assigns_unless_the_cell_declines_or_does_not_run(shell):
+    run(shell, "%mpreg config assign on")
+    for option in ("--no-assign", "--dry-run", "--check"):
+        run(shell, f"%%mpreg {option}\nk = 2\nrows = load()")
+        assert not shell.user_ns.keys() & {"k", "rows"}, option
+    run(shell, "%%mpreg\nk = 2\nrows = load()")
+
+    assert run(shell, "k, rows") == (2, [3, 1, 2])
+    with pytest.raises(MagicError, match="--no-assign"):
+        run(shell, "%%mpreg --assign --no-assign\nrows = load()")
+
+
+def test_assign_stops_at_an_error_and_a_rerun_continues(shell):
+    run(shell, "count = 0\ndef top(rows): return rows[9]")
+
+    assert "Not assigned: best, count" in said(shell, "%%mpreg --assign\nrows = load()\nbest = top(rows)\ncount += 1")
+    assert run(shell, "rows, count") == ([3, 1, 2], 0)
+    run(shell, "def top(rows): return rows[0]")
+    assert run(shell, "%mpreg rerun --from-failed\nbest, count") == (3, 1)
+
+
+def test_assign_names_the_results_that_were_discarded(shell):
+    assert "Not assigned: rows" in said(shell, "%%mpreg --assign --keep returned\nrows = load()\nn = len(rows)")
+    assert shell.user_ns["n"] == 3
+
+
+def test_a_detached_run_assigns_after_its_end_and_keeps_newer_values(shell):
+    run(shell, "import threading\ngo = threading.Event()\ndef slow(): return go.wait(30)")
+    run(shell, "%%mpreg --assign --detach -o run\na = slow()\nb = load()")
+
+    assert "%mpreg wait" in said(shell, "a")
+    assert "'b' is not assigned" in said(shell, "b = 7\ngo.set()\nrun.wait();")
+    assert run(shell, "a, b") == (True, 7)
+
+
+def test_one_message_names_the_variables_that_keep_their_old_values(shell):
+    run(shell, "import math\nrows = n = [0]")
+
+    (message,) = said(shell, "%%mpreg -o first\nimport math\nrows = load()\nn = len(rows)\nnew = abs(n)").splitlines()
+
+    assert all(part in message for part in ("old 'rows', 'n'.", 'first["rows"]', "--assign"))
+    assert 'first["rows"]' in said(shell, "%%mpreg -o second\nsize = len(rows)")
+    assert run(shell, "second['size']") == 1
+    assert said(shell, "%%mpreg\nload = load()") == ""
+
+
+def test_a_name_error_says_how_to_get_the_step(shell):
+    run(shell, "%%mpreg -o first\nk = 2\nrows = load()")
+
+    assert 'first["rows"]' in said(shell, "len(rows)")
+    assert 'first["k"]' in said(shell, "k")
+    assert run(shell, "first['k'], first.rerun()['k']") == (2, 2)
+    assert "--assign" not in said(shell, "len(other)")
+
+
+def test_a_cell_uses_the_latest_names_of_earlier_cells(shell):
+    run(shell, "%%mpreg\nimport math")
+    run(shell, "%%mpreg\nrows = load()\nsizes = [abs(x) for x in rows]\necho = echo(5)\nmax = max(rows)")
+    run(shell, "%%mpreg\nrows = sorted(rows)")
+    run(shell, "%%mpreg\nrows.append(4)")
+    gc.collect()
+    run(shell, "%%mpreg -o run\ndef top(): return max(sizes)\na = rows.index(4)\nb = math.prod(rows)\nc = echo(top())")
+
+    assert shell.user_ns["run"].results == {"a": 3, "b": 24, "c": 3}
+    assert "rows" not in shell.user_ns
+
+
+def test_lines_out_of_order_do_not_use_the_previous_run_of_their_cell(shell):
+    for number in (1, 2):
+        assert said(shell, f"%%mpreg -o run\nb = abs(a)\na = abs({number})") == ""
+        assert run(shell, "run['b']") == number
+
+
+def test_a_step_that_has_failed_is_not_replaced_by_an_older_one(shell):
+    run(shell, "%%mpreg\nn = int('1')")
+    said(shell, "%%mpreg\nn = int('x')")
+
+    with pytest.raises(MagicError, match=r"'n'.*ValueError"):
+        run(shell, "%%mpreg\nm = abs(n)")
+
+
+def test_a_refused_cell_leaves_its_variable_and_the_earlier_steps_alone(shell):
+    run(shell, "%%mpreg -o run\nrows = load()")
+    for variable in ("run", "other"):
+        with pytest.raises(RoutingError):
+            run(shell, f"%%mpreg -o {variable}\nrows = load() @ 'gpu'")
+    run(shell, "%%mpreg --assign\nn = len(rows)")
+
+    assert run(shell, "run['rows'], n, 'other' in dir()") == ([3, 1, 2], 3, False)
+
+
+@pytest.mark.parametrize("cell", ["%%mpreg\nrows = load()", "cluster.runs.clear()"])
+def test_a_run_is_released_with_its_names(shell, cell):
+    run(shell, "%%mpreg -o run\nrows = load()")
+    first = weakref.ref(shell.user_ns.pop("run"))
+    run(shell, cell)
+    gc.collect()
+
+    assert first() is None
+
+
+def test_an_error_in_a_block_points_at_its_line(shell):
+    text = said(shell, "%%mpreg\nfor x in load():\n    y = x - 1\n    z = 1 / y")
+
+    assert "line 4: z = 1 / y" in text
