@@ -102,7 +102,7 @@ hunt: $(READY)
 
 # Generated programs, compared with plain Python: `make oracle SEEDS=5000`, `make oracle SEED=123`.
 oracle: $(READY)
-	$(RUN) tests.oracle.search $(if $(DASK),--dask) $(if $(SEED),$(ONE_SEED),\
+	$(RUN) tests.oracle.search $(if $(DASK),--dask) $(if $(CELLS),--cells) $(if $(SEED),$(ONE_SEED),\
 		--seeds $(or $(SEEDS),1000) $(if $(FIRST),--first $(FIRST)) $(if $(PROCESSES),--processes $(PROCESSES)))
 
 # The tests of CPython's executors and of joblib, on clusters. CPYTHON is a Python 3.13 with its package `test`, which

@@ -36,6 +36,7 @@ from .describe import describe
 from .reruns import BrokenPromiseError, check_plan
 
 _HANGS_S = 180 if sys.platform == "win32" else 30  # In Wine, the import of a library can take a minute.
+_MESSAGE = re.compile(r"^(?:line \d+[: ]|The arguments took ).*\n", re.MULTILINE)
 
 
 def expect_cached(run: Any) -> None:
@@ -70,6 +71,7 @@ class Outcome:
     observed: list[str]
     error: BaseException | None
     warned: list[str]
+    printed: str = ""
 
 
 class Notebook:
@@ -90,11 +92,11 @@ class Notebook:
 
     def run(self, source: str) -> Outcome:
         self._observed = []
-        with capture_output(), warnings.catch_warnings(record=True) as warned:
+        with capture_output() as output, warnings.catch_warnings(record=True) as warned:
             warnings.simplefilter("always")
             result = self.shell.run_cell(source, store_history=True)
         error = result.error_before_exec or result.error_in_exec
-        return Outcome(self._observed, error, [str(warning.message) for warning in warned])
+        return Outcome(self._observed, error, [str(warning.message) for warning in warned], output.stdout)
 
     def require(self, source: str) -> None:
         if error := self.run(source).error:
@@ -142,6 +144,8 @@ def difference(cell: dict[str, Any], expected: Outcome, got: Outcome) -> str:
             return "\n".join([f"value {number} is wrong (- plain Python, + cluster)", *shown])
     if got.error is not None:
         return "" if _has_words(cell["error_words"], said) else _error_text(got.error)
+    if cell.get("compares_output") and _MESSAGE.sub("", got.printed) != expected.printed:
+        return f"it prints {got.printed!r} instead of {expected.printed!r}"
     return "" if len(got.observed) == len(expected.observed) else "the number of results is wrong"
 
 

@@ -63,6 +63,8 @@ class Cell:
     """An error with all these words (regular expressions) may replace the results. Empty: none may."""
     warning_words: tuple[str, ...] = ()
     """A warning or error with all these words excuses other results. Empty: none does."""
+    compares_output: bool = False
+    """Whether it must print the same text, apart from messages about its lines."""
 
 
 @dataclass(frozen=True)

@@ -2,6 +2,7 @@
 
 make oracle SEEDS=5000            tests new seeds on all processors, and prints those that failed
 make oracle SEEDS=5000 FIRST=100  tests the seeds from 100 on
+make oracle SEEDS=5000 CELLS=1    tests only ordinary cells
 make oracle SEED=123              prints the program of one seed, and the difference
 make oracle SEED=123 SHRINK=1     keeps only the thresholds that cause the difference
 
@@ -11,6 +12,7 @@ To test another version of mpreg_lab, put its folder on PYTHONPATH.
 from __future__ import annotations
 
 import argparse
+import itertools
 import json
 import os
 import random
@@ -23,6 +25,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
+from tests.oracle.cells import generate as cell_of
 from tests.oracle.pipelines import generate as pipeline_of
 from tests.oracle.programs import Program, on_dask
 from tests.oracle.programs import generate as program_of
@@ -33,6 +36,7 @@ _BATCH = 700
 """The most programs that share a kernel."""
 _SEEDS_PER_DRAW = 20
 _SEEDS_PER_DRAW_ON_PROCESSES = 60
+_SEEDS_PER_DRAW_OF_CELLS = 1200
 """Consecutive seeds have the same thresholds on one kind of cluster, because other ones need a new cluster."""
 
 
@@ -52,12 +56,20 @@ class Findings:
 
 
 def is_pipeline(seed: int) -> bool:
-    """Return whether a seed stands for a pipeline over files, as every third does."""
-    return seed % 3 == 2
+    """Return whether a seed stands for a pipeline over files, as every sixth does."""
+    return seed % 6 == 2
+
+
+def is_cell(seed: int) -> bool:
+    """Return whether a seed stands for an ordinary cell with the magic, as every sixth does."""
+    return seed % 6 == 5
 
 
 def generate(seed: int) -> Program:
     """Return the program of a seed, with its thresholds."""
+    if is_cell(seed):
+        program = cell_of(seed)
+        return replace(program, thresholds=drawing.draw(f"{program.launch} {seed // _SEEDS_PER_DRAW_OF_CELLS}"))
     program = pipeline_of(seed) if is_pipeline(seed) else program_of(seed)
     sharing = _SEEDS_PER_DRAW_ON_PROCESSES if "processes" in program.launch else _SEEDS_PER_DRAW
     return replace(program, thresholds=drawing.draw(f"{program.launch} {seed // sharing}"))
@@ -74,7 +86,7 @@ def shrink(program: Program) -> Program:
 
 def batches(programs: Iterable[Program], processes: int = 1) -> list[list[Program]]:
     """Group programs so that few kernels and clusters must start."""
-    programs = sorted(programs, key=lambda program: ("store" in program.launch, program.launch, program.seed))
+    programs = sorted(programs, key=lambda each: ("store" in each.launch, each.launch, is_cell(each.seed), each.seed))
     found = []
     for has_pyarrow in (True, False):
         group = [program for program in programs if program.has_pyarrow == has_pyarrow]
@@ -161,6 +173,7 @@ def main() -> int:
     parser.add_argument("--first", type=int, help="the first of the seeds; by default a random one")
     parser.add_argument("--processes", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--dask", action="store_true", help="with DaskCluster in place of LocalCluster")
+    parser.add_argument("--cells", action="store_true", help="only the seeds of ordinary cells")
     options = parser.parse_args()
 
     def program_of(seed: int) -> Program:
@@ -178,8 +191,10 @@ def main() -> int:
         print(_printable(findings.differences[program.seed]) or "the same as plain Python")
         return bool(findings.failed)
     first = random.randrange(10**9) if options.first is None else options.first
-    print(f"seeds {first} to {first + options.seeds - 1}", flush=True)
-    total, programs = Findings(), map(program_of, range(first, first + options.seeds))
+    wanted = (seed for seed in itertools.count(first) if is_cell(seed) or not options.cells)
+    seeds = list(itertools.islice(wanted, options.seeds))
+    print(f"seeds {first} to {max(seeds, default=first)}", flush=True)
+    total, programs = Findings(), map(program_of, seeds)
     with ThreadPoolExecutor(options.processes) as pool:
         for findings in pool.map(run_batch, batches(programs, options.processes)):
             total.differences |= findings.differences

@@ -9,7 +9,7 @@ import mpreg_lab
 from tests.oracle.programs import Program, on_dask
 from tests.oracle.search import batches, generate, is_pipeline, run_batch
 
-SEEDS = [seed for seed in range(240) if seed < 36 or not is_pipeline(seed)]
+SEEDS = [seed for seed in range(240) if seed < 72 or not is_pipeline(seed)]
 
 
 def starts_slowly(program: Program) -> bool:
@@ -41,7 +41,7 @@ def test_programs_that_have_found_rare_faults_give_the_results_of_plain_python()
 
 @pytest.mark.slow
 def test_further_programs_give_the_results_of_plain_python():
-    seeds = [seed for seed in range(600) if seed < 150 or not is_pipeline(seed)]
+    seeds = [seed for seed in range(600) if seed < 300 or not is_pipeline(seed)]
     check([program for program in map(generate, seeds) if program.seed not in SEEDS or starts_slowly(program)])
 
 

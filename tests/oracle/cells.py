@@ -1,0 +1,248 @@
+"""Draws ordinary cells, with aliases and changes in place. With the magic, they must do what `exec` does.
+
+Each drawn statement is executed at once. So the next one is chosen for the variables as they really are, and one that
+raises an exception is drawn again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import random
+import re
+import textwrap
+from typing import Any
+
+from tests.oracle import ways
+from tests.oracle.programs import Cell, Program
+
+SETUP = """import contextlib, random
+def load_SEED(n): return [n, 3, 1, n + 2]
+def double_SEED(n): return 2 * n
+def loud_SEED(n):
+    print("loud", n)
+    return n + 1
+def same_SEED(value): return value
+def grow_SEED(items): items.append(len(items))
+class Box_SEED:
+    def __init__(self, items): self.items, self.total = items, 0
+    def fit(self, items):
+        self.total += sum(items)
+        return self
+"""
+
+NAMES = {
+    "int": ("n", "m", "k"),
+    "list": ("a", "b", "c"),
+    "dict": ("d", "e"),
+    "rows": ("rows", "table"),
+    "box": ("box", "model"),
+    "function": ("f_SEED", "g_SEED"),
+    "iterator": ("it",),
+    "array": ("u", "v"),
+    "frame": ("df", "part"),
+}
+"""The variables of each kind. They are few, so that they are often assigned again."""
+_NOT_DESCRIBED = ("function", "iterator")
+
+# <list> is a variable that exists, <=list> any name for one, and <^> that name again. <9> is a digit.
+STATEMENTS = {
+    "call": (
+        "<=list> = load_SEED(<9>)",
+        "<=list> = load_SEED(<int>)",
+        "<=list> = sorted(<list>)",
+        "<=int> = sum(<list>)",
+        "<=int> = double_SEED(<int>)",
+        "<=int> = double_SEED(len(<list>))",
+        "<=dict> = dict(x=load_SEED(<9>))",
+        "<=box> = Box_SEED(load_SEED(<9>))",
+    ),
+    "constant": ("<=int> = <9>", "<=list> = [<9>, <9>]", "<=list> = []", "<=dict> = {'x': [<9>]}", "<=int>: int = <9>"),
+    "expression": (
+        "<=int> = <int> + <int>",
+        "<=int> = <box>.total + len(<box>.items)",
+        "<=int> = sum(map(sum, <rows>))",
+        "<=int> = len(<dict>['x'])",
+        "<=list> = <list>[1:] + [<int>]",
+        "<=int>, <=int> = <int>, <int> + 1",
+        "<=int>, *<=list> = <list>",
+        "<=int> = (<=int> := len(<list>)) + 1",
+    ),
+    "fan-out": (
+        "<=list> = [double_SEED(x) for x in <list>]",
+        "<=rows> = [load_SEED(x) for x in range(2)]",
+        "<=list> = []\nfor x in range(3):\n    <^>.append(double_SEED(x + <int>))",
+        "<=list> = []\nfor <=int> in <list>:\n    <^>.append(loud_SEED(<int>))",
+    ),
+    "alias": (
+        "<=list> = <list>",
+        "<=list> = <=list> = load_SEED(<9>)",
+        "<=list>, <=list> = <list>, <list>",
+        "<=list> = <list> if <int> % 2 else <list>",
+        "<=list> = <dict>['x']",
+        "<=list> = <rows>[0]",
+        "<=list> = <box>.items",
+        "<=dict> = {'x': <list>}",
+        "<=rows> = [<list>, <list>]",
+        "<=box> = <box>",
+        "<dict>['x'] = <list>",
+        "<box>.items = <list>",
+        "<rows>.append(<list>)",
+    ),
+    "alias from a call": (
+        "<=list> = same_SEED(<list>)",
+        "<=list> = <dict>.get('x')",
+        "<=list> = max(<rows>, key=len)",
+        "<=rows> = list(<rows>)",
+        "<=dict> = <dict>.copy()",
+        "<=box> = Box_SEED(<list>)",
+    ),
+    "change": (
+        "<list>.append(<int>)",
+        "<list>.append(<9>)",
+        "<list>.sort()",
+        "<list>[0] = <9>",
+        "<list>[-1] += <int>",
+        "<list> += [<9>]",
+        "<int> += <9>",
+        "del <list>[0]",
+        "<dict>['x'].append(<9>)",
+        "<dict>.setdefault('y', []).append(<9>)",
+        "<rows>[-1][0] = <9>",
+        "<box>.total += 1",
+        "<box>.fit(<list>)",
+        "<=int> = <list>.pop()",
+        "for row in <rows>:\n    row.append(<9>)",
+    ),
+    "hidden change": ("grow_SEED(<list>)", "<=box> = <box>.fit(<list>)"),
+    "output": (
+        "print(<list>, <int>)",
+        "print(<dict>)",
+        "print(f'{<rows>}')",
+        "print(<9>)",
+        "<=int> = loud_SEED(<int>)",
+    ),
+    "block": (
+        "if <int> % 2:\n<body>",
+        "if len(<list>) > 3:\n<body>\nelse:\n<body>",
+        "for <=int> in range(2):\n<body>",
+        "while len(<=list>) < 5:\n    <^>.append(<9>)",
+        "with contextlib.suppress(IndexError):\n    <=int> = <list>[<9>]\n<body>",
+        "try:\n    <=int> = <list>[<9>]\nexcept IndexError:\n<body>",
+    ),
+    "definition": (
+        "def <=function>(x):\n    return x + <int>",
+        "def <=function>(x, y=<int>):\n    return x + y + len(<list>)",
+        "<=function> = lambda x: x * <int>",
+        "<=int> = <function>(<9>)",
+        "<=list> = [<function>(x) for x in range(2)]",
+    ),
+    "other": (
+        "assert len(<list>) > 0",
+        "del <list>",
+        "from math import gcd\n<=int> = gcd(<int>, 12)",
+        "random.seed(<9>)\n<=int> = random.randrange(99)\n<=int> = random.randrange(99)",
+        "<=iterator> = iter(load_SEED(<9>))\n<=int> = next(<^>)\n<=list> = list(<^>)",
+    ),
+    "numpy": (
+        "<=array> = np.arange(4) + <int>",
+        "<=array> = np.array(load_SEED(<9>))",
+        "<=array> = <array>[1:]",
+        "<=array> = <array>.reshape(-1)",
+        "<array>[-1] = <9>",
+        "<array> *= 2",
+        "<=int> = int(<array>.sum())",
+    ),
+    "pandas": (
+        "<=frame> = pd.DataFrame({'x': [<9>, None, <int>]})",
+        "<=frame> = <frame>.dropna().copy()",
+        "<=frame> = <frame>",
+        "<frame>['y'] = <int>",
+        "<frame>.loc[0, 'x'] = <9>",
+        "<frame>.dropna(inplace=True)",
+        "<=int> = int(<frame>.sum().sum())",
+    ),
+}
+_IMPORTS = {"numpy": "import numpy as np\n", "pandas": "import pandas as pd\n"}
+_ALWAYS = ("call", "alias", "change")
+
+
+class _Writer:
+    """Writes the statements of one notebook.
+
+    Attributes:
+        variables: The variables after all statements so far.
+    """
+
+    def __init__(self, draws: random.Random, kinds: list[str], setup: str) -> None:
+        self._draws = draws
+        self._kinds = kinds
+        self._done = [compile(setup, "<cell>", "exec")]
+        self.variables: dict[str, Any] = {}
+
+    def statement(self, kinds: list[str] | None = None) -> str:
+        """Return a statement that works after the earlier ones."""
+        while True:
+            variables: dict[str, Any] = {}
+            try:
+                text = self._filled(self._draws.choice(kinds or self._kinds))
+                code = compile(text, "<cell>", "exec")
+                # From the beginning, because a statement that failed may have changed something.
+                with contextlib.redirect_stdout(io.StringIO()):
+                    for each in (*self._done, code):
+                        exec(each, variables)
+            except (AssertionError, IndexError, NameError, ValueError):
+                continue
+            self._done.append(code)
+            self.variables = variables
+            return text
+
+    def _filled(self, kind: str) -> str:
+        assigned: list[str] = []
+
+        def fill(found: re.Match[str]) -> str:
+            word = found[1]
+            if word == "9":
+                return str(self._draws.randrange(10))
+            if word == "^":
+                return assigned[0]
+            if word == "body":
+                return textwrap.indent(self._filled(self._draws.choice(self._kinds)), "    ")
+            if word.startswith("="):
+                assigned.append(self._draws.choice(NAMES[word[1:]]))
+                return assigned[-1]
+            return self._draws.choice([name for name in NAMES[word] if name in self.variables])
+
+        return re.sub(r"<(=?\w+|\^)>", fill, self._draws.choice(STATEMENTS[kind]))
+
+
+def generate(seed: int) -> Program:
+    """Return a notebook that sets some variables, runs a cell with the magic, and looks at all variables.
+
+    With the cache, it does so three times: the cell is first unchanged, and then has one more line.
+    """
+    draws = random.Random(f"cell {seed}")
+    kinds = [kind for kind in STATEMENTS if kind in _ALWAYS or draws.random() < (0.15 if kind in _IMPORTS else 0.5)]
+    setup = SETUP + "".join(_IMPORTS.get(kind, "") for kind in kinds)
+    writer = _Writer(draws, kinds, setup)
+    before = [writer.statement(["call", "constant"]) for _ in range(draws.randrange(4))]
+    lines = [writer.statement() for _ in range(draws.randint(3, 12))]
+    has_cache = draws.random() < 0.25
+    versions = [lines, lines, [*lines, writer.statement()]] if has_cache else [lines]
+
+    names = [name for kind, of_kind in NAMES.items() if kind not in _NOT_DESCRIBED for name in of_kind]
+    reset = "\n".join([f"for name in {names}: globals().pop(name, None)", *before])
+    look = f"observe(*[(name, globals().get(name)) for name in {names}])"
+    magic = "%%mpreg_workflow --assign" + " --cache" * has_cache
+
+    def cell(source: str, plain: str = "", **options: Any) -> Cell:
+        return Cell(source.replace("SEED", str(seed)), (plain or source).replace("SEED", str(seed)), **options)
+
+    cells = [cell(setup)]
+    for text in map("\n".join, versions):
+        # A function whose result comes from the cache does not print.
+        prints_all = not (has_cache and "loud_" in text)
+        cells += [cell(reset), cell(f"{magic}\n{text}", f"exec({text!r})", compares_output=prints_all), cell(look)]
+    cluster = draws.choice(ways.CLUSTERS)
+    summary = "; ".join(["ordinary cell", *kinds, cluster.name, *["cache"] * has_cache])
+    return Program(seed, summary, cluster.launch, has_pyarrow=True, files={}, sessions=[cells])
