@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 import msgspec
 from IPython.core import magic as ipython
 from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
+from IPython.display import display
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.client.cache.outdated import mark_outdated
@@ -33,9 +34,10 @@ from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.cache_options import every_step, with_cache
 from mpreg_lab.workflow.cells.outcome import Outcome
 from mpreg_lab.workflow.cells.syntax import WITH_ITEMS
-from mpreg_lab.workflow.model import Keep, Workflow
+from mpreg_lab.workflow.model import Keep, Ref, Workflow
 from mpreg_lab.workflow.notation import Draft, Nested, parse
 from mpreg_lab.workflow.plan import with_earlier_results
+from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
@@ -159,6 +161,10 @@ class WorkflowCell:
                     run.cancel()
                 raise
             watched = watch(notebook, run, out, detach=detach, cell=(self._text, self._lines), shown=shown)
+        last = self._outcome.last
+        if self._outcome.has_value and last is not None and not find(((last,),), Ref):
+            # It was computed in the notebook, so the view does not have it.
+            display(last)  # type: ignore[no-untyped-call]  # IPython has no hints here
         if not notebook.silent:
             advise(run.record)
         return watched
@@ -168,7 +174,8 @@ class WorkflowCell:
         mentioned = names_of_cell(self._text, names)
         self._earlier = cell_names(names).values_for(mentioned, self._used)
         self._out_of_order = (mentioned.assigned & mentioned.read) - self._earlier.keys()
-        return parse(self._text, {**names, **self._earlier} if self._earlier else names, assigns=assign)
+        namespace = {**names, **self._earlier} if self._earlier else names
+        return parse(self._text, namespace, assigns=assign, earlier=self._earlier.keys())
 
     def _dry_run(
         self, draft: Draft, name: str, keep: Keep, cluster: str | None, *, cache: bool
@@ -379,7 +386,7 @@ def _notation_help() -> str:
     return _NOTATION.replace("OPTIONS", "\n".join(chain.from_iterable(options)))
 
 
-_NOTATION = """A workflow cell, also written %%mpreg, has one line for each step:
+_NOTATION = """A workflow cell, also written %%mpreg, is Python. Its lines become steps:
 
   rows    = parse_csv(text)                 @ "csv-parser"
   clean   = clean_rows(rows, drop=["id"])   @ "clean" | retries(3, backoff=0.2)
@@ -389,7 +396,7 @@ _NOTATION = """A workflow cell, also written %%mpreg, has one line for each step
   report, scores
 
   name = function(...)    A step. %mpreg functions lists the functions
-  rows                    The result of the step `rows`, wherever its line is
+  rows                    The result of the step `rows`, also of an earlier cell
   rows["total"]  rows[0]  A part of the result. rows.total is a field
   [rows, 1]  {"x": rows}  Results inside lists, tuples, sets, values of dicts
   rows["x"].mean()  a + b An expression with results is a step, too
@@ -408,6 +415,8 @@ OPTIONS
   report, scores          The last line names the results to return. Default:
                           the results that no step uses. The last one is shown
                           below the graph
+  if  for  with  x += 1   Other statements work too. Lines that depend on one
+                          object, such as a figure, are joined into one step
   ;                       At the end: run the workflow, but show no view
 
 Afterwards, with -o run:

@@ -154,7 +154,9 @@ def test_completion_never_raises_at_any_position(marked: str):
         assert offered is None or 0 <= offered.length <= cursor
 
 
-FLAGS = "--cluster --out --timeout --keep --detach --cache --dry-run --plain --check --sample --help"
+FLAGS = (
+    "--cluster --out --assign --no-assign --timeout --keep --detach --cache --dry-run --plain --check --sample --help"
+)
 LINES: dict[str, tuple[Command | None, str]] = {
     "‸": (WORKFLOW, FLAGS),
     "--d‸": (WORKFLOW, "--detach --dry-run"),

@@ -89,3 +89,8 @@ def test_a_kernel_shows_warnings_and_figures_between_the_prints(start):
         assert set(re.findall(r"<title>(\w+)[^<]* has warned", marks)) == {"fits"}
         assert "<figure>" not in shown("%%mpreg\nax = draw()")  # The view has it.
         assert shown("%%mpreg --plain\nax = draw()").count("<figure>") == 1
+
+
+def test_a_last_value_that_needs_no_step_is_shown(printed):
+    assert printed("%%mpreg\nk = 4\nearly(k)\nk / 2") == "early 4\n2.0\n"
+    assert printed("%%mpreg\nk = 4\nearly(k)\nk / 2;") == "early 4\n"

@@ -23,6 +23,7 @@ from mpreg_lab.view.reports.files import dot, from_json, mermaid, to_json, trace
 from mpreg_lab.view.reports.html import run_html, run_page
 from mpreg_lab.view.reports.state import time_left
 from mpreg_lab.view.reports.text import run_text
+from mpreg_lab.view.summaries.cell_results import is_worth_showing
 from mpreg_lab.view.summaries.tables import events_frame, fan_out_frame, faults_frame, results_of_steps, sweep_frame
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.parameters import step_with
@@ -337,8 +338,7 @@ class SavedRun:
         A result that cannot be loaded here is replaced by an object that shows the cause.
         """
         shown = {str(name): self._shown(name) for name in self._names_here()}
-        # A line such as `print(x)` is a step that is named after its code. A notebook does not show its None either.
-        return {name: value for name, value in shown.items() if value is not None or "(" not in name}
+        return {name: value for name, value in shown.items() if is_worth_showing(self.record, name, value)}
 
     def _names_here(self) -> Iterable[str]:
         """Return the steps and fan-outs whose results views show."""

@@ -1,0 +1,23 @@
+"""Finds the results that only exist because the statements of a cell have become steps."""
+
+from __future__ import annotations
+
+from mpreg_lab.types import StepName
+from mpreg_lab.view.formats.values import is_picture
+from mpreg_lab.workflow.record import RunRecord
+from mpreg_lab.workflow.steps.blocks import Missing, variable
+from mpreg_lab.workflow.steps.text import FIGURE_MARK
+
+
+def is_worth_showing(record: RunRecord, name: str, value: object) -> bool:
+    """Return whether a view should show a result."""
+    if value is None:
+        # A line such as `print(x)` is named after its code. A notebook does not show its None either.
+        return "(" not in name
+    if not is_picture(value):
+        return type(value) is not Missing
+    # The lines that draw have shown their figure. `fig` and `ax`, which are taken from their step, would repeat it.
+    table = record.table
+    row = record.steps[StepName(name)]._key
+    has_drawn = any(FIGURE_MARK in table.printed.get(need, "") for need in table.needs[row])
+    return not (has_drawn and table.functions[row] == variable.__name__)
