@@ -13,6 +13,7 @@ from typing import Any, NoReturn, cast
 
 from msgspec.structs import replace
 
+from mpreg_lab import runtime
 from mpreg_lab.client.runs.rows import RowOwner, RowRun
 from mpreg_lab.client.runs.run import Run, origins_of, refusal
 from mpreg_lab.client.runs.step_queue import StepQueue, SubmittedStep
@@ -290,6 +291,7 @@ class RunOfRows(Run):
         self._whole, self._keys, self._own_keys, self._row = whole, keys, own, row
         self._positions = {key: position for position, key in enumerate(keys)}
         self._left = set(own)
+        self._reading = runtime.RLock()
         self._version: int | None = -1
         """The version of the whole record that was read last. None: this record is final."""
         self._began_s: float | None = None
@@ -304,7 +306,7 @@ class RunOfRows(Run):
     def record(self) -> RunRecord:
         """The status, times and output of the steps. See RunRecord."""
         if self._version is not None and hasattr(self, "_refused"):  # The constructor has ended.
-            with self._loading:
+            with self._reading:
                 self._read_rows()
         return self._record
 
@@ -349,7 +351,7 @@ class RunOfRows(Run):
 
     def row_ended(self, key: int) -> None:
         """Note that a row has ended. The run ends with the last one."""
-        with self._loading:
+        with self._reading:
             if key not in self._left:
                 return
             self._left.remove(key)

@@ -77,7 +77,7 @@ def _run(loaded: LoadedRun, client: Starter, store: Store) -> Run | None:
     results = store.values(loaded.id, [key for key in sorted(plan.wanted) if status[key].succeeded])
     arrived = {names[key]: payload for key, payload in results.items()}
     if loaded.interrupted:
-        run._payloads.update(arrived)
+        run._arrived.payloads.update(arrived)
         run.lose(connection_lost(record, INTERRUPTED), record.now_s)
         return run
     errors = store.values(loaded.id, [CAUSE, *record.table.failure])

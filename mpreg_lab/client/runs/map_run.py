@@ -48,7 +48,7 @@ class MapRun(RowRun):
         self.briefs = RangeValues(payload_of)
         self.packed_bytes = 0
         self._stopped_at: int | None = None
-        self._payloads = _ResultsByName(self.briefs, self.queue.keys, self.table.names)
+        self._arrived.payloads = _ResultsByName(self.briefs, self.queue.keys, self.table.names)
 
     def __repr__(self) -> str:
         return self._text("Run")
@@ -97,7 +97,7 @@ class MapRun(RowRun):
 
     def result_reader(self) -> Callable[[StepName], Any]:
         """Return a function like `value_of` that does not keep the run and its items alive."""
-        return partial(_result_of, weakref.ref(self), self._payloads)
+        return partial(_result_of, weakref.ref(self), self._arrived.payloads)
 
     def _show_item(self, error: Exception, name: StepName, step: Step) -> None:
         super()._show_item(error, name, step)

@@ -68,7 +68,7 @@ def _small_result(run: Run, step: StepRecord) -> object:
     if (step.usage.out_bytes or 0) > _SMALL_BYTES:
         return _LARGE
     try:
-        payload = run._payloads.get(step.name) or run._fetch(step.name)
+        payload = run._arrived.payloads.get(step.name) or run._fetch(step.name)
         return _LARGE if run._is_large(payload) else payload.copy()
     except Exception as error:  # noqa: BLE001  # unpickling; or a loop has yielded and released it
         return Unavailable(error)

@@ -66,7 +66,6 @@ class RowRun(Run):
     def __init__(self, owner: RowOwner, name: str, *, timeout: float | None = None) -> None:
         self._outside: MutableMapping[tuple[RunId, StepName], SubmittedStep] = {}
         """The rows that represent steps of other runs."""
-        self._error_payloads: dict[int, Payload] = {}
         self._refusals: dict[int, Exception] = {}
         """Why workflows in this run have not run, by their first keys."""
         self._seen: set[int] = set()
@@ -140,7 +139,7 @@ class RowRun(Run):
 
     def _names_here(self) -> Iterable[str]:
         """Return the steps whose results are in this process, except large ones that other steps have used."""
-        table, payloads = self._record.table, self._payloads.copy()
+        table, payloads = self._record.table, self._arrived.payloads.copy()
         used = {need for needs in tuple(table.needs) for need in needs}
         return [
             name
@@ -150,11 +149,11 @@ class RowRun(Run):
 
     def _are_here(self, name: StepName) -> bool:
         """Whether the result of a step is in this process, or those of all steps of a fan-out are."""
-        return all(step in self._payloads for step in self._steps_of(name))
+        return all(step in self._arrived.payloads for step in self._steps_of(name))
 
     def _has_result(self, step: StepName) -> bool:
         key = self.queue.keys.get(step, -1)
-        can_get = step in self._payloads or not self._owner.here
+        can_get = step in self._arrived.payloads or not self._owner.here
         return key >= 0 and can_get and (self._record.table.status[key].succeeded or bool(self._replacement(key)))
 
     def _check_result(self, name: StepName) -> None:
@@ -247,8 +246,7 @@ class RowRun(Run):
 
     def _supply_error(self, row: SubmittedStep, error: Exception, fallback: Fallback | None = None) -> None:
         """Let a row fail. The exception stays in this process, and the entry node receives its text."""
-        self._loaded_errors[row.name] = error
-        self._frames[id(error)] = error.__traceback__
+        self._exceptions.add(row.name, error)
         failure = failure_of(error)
         text = Payload(RemoteError(failure.message, type_name=failure.type_name))
         self.queue.supply(row, Supply(0, None, text, failure, fallback))
@@ -289,14 +287,14 @@ class RowRun(Run):
             if self.queue.has_ended(key):
                 # A step can fail after it has succeeded, if its result was lost and could not be computed again.
                 has_failed = table.status[key] is StepStatus.FAILED
-                if has_failed and payload is not None and table.names[key] not in self._loaded_errors:
-                    self._error_payloads.setdefault(key, payload)
+                if has_failed and payload is not None and table.names[key] not in self._exceptions.loaded:
+                    self._exceptions.packed.setdefault(table.names[key], payload)
                 continue
             status, row = table.status[key], self.queue.rows.get(key)
             if status is StepStatus.FAILED:
                 if payload is None:
                     continue  # RunDone has the exception.
-                self._error_payloads[key] = payload
+                self._exceptions.packed[table.names[key]] = payload
             elif status is StepStatus.CANCELLED:
                 if payload is not None:
                     self._refuse(key, loaded_error(payload))
@@ -334,7 +332,7 @@ class RowRun(Run):
     def _keep(self, key: int, row: SubmittedStep | None, payload: Payload | None) -> None:
         """Store the result of a step that has succeeded. None: it must be fetched."""
         if payload is not None:
-            self._payloads.setdefault(self._record.table.names[key], payload)
+            self._arrived.payloads.setdefault(self._record.table.names[key], payload)
 
     def _refuse(self, key: int, error: Exception) -> None:
         self._suggest_function(error)
@@ -398,7 +396,7 @@ class RowRun(Run):
 
     def holds_result(self, row: SubmittedStep) -> bool:
         """Whether the result of a row is in this process."""
-        return row.name in self._payloads
+        return row.name in self._arrived.payloads
 
     def fetch_result(self, row: SubmittedStep) -> None:
         """Bring the result of a row into this process."""
@@ -420,13 +418,10 @@ class RowRun(Run):
             return None
         if status is StepStatus.CANCELLED:
             return self._refusals.get(key, self._refused if self._has_ended_with_run(key) else None)
-        with self._loading:
-            name = table.names[key]
-            if (payload := self._error_payloads.pop(key, None)) is not None and name not in self._loaded_errors:
-                error = loaded_error(payload)
-                self._frames[id(error)] = error.__traceback__
-                self._loaded_errors[name] = self._described(key, error)
-            return self._loaded_errors.get(name, self._refused or StepSkippedError(f"step {name!r} has no result"))
+        name = table.names[key]
+        if (error := self._exceptions.load(name, partial(self._described, key))) is not None:
+            return error
+        return self._refused or StepSkippedError(f"step {name!r} has no result")
 
     def _described(self, key: int, error: Exception) -> Exception:
         """Add to an exception where it was raised."""
@@ -434,7 +429,7 @@ class RowRun(Run):
         self._suggest_function(error)
         add_note(error, self._place_of(key, name))
         step = self.queue.steps[key]
-        if note := self._stopped_batch(key, step):
+        if note := self._note_on_max_failures(key, step):
             add_note(error, note)
         self._show_item(error, name, step)
         return error
@@ -447,17 +442,17 @@ class RowRun(Run):
 
     @property
     def _errors(self) -> dict[StepName, Exception]:
-        with self._loading:
-            new = sorted(self._error_payloads)
+        with self._exceptions.lock:
+            new = sorted(self._exceptions.packed, key=self.queue.keys.__getitem__)
             skipped = self._skipped_by_cause() if new else {}
-            for key in new:
-                error, name = self.error_of(key), self._record.table.names[key]
+            for name in new:
+                error = self.error_of(self.queue.keys[name])
                 if error is not None and name in skipped:
                     add_note(error, f"skipped because of it: {listed(skipped[name], 8)}")
             if new:
-                found = sorted(self._loaded_errors.copy().items(), key=lambda item: self.queue.keys[item[0]])
-                self._loaded_errors = dict(found)
-            return self._loaded_errors
+                found = sorted(self._exceptions.loaded.copy().items(), key=lambda item: self.queue.keys[item[0]])
+                self._exceptions.loaded = dict(found)
+            return self._exceptions.loaded
 
     def refuse_rows(self, key: int, error: Exception) -> None:
         """Note why the workflow that begins at this key is about to be cancelled."""
@@ -469,7 +464,7 @@ class RowRun(Run):
 
     def traceback_of(self, error: Exception) -> TracebackType | None:
         """Return the traceback that an exception of a step had when it came."""
-        return self._frames.get(id(error))
+        return self._exceptions.traceback_of(error)
 
     def replaces(self, key: int) -> bool:
         """Whether `on_error` has put a value in place of the result of a step."""
@@ -481,11 +476,11 @@ class RowRun(Run):
 
     def keep_value(self, name: StepName, value: Any) -> Any:
         """Note that the caller receives a result, and return it."""
-        return self._noted(name, value)
+        return self._arrived.hand_out(name, value)
 
     def discard_value(self, name: StepName) -> None:
         """Release a result in this process."""
-        self._discard(name)
+        self._arrived.discard(name)
 
     def received(self, *errors: BaseException | None) -> None:
         """Note that the caller has received exceptions of this run."""

@@ -11,7 +11,6 @@ from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from os import PathLike
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from msgspec.structs import replace
@@ -40,12 +39,10 @@ from mpreg_lab.errors import (
     WorkflowError,
     WrongThreadError,
 )
-from mpreg_lab.protocol.messages import RemoteResult, RunDone, StepError
+from mpreg_lab.protocol.messages import RemoteResult, RunDone
 from mpreg_lab.protocol.mpreg import raised
 from mpreg_lab.step_context import CurrentStep, cancel_with_step
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
-from mpreg_lab.values.comparing.fingerprint import fingerprint
-from mpreg_lab.values.copies.copying import IMMUTABLE
 from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.values.payload import Payload, add_note, loaded_error, message_of
 from mpreg_lab.view.formats.style import listed
@@ -72,6 +69,8 @@ from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, figure_mark
 from .code_versions import note_unmodified, note_versions
 from .failed_items import debug_note, set_note
 from .reuse import Origins, Reuse
+from .run_errors import RunErrors
+from .run_results import RunResults
 from .saved_run import SavedRun, Unavailable
 
 if TYPE_CHECKING:
@@ -174,16 +173,10 @@ class Run(SavedRun):
         self.produced: Mapping[int, Payload | RemoteResult] = {}
         """The results by the key of the step, as far as they are in this process and a store needs them."""
         self._origins = Origins()
-        self._payloads: dict[StepName, Payload] = {}
-        self._values: dict[StepName, Any] = {}
-        self.taken: dict[str | tuple[Any, ...], bytes] = {}
+        self._exceptions = RunErrors()
+        self._arrived = RunResults()
+        self.taken: dict[str | tuple[Any, ...], bytes] = self._arrived.taken
         """The results that the caller has received and may modify, by name, with their digests at that moment."""
-        self._discarded: set[StepName] = set()
-        self._loaded_errors: dict[StepName, Exception] = {}
-        self._unloaded_errors: tuple[StepError, ...] = ()
-        self._loading = runtime.RLock()
-        self._frames: dict[int, TracebackType | None] = {}
-        """The original tracebacks by the ids of the exceptions. Raising an exception here adds frames to it."""
         self._refused: Exception | None = None
         cancel_with_step(self)
 
@@ -205,11 +198,13 @@ class Run(SavedRun):
 
         While the run is in progress, or if it failed, the results of the steps that have succeeded.
         """
-        return by_name({name: self._noted(name, self._item(name)) for name in self._returned if self._is_there(name)})
+        return by_name(
+            {name: self._arrived.hand_out(name, self._item(name)) for name in self._returned if self._is_there(name)}
+        )
 
     def _is_there(self, name: StepName) -> bool:
         """Whether a step has a result, or all steps of a fan-out have."""
-        return name in self._payloads or all(map(self._has_result, self._steps_of(name)))
+        return name in self._arrived.payloads or all(map(self._has_result, self._steps_of(name)))
 
     def _steps_of(self, name: StepName) -> Sequence[StepName]:
         """Return the steps of a fan-out that were not left out, or else the step itself."""
@@ -221,12 +216,12 @@ class Run(SavedRun):
 
     def _shown(self, name: str) -> Any:
         step = StepName(name)
-        if step in self._values:
-            return self._values[step]
-        if step not in self._payloads and self.record.group(step) is not None:
+        if step in self._arrived.values:
+            return self._arrived.values[step]
+        if step not in self._arrived.payloads and self.record.group(step) is not None:
             return list(map(self._shown, self._steps_of(step)))
         try:
-            payload = self._payloads.get(step)
+            payload = self._arrived.payloads.get(step)
             # The run would keep the caller's copy in memory, while the payload can move to disk.
             return payload.copy() if payload is not None and self._is_large(payload) else self._result(step)
         except Exception as error:  # noqa: BLE001  # a view must appear, also if the step has failed when it ran again
@@ -242,7 +237,7 @@ class Run(SavedRun):
         return self.plan.returns
 
     def _has_result(self, step: StepName) -> bool:
-        if step in self._payloads:
+        if step in self._arrived.payloads:
             return True
         if self._replacement(self._plan.keys[step]) is not None:
             return True
@@ -296,13 +291,7 @@ class Run(SavedRun):
             return self.constants[name]
         if not isinstance(name, tuple):
             name = self.record.known(name)
-        return self._noted(name, self._item(name))
-
-    def _noted(self, name: str | tuple[Any, ...], found: Any) -> Any:
-        """Note that the caller receives a result."""
-        if type(found) not in IMMUTABLE and name not in self.taken:
-            self.taken[name] = fingerprint(found).digest
-        return found
+        return self._arrived.hand_out(name, self._item(name))
 
     def _item(self, name: str | tuple[Any, ...]) -> Any:
         if isinstance(name, tuple):
@@ -312,11 +301,10 @@ class Run(SavedRun):
         return self._result(StepName(name))
 
     def _result(self, name: StepName) -> Any:
-        if name in self._payloads:
-            return self._own(name)
-        self._check_result(name)
-        self._payloads[name] = self._replacement(self._plan.keys[name]) or self._fetch(name)
-        return self._own(name)
+        if name not in self._arrived.payloads:
+            self._check_result(name)
+            self._arrived.payloads[name] = self._replacement(self._plan.keys[name]) or self._fetch(name)
+        return self._arrived.own(name, copy=self.copies_results)
 
     def _check_result(self, name: StepName) -> None:
         """Raise the exception that says why a step has no result, unless it has one."""
@@ -328,12 +316,12 @@ class Run(SavedRun):
 
     def _items(self, group: Group) -> list[Any]:
         """Return the results of a fan-out. After the end, it is the same list each time: callers may modify it."""
-        if group.name not in self._values:
+        if group.name not in self._arrived.values:
             items = [self._item(member) for member in self.record.present(group).steps]
             if not self.done:  # More steps may follow.
                 return items
-            self._values.setdefault(group.name, items)
-        found: list[Any] = self._values[group.name]
+            self._arrived.values.setdefault(group.name, items)
+        found: list[Any] = self._arrived.values[group.name]
         return found
 
     @property
@@ -376,7 +364,7 @@ class Run(SavedRun):
         failed = {step.name: step._key for step in record.failed if step.fallback is None}
         for group in record.groups if failed else ():
             first = next((failed[step] for step in group.steps if step in failed), None)
-            if first is not None and (stopped := self._stopped_batch(first, self.workflow.steps[first])):
+            if first is not None and (stopped := self._note_on_max_failures(first, self.workflow.steps[first])):
                 return [stopped]
             if first is not None and (good := sum(record.steps[step].status.succeeded for step in group.steps)):
                 name = repr(group.name)
@@ -386,7 +374,7 @@ class Run(SavedRun):
                 ]
         return []
 
-    def _stopped_batch(self, key: int, step: Step) -> str:
+    def _note_on_max_failures(self, key: int, step: Step) -> str:
         """Return a note if a step has failed although it has `on_error`, because too many others have."""
         if step.max_failures is None or key in self.record.table.fallback:
             return ""
@@ -481,17 +469,12 @@ class Run(SavedRun):
 
     def single_result(self) -> Any:
         """Return the result of a run that only its caller uses, and that has one step. The result is not copied."""
-        (payload,) = self._payloads.values()
+        (payload,) = self._arrived.payloads.values()
         return payload.value()
-
-    def _discard(self, step: StepName) -> None:
-        self._discarded.add(step)
-        self._payloads.pop(step, None)
-        self._values.pop(step, None)
 
     def arrived_results(self) -> dict[StepName, Any]:
         """Return the results that are in this process."""
-        return {step: self._own(step) for step in tuple(self._payloads)}
+        return {step: self._arrived.own(step, copy=self.copies_results) for step in tuple(self._arrived.payloads)}
 
     def print_output(self) -> None:
         """Print the output of all steps."""
@@ -512,7 +495,7 @@ class Run(SavedRun):
         from mpreg_lab.view.formats.values import is_picture
 
         try:
-            return step in self._payloads and is_picture(self._result(step))
+            return step in self._arrived.payloads and is_picture(self._result(step))
         except MpregError:  # It cannot be loaded here.
             return False
 
@@ -739,10 +722,9 @@ class Run(SavedRun):
 
     def finish(self, done: RunDone) -> None:
         """End the run with the results and exceptions that the entry node has sent."""
-        self._payloads.update(done.results)
-        for step in tuple(self._discarded):  # The node may have sent the results before it knew this.
-            self._payloads.pop(step, None)
-        self._unloaded_errors = done.errors
+        self._arrived.add(done.results)
+        if done.errors:
+            self._exceptions.packed = {failed.step: failed.error for failed in done.errors}
         if done.refused is not None:
             self._refused = loaded_error(done.refused)
             if isinstance(self._refused, MpregError) and hasattr(self._refused, "run"):
@@ -793,20 +775,16 @@ class Run(SavedRun):
 
     @property
     def _errors(self) -> dict[StepName, Exception]:
-        """The exceptions of failed steps.
-
-        They are unpickled on first use, on the thread of the caller: 25,000 of them take seconds, during which the
-        event loop of the client could not send heartbeats.
-        """
-        if self._unloaded_errors:
-            with self._loading:
-                skipped = self._skipped_by_cause() if self._unloaded_errors else {}
-                for failed in self._unloaded_errors:
-                    error = loaded_error(failed.error)
-                    self._frames[id(error)] = error.__traceback__
-                    self._loaded_errors[failed.step] = self._with_notes(failed.step, error, skipped)
-                self._unloaded_errors = ()
-        return self._loaded_errors
+        """The exceptions of failed steps."""
+        errors = self._exceptions
+        if errors.packed:
+            with errors.lock:
+                skipped = self._skipped_by_cause()
+                # If several steps have failed without a fallback, their group has the advice.
+                advises = len(errors.packed) + len(errors.loaded) == len(self.record.table.fallback) + 1
+                for step in tuple(errors.packed):
+                    errors.load(step, partial(self._with_notes, step, skipped=skipped, advises=advises))
+        return errors.loaded
 
     def _end(self) -> None:
         if self.record.status is RunStatus.RUNNING:  # It was refused, so no step has started.
@@ -843,7 +821,7 @@ class Run(SavedRun):
     def _as_it_came(self, error: Exception) -> Exception:
         """Return the exception with its original traceback."""
         self.raised = True
-        return error.with_traceback(self._frames.get(id(error)))
+        return error.with_traceback(self._exceptions.traceback_of(error))
 
     def _report_changes(self, seen: int = -1) -> None:
         """Call the listeners if the record has changed, now and repeatedly until the run ends."""
@@ -926,8 +904,8 @@ class Run(SavedRun):
                 step=user,
                 run=self,
             )
-        if name in self._payloads and name not in self._values:
-            return self._payloads[name].value()
+        if name in self._arrived.payloads and name not in self._arrived.values:
+            return self._arrived.payloads[name].value()
         try:
             return self._owner.fetch(self.id, name).result().value()
         except MpregError as exc:
@@ -945,15 +923,6 @@ class Run(SavedRun):
                 f"Request it in advance: Workflow(..., returns=[{step!r}])"
             )
         return self._owner.fetch(self.id, step).result()
-
-    def _own(self, step: StepName) -> Any:
-        """Return a result that the caller may modify. It is the same object on each call, and not used by any step."""
-        if step not in self._values:
-            payload = self._payloads[step]
-            self._values.setdefault(step, payload.copy() if self.copies_results else payload.value())
-            # Release the pickled form, which may be large.
-            self._payloads[step] = Payload(self._values[step])
-        return self._values[step]
 
     def _why_no_result(self, name: StepName) -> Exception:
         step = self.record.steps[name]
@@ -985,15 +954,14 @@ class Run(SavedRun):
         label = f", {text}" if (text := self.record.label(table.names[key])) else ""
         return f"in step {name!r} ({table.functions[key]}{label}){where}, attempt {max(1, table.attempts[key])}"
 
-    def _with_notes(self, name: StepName, error: Exception, skipped: Mapping[StepName, list[StepName]]) -> Exception:
+    def _with_notes(
+        self, name: StepName, error: Exception, skipped: Mapping[StepName, list[StepName]], *, advises: bool = False
+    ) -> Exception:
         notes = [self._place_of(self._plan.keys[name], name)]
         if name in skipped:
             notes.append(f"skipped because of it: {listed(skipped[name], 8)}")
-        if (
-            len(self._unloaded_errors) == len(self.record.table.fallback) + 1
-            and self.record.steps[name].fallback is None
-        ):
-            notes += filter(None, [self.advice])  # If there are several, their group has it.
+        if advises and self.record.steps[name].fallback is None:
+            notes += filter(None, [self.advice])
         for note in notes:
             add_note(error, note)
         if name.endswith("]"):  # The step of an item.

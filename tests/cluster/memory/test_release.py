@@ -77,7 +77,7 @@ def test_showing_a_run_keeps_no_copy_of_its_large_results(cluster):
     assert (shown.pop("a")[0], shown, copy()) == (7, {"b": 7}, None)
     assert grown.shown_results() == {"last": 7}
     assert "array([7." in run._repr_mimebundle_()["text/html"]
-    assert "a" not in run._values
+    assert "a" not in run._arrived.values
 
 
 def test_only_returned_results_are_kept_on_request(cluster):
