@@ -253,7 +253,7 @@ def test_cells_keep_their_order_if_the_wait_ends_while_they_arrive(notebook: Not
     waits = notebook.send(
         """
         arrived.wait(30)
-        asyncio.get_running_loop().call_soon(lambda: (run.cancel(), run._done.wait(30)))
+        asyncio.get_running_loop().call_soon(lambda: (run.cancel(), run._completion.done.wait(30)))
         run.join()
         """
     )

@@ -72,6 +72,7 @@ class FuturesRun(RowRun):
     def __init__(self, owner: RowOwner, release_with: Callable[[SubmittedStep], object]) -> None:
         super().__init__(owner, "calls")
         self._release_with = release_with
+        self._taking = runtime.Lock()  # Threads that take a result at once must get the same copy.
         self._outside = weakref.WeakValueDictionary()
         self._calls = weakref.WeakKeyDictionary[SubmittedStep, KeptCall]()
         """For a row that represents a call of another run, it is that call."""
@@ -148,7 +149,7 @@ class FuturesRun(RowRun):
         payload = row.payload or self._fetch(row.name)
         if type(payload) is not _Taken:
             value = payload.copy() if self.copies_results else payload.value()
-            with self._lock:
+            with self._taking:
                 if type(row.payload) is not _Taken:
                     row.payload = _Taken(value)
         assert row.payload is not None

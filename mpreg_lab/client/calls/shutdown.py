@@ -73,7 +73,7 @@ def _wait_for_calls(client: Submitter) -> None:
             if isinstance(call, CallFuture):
                 _wait_for_future(client, call)
             else:
-                wait(call, call._done, None)
+                wait(call, call._completion.done, None)
             client.calls.discard(call)
     for output in tuple(client.outputs):
         print_output(output)

@@ -67,6 +67,7 @@ from mpreg_lab.workflow.steps.names import by_name
 from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, figure_mark
 
 from .code_versions import note_unmodified, note_versions
+from .completion import Completion
 from .failed_items import debug_note, set_note
 from .reuse import Origins, Reuse
 from .run_errors import RunErrors
@@ -143,13 +144,7 @@ class Run(SavedRun):
         self._user_line = user_line()
         self.inputs: dict[StepName, tuple[RunId, StepName]] = {}
         """For each step that represents a result of an earlier run: that run, and the step there."""
-        self._done = runtime.Event()
-        self._lock = runtime.Lock()
-        self._on_change: list[Callable[[Run], object]] = []
-        self._has_told_end = False
-        self._on_end: list[Callable[[], object]] = []
-        self._waiters: list[Callable[[], object]] = []
-        """Called as soon as the run has ended, on any thread."""
+        self._completion: Completion[Run] = Completion()
         self.after_wait: Callable[[Run, float | None], object] | None = None
         """Completes the record when the program has waited for the end. It can block, up to the given timeout."""
         self.lazy = False
@@ -383,7 +378,7 @@ class Run(SavedRun):
     @property
     def done(self) -> bool:
         """Whether the run has ended, successfully or not."""
-        return self._done.is_set()
+        return self._completion.done.is_set()
 
     # --- waiting ---
 
@@ -420,7 +415,7 @@ class Run(SavedRun):
                 )
             try:
                 with program:
-                    if not wait(self, self._done, timeout):
+                    if not wait(self, self._completion.done, timeout):
                         return False
             except KeyboardInterrupt:
                 self.cancel()
@@ -649,12 +644,7 @@ class Run(SavedRun):
 
     def on_change(self, callback: Callable[[Run], object]) -> None:
         """Call `callback(run)` on the event loop of the client after each change, and once when the run has ended."""
-        with self._lock:
-            if self._has_told_end:
-                return
-            self._on_change.append(callback)
-            is_first = len(self._on_change) == 1
-        if is_first:
+        if self._completion.on_change(callback):
             self._owner.call_soon(self._report_changes)
 
     def on_end(self, callback: Callable[[], object]) -> None:
@@ -662,20 +652,11 @@ class Run(SavedRun):
 
         If the run has already ended, call it immediately, on the current thread.
         """
-        with self._lock:
-            # While earlier callbacks have not been called yet, this one follows them.
-            if self._on_end or not self._done.is_set():
-                self._on_end.append(callback)
-                return
-        callback()
+        self._completion.on_end(callback)
 
     def at_end(self, callback: Callable[[], object]) -> None:
         """Call `callback()` immediately when the run has ended, on any thread. It must not block."""
-        with self._lock:
-            if not self._done.is_set():
-                self._waiters.append(callback)
-                return
-        callback()
+        self._completion.at_end(callback)
 
     # --- export and display ---
 
@@ -795,28 +776,11 @@ class Run(SavedRun):
         self._origins.mark(self.record)  # Changes from another process have replaced the marks.
         if self.record.status is not RunStatus.DONE:
             note_unmodified(self._origins.versions, self._owner.function)
-        with self._lock:
-            self._done.set()
-            waiters, self._waiters = self._waiters, []
-        for waiter in waiters:
-            waiter()
-        if self._on_end or self._on_change:
+        if self._completion.end():
             if self._owner.here:
-                self._notify_end()
+                self._completion.notify(self)
             else:
-                self._owner.call_soon(self._notify_end)
-        else:
-            self._has_told_end = True
-
-    def _notify_end(self) -> None:
-        with self._lock:
-            callbacks, self._on_end = self._on_end, []
-        for callback in callbacks:
-            callback()
-        self._changed()
-        with self._lock:
-            # Callbacks that refer to the run would keep its values until the next garbage collection.
-            self._has_told_end, self._on_change = True, []
+                self._owner.call_soon(partial(self._completion.notify, self))
 
     def _as_it_came(self, error: Exception) -> Exception:
         """Return the exception with its original traceback."""
@@ -829,7 +793,7 @@ class Run(SavedRun):
         if not self.done:
             asyncio.get_running_loop().call_later(LIVE_S, self._report_changes, version)
             if version != seen:
-                self._changed()
+                self._completion.changed(self)
 
     def apply(self, events: Iterable[Event]) -> None:
         """Deprecated: use `mpreg_lab.workflow.events.happen` with `run.record`."""
@@ -838,11 +802,7 @@ class Run(SavedRun):
         warn_deprecated("Run.apply", instead="mpreg_lab.workflow.events.happen(run.record, event)")
         for event in events:
             happen(self.record, event)
-        self._changed()
-
-    def _changed(self) -> None:
-        for callback in tuple(self._on_change):
-            callback(self)
+        self._completion.changed(self)
 
     async def _wait_async(self) -> Run:
         await self.ended()
