@@ -32,7 +32,8 @@ from .keywords import MapArguments, NoResult, Options, lists_options
 from .loop.mapping import Mapping, MapResults
 from .loop.settings import jobs_among
 from .options import CallOptions
-from .runs.run import Run, in_coroutine, started_run
+from .runs.rerun import started_run
+from .runs.run import Run, in_coroutine
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -14,6 +14,7 @@ from typing import Any, NoReturn, cast
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.client.runs.rerun import Rerun
 from mpreg_lab.client.runs.rows import RowOwner, RowRun
 from mpreg_lab.client.runs.run import Run, origins_of, refusal
 from mpreg_lab.client.runs.step_queue import StepQueue, SubmittedStep
@@ -414,18 +415,17 @@ class RunOfRows(Run):
             return self._whole.result_of(self._row)
         return self._whole.value_of(self._name_on_nodes(name))
 
-    def _rerun(self, keep: tuple[StepName, ...], from_step: str | None, timeout: float | None) -> Future[Run]:
+    def _rerun(self, rerun: Rerun) -> Future[Run]:
         whole, row = self._whole, self._row
         if row is None or not isinstance(whole, FuturesRun) or len(self._keys) == 1:
-            return super()._rerun(keep, from_step, timeout)
+            return super()._rerun(rerun)
         first, *others = self.workflow.steps
         calls = {each.name: whole.call_of(each) for each in row.inputs} or whole.call_of(row).inputs
         inputs = {step.name: calls.get(self._name_on_nodes(step.name)) for step in others}
         held: list[SubmittedStep] = []
-        plan = _with_inputs(first, inputs, inputs.keys() - {*keep}, held)
-        earlier = {**{step: (self, step) for step in keep}, **plan.earlier}
-        plan = replace(plan, earlier=earlier, fresh=self._fresh(from_step))
-        started = self._owner.rerun(plan, self.timeout if timeout is None else timeout)
+        plan = _with_inputs(first, inputs, inputs.keys() - {*rerun.reuse.keep}, held)
+        plan = replace(plan, earlier={**rerun.earlier, **plan.earlier}, fresh=rerun.fresh)
+        started = self._owner.rerun(plan, rerun.timeout)
         started.add_done_callback(lambda _: held.clear())
         return started
 

@@ -9,6 +9,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.client.runs.rerun import Rerun
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.errors import RunCancelledError
@@ -94,12 +95,9 @@ class GrowingRun(OpenRun):
     def _names_here(self) -> Iterable[str]:
         return filter(self._are_here, self._returned)
 
-    def _rerun(self, keep: tuple[StepName, ...], from_step: str | None, timeout: float | None) -> Future[Run]:
-        earlier = {step: (self, step) for step in keep}
-        timeout = self.timeout if timeout is None else timeout
-        return start_growing(
-            self._submitter, with_latest_functions(self._whole), timeout, earlier, self._fresh(from_step)
-        )
+    def _rerun(self, rerun: Rerun) -> Future[Run]:
+        workflow = with_latest_functions(self._whole)
+        return start_growing(self._submitter, workflow, rerun.timeout, rerun.earlier, rerun.fresh)
 
     def _refuse(self, key: int, error: Exception) -> None:
         super()._refuse(key, error)

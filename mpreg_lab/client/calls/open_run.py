@@ -12,6 +12,7 @@ from typing import Any, Self
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.blocking import hide_internal_frames
 from mpreg_lab.client.frontend import frontend
+from mpreg_lab.client.runs.rerun import Rerun
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.run import Run, note_functions
 from mpreg_lab.client.runs.step_queue import SubmittedStep
@@ -139,9 +140,9 @@ class OpenRun(RowRun):
         if self._token is not None and (found := collecting.get()) is not None and found[1]() is self:
             raise RunNotFinishedError("the run is still open. Do this after the end of its `with` block", run=self)
 
-    def _kept(self, from_failed: bool, from_step: str | None) -> tuple[StepName, ...]:
+    def _new_rerun(self, from_failed: bool, from_step: str | None, from_outdated: bool, timeout: float | None) -> Rerun:
         self._check_outside()
-        return super()._kept(from_failed, from_step)
+        return super()._new_rerun(from_failed, from_step, from_outdated, timeout)
 
     # --- deprecated ---
 

@@ -7,7 +7,6 @@ import sys
 import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from os import PathLike
@@ -56,7 +55,6 @@ from mpreg_lab.workflow.plan import (
     SENT_FUNCTION,
     Plan,
     did_you_mean,
-    kept_steps,
     named_groups,
     unknown_function,
     with_latest_functions,
@@ -69,6 +67,7 @@ from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, figure_mark
 from .code_versions import note_unmodified, note_versions
 from .completion import Completion
 from .failed_items import debug_note, set_note
+from .rerun import Rerun, warn_if_outdated
 from .reuse import Origins, Reuse
 from .run_errors import RunErrors
 from .run_results import RunResults
@@ -563,7 +562,7 @@ class Run(SavedRun):
         """
         with program:
             run, reuse = start_rerun(self, from_failed, from_step, from_outdated, timeout)
-            _warn_if_outdated(reuse, run)
+            warn_if_outdated(reuse, run)
             if wait:
                 run.join()
         return run.wait() if wait and check else run
@@ -579,53 +578,29 @@ class Run(SavedRun):
         from_outdated: bool = False,
     ) -> Run:
         """Async variant of `rerun`. Works on any event loop."""
-        reuse = self._reuse(from_failed, from_step, from_outdated)
+        rerun = self._new_rerun(from_failed, from_step, from_outdated, timeout)
         with program:
-            found = None
-            with suppress(MpregError):  # The rerun reports it.
-                if (started := self._look_up(reuse, timeout)) is not None:
-                    found = (await (await started_run(started)).ended()).record
-            reuse.decide(found, runs_outdated=from_outdated)
-            run = await started_run(self._rerun(reuse.keep, from_step, timeout))
-            self._hand_over(run, reuse, reuses=from_failed or from_outdated or from_step is not None)
-            _warn_if_outdated(reuse, run)
+            run = await rerun.start_async(self._rerun)
+            run._take_over(rerun, self)
+            warn_if_outdated(rerun.reuse, run)
             if not wait:
                 return run
             return await (run if check else run.ended())
 
-    def _reuse(self, from_failed: bool, from_step: str | None, from_outdated: bool) -> Reuse:
-        keep = self._kept(from_failed or (from_outdated and from_step is None), from_step)
-        return Reuse(self.plan, self.record, self._origins, keep, self._owner.function)
-
-    def _look_up(self, reuse: Reuse, timeout: float | None) -> Future[Run] | None:
-        """Ask the cache about the results that a rerun would reuse. None: they do not use it."""
-        if (lookups := reuse.lookups()) is None:
-            return None
-        plan = replace(lookups[0], earlier={step: (self, step) for step in lookups[1]})
-        return self._owner.look_up(plan, self.timeout if timeout is None else timeout)
-
-    def _rerun(self, keep: tuple[StepName, ...], from_step: str | None, timeout: float | None) -> Future[Run]:
+    def _rerun(self, rerun: Rerun) -> Future[Run]:
         workflow = with_latest_functions(self.template or self.workflow)
-        earlier = {step: (self, step) for step in keep}
-        plan = replace(self.plan, workflow=workflow, earlier=earlier, fresh=self._fresh(from_step))
-        return self._owner.rerun(plan, self.timeout if timeout is None else timeout)
+        plan = replace(self.plan, workflow=workflow, earlier=rerun.earlier, fresh=rerun.fresh)
+        return self._owner.rerun(plan, rerun.timeout)
 
-    def _hand_over(self, rerun: Run, reuse: Reuse, *, reuses: bool) -> None:
-        """Give a rerun the text of the workflow and, if it reuses results, their origins and the time spent on them."""
-        rerun.cell, record = self.cell, self.record
-        rerun.constants = self.constants
-        note_functions(rerun, rerun.workflow.steps)
-        rerun._origins.reused, rerun._origins.outdated = reuse.reused, reuse.outdated
-        rerun._origins.mark(rerun.record)
-        if reuses:
-            rerun.record.earlier_s = record.earlier_s + (record.duration_s or record.now_s)
+    def _take_over(self, rerun: Rerun, old: Run) -> None:
+        """Take the text of the workflow from the run that this one repeats, and the origins of reused results."""
+        self.cell = old.cell
+        self.constants = old.constants
+        note_functions(self, self.workflow.steps)
+        rerun.hand_over(self._origins, self.record)
 
-    def _fresh(self, from_step: str | None) -> tuple[StepName, ...]:
-        """Return the steps of a rerun that do not use the cache."""
-        return () if from_step is None else tuple(self.record.members(StepName(from_step)))
-
-    def _kept(self, from_failed: bool, from_step: str | None) -> tuple[StepName, ...]:
-        """Return the steps whose results are reused."""
+    def _new_rerun(self, from_failed: bool, from_step: str | None, from_outdated: bool, timeout: float | None) -> Rerun:
+        """Check the arguments of `rerun`, and prepare it."""
         if not self.done:
             raise RunNotFinishedError(
                 "the run is still in progress. Wait for it with run.wait() or cancel it with run.cancel() first",
@@ -633,14 +608,11 @@ class Run(SavedRun):
             )
         if from_failed and from_step is not None:
             raise WorkflowError("give from_failed=True or from_step=..., not both")
-        if from_step is None:
-            if from_failed:
-                return kept_steps(self.plan, self.record.steps, ())
-            return tuple([step.name for step in self.workflow.steps if step.function == EARLIER_RESULT])
-        again = self.record.members(self.record.known(from_step))
-        if not self.record.steps.keys() >= set(again):
-            raise self._unknown(from_step)
-        return kept_steps(self.plan, self.record.steps, again)
+        if from_step is not None:
+            again = self.record.members(self.record.known(from_step))
+            if not self.record.steps.keys() >= set(again):
+                raise self._unknown(from_step)
+        return Rerun(self, self._origins, self._owner, from_failed, from_step, from_outdated, timeout)
 
     def on_change(self, callback: Callable[[Run], object]) -> None:
         """Call `callback(run)` on the event loop of the client after each change, and once when the run has ended."""
@@ -988,37 +960,13 @@ def start_rerun(
     old: Run, from_failed: bool, from_step: str | None, from_outdated: bool, timeout: float | None
 ) -> tuple[Run, Reuse]:
     """Same as `old.rerun(wait=False)`, but leave the message about outdated results to the caller."""
-    reuse = old._reuse(from_failed, from_step, from_outdated)
+    rerun = old._new_rerun(from_failed, from_step, from_outdated, timeout)
     if old._owner.here:
         raise WrongThreadError("rerun() on the event loop of the cluster would deadlock. Use `await run.rerun_async()`")
     with program:
-        found = None
-        with suppress(MpregError):  # The rerun reports it.
-            if (started := old._look_up(reuse, timeout)) is not None:
-                lookups = _started(started)
-                lookups.join()
-                found = lookups.record
-        reuse.decide(found, runs_outdated=from_outdated)
-        run = _started(old._rerun(reuse.keep, from_step, timeout))
-        old._hand_over(run, reuse, reuses=from_failed or from_outdated or from_step is not None)
-    return run, reuse
-
-
-def _started(started: Future[Run]) -> Run:
-    try:
-        return started.result()
-    except KeyboardInterrupt:
-        started.add_done_callback(_cancel)
-        raise
-
-
-def _warn_if_outdated(reuse: Reuse, rerun: Run) -> None:
-    if text := reuse.message("rerun(from_outdated=True)"):
-        try:
-            warn_caller(text)
-        except Warning:  # The caller does not receive the run.
-            rerun.cancel()
-            raise
+        run = rerun.start(old._rerun)
+        run._take_over(rerun, old)
+    return run, rerun.reuse
 
 
 def refusal(raises: Callable[..., object], *args: object, why: str) -> partial[object]:
@@ -1055,20 +1003,6 @@ def _from_text(failure: Failure, step: StepName) -> Exception:
     if isinstance(error, RemoteError):
         error.step = step
     return error
-
-
-async def started_run(started: Future[Run]) -> Run:
-    """Wait until a run has started. Cancelling the awaiting task cancels the run."""
-    try:
-        return await asyncio.wrap_future(started)
-    except asyncio.CancelledError:
-        started.add_done_callback(_cancel)
-        raise
-
-
-def _cancel(started: Future[Run]) -> None:
-    if not started.cancelled() and started.exception() is None:
-        started.result().cancel()
 
 
 def _goes_on(timeout: float | None) -> TimeoutError:

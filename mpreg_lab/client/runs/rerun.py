@@ -1,0 +1,160 @@
+"""Running a workflow again: which results are taken from the old run, and the start of the new one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any, Protocol, TypeVar
+
+from msgspec.structs import replace
+
+from mpreg_lab.deprecation import warn_caller
+from mpreg_lab.errors import MpregError
+from mpreg_lab.types import FunctionName, StepName
+from mpreg_lab.workflow.plan import EARLIER_RESULT, Plan, kept_steps
+from mpreg_lab.workflow.record import RunRecord
+
+from .reuse import Origins, Reuse
+
+
+class _Run(Protocol):
+    """What this module needs of a Run, whose module imports it."""
+
+    record: RunRecord
+    timeout: float | None
+
+    @property
+    def plan(self) -> Plan: ...
+    def join(self) -> bool: ...
+    async def join_async(self) -> bool: ...
+    def cancel(self) -> None: ...
+
+
+class _Owner(Protocol):
+    """The same for its Owner."""
+
+    def function(self, name: FunctionName) -> Callable[..., Any] | None: ...
+    def look_up(self, plan: Plan, timeout: float | None) -> Future[Any]: ...
+
+
+R = TypeVar("R", bound=_Run)
+
+
+class Rerun:
+    """One request to repeat a run that has ended. See `Run.rerun` for the options.
+
+    Attributes:
+        reuse: Decides which of the results that the options would keep are still current.
+        fresh: The steps that run even if they are cached.
+        timeout: That of the new run.
+    """
+
+    def __init__(
+        self,
+        old: _Run,
+        origins: Origins,
+        owner: _Owner,
+        from_failed: bool,
+        from_step: str | None,
+        from_outdated: bool,
+        timeout: float | None,
+    ) -> None:
+        self._old = old
+        self._owner = owner
+        self._runs_outdated = from_outdated
+        self._reuses = from_failed or from_outdated or from_step is not None
+        self.timeout = old.timeout if timeout is None else timeout
+        self.fresh: tuple[StepName, ...] = ()
+        plan = old.plan
+        record = old.record
+        if from_step is not None:
+            self.fresh = tuple(record.members(StepName(from_step)))
+            keep = kept_steps(plan, record.steps, record.members(record.known(from_step)))
+        elif self._reuses:
+            keep = kept_steps(plan, record.steps, ())
+        else:
+            # These are results of other runs, so this workflow cannot compute them.
+            keep = tuple([step.name for step in plan.workflow.steps if step.function == EARLIER_RESULT])
+        self.reuse = Reuse(plan, record, origins, keep, owner.function)
+
+    @property
+    def earlier(self) -> dict[StepName, tuple[Any, StepName]]:
+        """The results that are reused. See `Plan.earlier`."""
+        return {step: (self._old, step) for step in self.reuse.keep}
+
+    def start(self, submit: Callable[[Rerun], Future[R]]) -> R:
+        """Ask the cache which results are current, and return the new run.
+
+        Args:
+            submit: Starts the new run. Each kind of run has its own way.
+        """
+        found = None
+        with suppress(MpregError):  # The new run reports it.
+            if (started := self._look_up()) is not None:
+                lookups = _started(started)
+                lookups.join()
+                found = lookups.record
+        self.reuse.decide(found, runs_outdated=self._runs_outdated)
+        return _started(submit(self))
+
+    async def start_async(self, submit: Callable[[Rerun], Future[R]]) -> R:
+        """Async variant of `start`."""
+        found = None
+        with suppress(MpregError):
+            if (started := self._look_up()) is not None:
+                lookups = await started_run(started)
+                await lookups.join_async()
+                found = lookups.record
+        self.reuse.decide(found, runs_outdated=self._runs_outdated)
+        return await started_run(submit(self))
+
+    def _look_up(self) -> Future[_Run] | None:
+        """Ask the cache about the results to reuse. None: their steps do not use it."""
+        if (lookups := self.reuse.lookups()) is None:
+            return None
+        plan, inputs = lookups
+        plan = replace(plan, earlier={step: (self._old, step) for step in inputs})
+        return self._owner.look_up(plan, self.timeout)
+
+    def hand_over(self, origins: Origins, record: RunRecord) -> None:
+        """Give the new run the origins of the reused results, and the time that was spent on them."""
+        origins.reused = self.reuse.reused
+        origins.outdated = self.reuse.outdated
+        origins.mark(record)
+        if self._reuses:
+            old = self._old.record
+            record.earlier_s = old.earlier_s + (old.duration_s or old.now_s)
+
+
+def warn_if_outdated(reuse: Reuse, run: _Run) -> None:
+    """Warn if a new run reuses outdated results."""
+    if text := reuse.message("rerun(from_outdated=True)"):
+        try:
+            warn_caller(text)
+        except Warning:  # The caller does not receive the run.
+            run.cancel()
+            raise
+
+
+async def started_run(started: Future[R]) -> R:
+    """Wait until a run has started. Cancelling the awaiting task cancels the run."""
+    try:
+        return await asyncio.wrap_future(started)
+    except asyncio.CancelledError:
+        started.add_done_callback(_cancel)
+        raise
+
+
+def _started(started: Future[R]) -> R:
+    try:
+        return started.result()
+    except KeyboardInterrupt:
+        started.add_done_callback(_cancel)
+        raise
+
+
+def _cancel(started: Future[R]) -> None:
+    if not started.cancelled() and started.exception() is None:
+        started.result().cancel()
