@@ -51,9 +51,8 @@ from mpreg_lab.types import FunctionName, RunId, Secret, StepName
 from mpreg_lab.values.copies.copying import SubmittedMemo, copied_arguments
 from mpreg_lab.values.items import payload_of
 from mpreg_lab.values.payload import CannotTravelError, Payload
-from mpreg_lab.workflow.chunks import shape_of
 from mpreg_lab.workflow.model import Keep, Step, Workflow, references
-from mpreg_lab.workflow.plan import Plan, validate, with_sent_functions
+from mpreg_lab.workflow.plan import Plan, shape_of, validate, with_sent_functions
 from mpreg_lab.workflow.ranges import RangeValues
 from mpreg_lab.workflow.scheduling.rows import NO_STEPS
 

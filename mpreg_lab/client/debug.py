@@ -37,7 +37,7 @@ from mpreg_lab.values.payload import CannotTravelError, Payload, message_of
 from mpreg_lab.values.stand_in import StandIn
 from mpreg_lab.view.formats.tracebacks import library_of
 from mpreg_lab.view.formats.values import encodable
-from mpreg_lab.workflow.chunks import CHUNK, for_each_call
+from mpreg_lab.workflow import chunks
 from mpreg_lab.workflow.model import Ref, Step, follow, substitute
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.steps.blocks import without_waits
@@ -226,8 +226,7 @@ def call_of(
     function = function.load() if isinstance(function, StandIn) else function
     args = tuple([substitute(value, resolve) for value in step.args[step.function == SENT_FUNCTION :]])
     kwargs = {keyword: substitute(value, resolve) for keyword, value in without_waits(step.kwargs).items()}
-    if CHUNK in kwargs:
-        function = for_each_call(function)
+    function = chunks.adapted(function, kwargs)
     seed = None if step.seed is None else seed_of(step.seed, step.seed_position, context.step)
     return StepCall(context, function, args, kwargs, exception, _seed=seed)
 

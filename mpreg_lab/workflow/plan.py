@@ -27,6 +27,7 @@ from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, NodeName, StepName
 from mpreg_lab.workflow.steps.latest import latest_version
 
+from .chunks import arguments_per_call
 from .model import SENT_FUNCTION as SENT_FUNCTION
 from .model import (
     Group,
@@ -107,6 +108,15 @@ class Plan(msgspec.Struct, frozen=True):
         table = self.record().table
         steps = tuple(map(table.plan, range(len(table))))
         return Opened(0.0, steps, self.workflow.groups, self.workflow.name, tuple(nodes))
+
+
+def shape_of(step: Step) -> tuple[int, tuple[str, ...]]:
+    """Return the number of positional arguments that the function of a step receives, and the keywords."""
+    if not step.kwargs:
+        return len(step.args), ()
+    if (count := arguments_per_call(step.kwargs)) is not None:
+        return count, ()
+    return len(step.args), tuple(step.kwargs)
 
 
 def function_name(step: Step) -> FunctionName:

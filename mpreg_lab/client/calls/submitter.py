@@ -39,9 +39,16 @@ from mpreg_lab.values.copies.copying import SubmittedMemo, copied_arguments, is_
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.weak_set import WeakSet
-from mpreg_lab.workflow.chunks import shape_of
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow, references, with_references
-from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, named_groups, validate, with_sent_functions
+from mpreg_lab.workflow.plan import (
+    EARLIER_RESULT,
+    SENT_FUNCTION,
+    Plan,
+    named_groups,
+    shape_of,
+    validate,
+    with_sent_functions,
+)
 from mpreg_lab.workflow.steps.wrappers import contents_of, name_of
 
 from .call_runs import FuturesRun

@@ -18,11 +18,10 @@ from mpreg_lab.loop_thread import uninterrupted
 from mpreg_lab.protocol.messages import Append, NewSteps, Supply
 from mpreg_lab.types import FunctionName, RunId, StepName
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.workflow.chunks import shape_of
 from mpreg_lab.workflow.columns import LazyColumn
 from mpreg_lab.workflow.model import Group, ParameterValue, Step
 from mpreg_lab.workflow.parameters import distinguishing
-from mpreg_lab.workflow.plan import EARLIER_RESULT, function_name
+from mpreg_lab.workflow.plan import EARLIER_RESULT, function_name, shape_of
 from mpreg_lab.workflow.ranges import KeySet, StepKeys, within
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.scheduling.failures import failure_of

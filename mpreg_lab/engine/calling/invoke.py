@@ -25,7 +25,8 @@ from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.copies.copying import IMMUTABLE, Memo, copied, copied_arguments, copied_result, has_other_holders
 from mpreg_lab.values.copies.differences import check_arguments, received
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.workflow.chunks import CHUNK, Caught, await_each_call, for_each_call
+from mpreg_lab.values.unpickling import Packed
+from mpreg_lab.workflow import chunks
 from mpreg_lab.workflow.model import follow, substitute
 from mpreg_lab.workflow.record import Failure
 from mpreg_lab.workflow.steps.blocks import AFTER, without_waits
@@ -92,8 +93,8 @@ def invoke(
     variables = how.variables
     assert variables is not None
     called = args[0] if is_sent else function
-    if kwargs and CHUNK in kwargs:
-        function = for_each_call(function, _caught, is_sent)
+    if kwargs:
+        function = chunks.adapted(function, kwargs, _packed, is_sent)
     if how.seed is not None:
         function = partial(call_seeded, function, how.seed, True)
     guards = Guards(called, how.run, how.step, how.copies, how.seed is not None)
@@ -142,7 +143,8 @@ async def invoke_async(
             function = partial(call_seeded, function, seed, False)
     try:
         guards.begin()
-        value = await_each_call(function, _caught, *args, **kwargs) if CHUNK in kwargs else function(*args, **kwargs)
+        adapted = chunks.adapted(function, kwargs, _packed, is_async=True) if kwargs else function
+        value = adapted(*args, **kwargs)
         if inspect.isawaitable(value):
             if variables is not None:
                 value = awaited_in(variables, value)
@@ -178,7 +180,7 @@ _INTERNAL_FILES = (
     __file__,
     interruptible.__code__.co_filename,
     awaited_in.__code__.co_filename,
-    for_each_call.__code__.co_filename,
+    chunks.adapted.__code__.co_filename,
 )
 
 
@@ -200,9 +202,8 @@ def reportable(error: BaseException, files: Collection[str]) -> tuple[Exception,
     return error if isinstance(error, Exception) else _replacement(error), description
 
 
-def _caught(error: Exception) -> Caught:
-    head, buffers = Payload(reportable(error, ())[0]).pack()
-    return Caught(bytes(head), tuple(map(bytes, buffers)))
+def _packed(error: Exception) -> Packed:
+    return Payload(reportable(error, ())[0]).pack()
 
 
 def _replacement(error: BaseException) -> RemoteError:
