@@ -45,6 +45,7 @@ def violations(scheduler: RunScheduler, slots: Slots) -> Iterator[str]:
         yield _about(scheduler, key, text)
     yield from _slots(scheduler, unfinished, slots)
     yield from _permits(scheduler, unfinished)
+    yield from _jobs(scheduler, unfinished)
 
 
 def run_violations(scheduler: RunScheduler) -> Iterator[str]:
@@ -197,3 +198,11 @@ def _slots(scheduler: RunScheduler, unfinished: list[int], slots: Slots) -> Iter
     }
     if slots != expected:
         yield f"the placer counts the slots {dict(slots)}, but the nodes use {expected}"
+
+
+def _jobs(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[str]:
+    """`n_jobs` counts exactly the steps that are on nodes. With one too many, the run could hang."""
+    if (jobs := scheduler.attempts.jobs) is not None:
+        sizes = Counter(filter(None, (jobs._job_of[key] for key in unfinished if scheduler.attempts.is_sent[key])))
+        if sizes != jobs._sizes:
+            yield f"the jobs have {dict(sizes)} steps on nodes, but {jobs._sizes} are counted"

@@ -57,6 +57,13 @@ class Attempts:
         self.number.extend(repeated(0, count))
         self.node.extend(repeated(None, count))
         self.follower.extend(repeated(-1, count))
+        if self.jobs is not None:
+            self.jobs.add_steps(count)
+
+    def limit_jobs(self, most: int) -> None:
+        """Count the steps and batches that are sent from now on."""
+        self.jobs = JobLimit(most, self._table)
+        self.jobs.add_steps(len(self.is_sent))
 
     def is_current(self, key: int, attempt: int) -> bool:
         """Return whether the outcome of this attempt is still expected."""
@@ -92,6 +99,7 @@ class Attempts:
         if beside and self._batcher is not None:
             if self.jobs is not None:
                 self.jobs.extend(beside)
+            fill(self.is_sent, beside, True)
             self._set_batch(beside, node, now_s)
             self._batcher.began_many(node, step, beside)
         return attempt
@@ -108,13 +116,24 @@ class Attempts:
 
     def _set_batch(self, keys: Sequence[int], node: NodeName | None, now_s: float | None) -> None:
         """Note that a node has the first attempts of steps. None: they are no longer on one."""
-        is_sent = node is not None
-        fill(self.is_sent, keys, is_sent)
-        fill(self.number, keys, int(is_sent))
+        attempt = 0 if node is None else 1
+        fill(self.number, keys, attempt)
         fill(self.node, keys, node)
-        fill(self._table.attempts, keys, int(is_sent))
+        fill(self._table.attempts, keys, attempt)
         fill(self._table.node, keys, node)
         fill(self._table.sent_s, keys, now_s)
+
+    def end(self, key: int) -> None:
+        """Note that no outcome is expected any more of a step that was sent."""
+        self.is_sent[key] = False
+        if self.jobs is not None:
+            self.jobs.end(key)
+
+    def end_batch(self, keys: Sequence[int]) -> None:
+        """Same as `end`, for several steps."""
+        fill(self.is_sent, keys, False)
+        if self.jobs is not None:
+            self.jobs.end_batch(keys)
 
     def withdraw(self, key: int) -> None:
         """Reset a step that has not started, and the rest of its chain, as if they had not been sent."""
@@ -128,6 +147,7 @@ class Attempts:
         """Same as `withdraw`, for first attempts."""
         assert self._batcher is not None
         self._batcher.ended_many(node, self._rows.steps[keys[0]], keys, None)
+        self.end_batch(keys)
         self._set_batch(keys, None, None)
 
     def unchain(self, key: int) -> None:
@@ -145,7 +165,7 @@ class Attempts:
             key = follower
 
     def _unsend(self, key: int) -> None:
-        self.is_sent[key] = False
+        self.end(key)
         self.node[key] = None
         self.number[key] -= 1
 

@@ -6,42 +6,59 @@ has none of its steps any more.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
-from mpreg_lab.workflow.columns import are_all
+from mpreg_lab.workflow.columns import fill, read
+from mpreg_lab.workflow.ranges import Column, Same
+from mpreg_lab.workflow.record import StepTable
 
 
 class JobLimit:
-    """The jobs that a run has on nodes.
+    """The jobs that a run has on nodes. No method visits all jobs, because there can be hundreds on threads."""
 
-    Args:
-        is_sent: For each step, whether a node has it. The scheduler keeps it current.
-    """
-
-    def __init__(self, most: int, is_sent: Sequence[bool]) -> None:
+    def __init__(self, most: int, table: StepTable) -> None:
         self._most = most
-        self._is_sent = is_sent
-        self._jobs: list[list[Sequence[int]]] = []
-        """The keys of each job, in parts."""
+        self._table = table
+        self._latest = 0
+        self._job_of: list[int] | Column[int] = table.new_column()  # for each step. 0: it belongs to none
+        self._sizes: dict[int, int] = {}  # how many steps of each job are still on its node
+
+    def add_steps(self, count: int) -> None:
+        """Add steps that belong to no job."""
+        self._job_of.extend(self._table.repeated(0, count))
 
     def is_reached(self) -> bool:
         """Return whether no further job may be sent."""
-        if len(self._jobs) >= self._most:
-            self._jobs = [job for job in self._jobs if not all(are_all(self._is_sent, keys, False) for keys in job)]
-        return len(self._jobs) >= self._most
+        return len(self._sizes) >= self._most
 
     def begin(self, key: int) -> None:
-        """Count a step that is about to be sent."""
-        self._take_over(key)
-        self._jobs.append([(key,)])
+        """Count a step that is sent."""
+        self._latest += 1
+        self._job_of[key] = self._latest
+        self._sizes[self._latest] = 1
 
     def extend(self, keys: Sequence[int]) -> None:
-        """Add the steps that are about to be sent in a batch with the latest one."""
-        self._take_over(keys[0])
-        self._jobs[-1].append(keys)
+        """Add the steps that are sent in a batch with the latest one."""
+        fill(self._job_of, keys, self._latest)
+        self._sizes[self._latest] += len(keys)
 
-    def _take_over(self, key: int) -> None:
-        """Steps that were handed back or are retried must not keep their first job alive."""
-        for job in self._jobs:
-            if any(key in keys for keys in job):
-                job[:] = [[each for each in keys if self._is_sent[each]] for keys in job]
+    def end(self, key: int) -> None:
+        """Note that a step is no longer on its node."""
+        self._shrink(self._job_of[key], 1)
+
+    def end_batch(self, keys: Sequence[int]) -> None:
+        """Same as `end`, for steps of any jobs."""
+        if type(self._job_of) is Column and type(keys) is range:
+            pieces = [jobs for _, jobs in self._job_of.pieces(keys)]
+        else:
+            pieces = [read(self._job_of, keys)]
+        for jobs in pieces:
+            counts = {jobs[0]: len(jobs)} if type(jobs) is Same else Counter(jobs)  # Items are not visited.
+            for job, count in counts.items():
+                self._shrink(job, count)
+
+    def _shrink(self, job: int, count: int) -> None:
+        left = self._sizes.pop(job, 0) - count
+        if left > 0:
+            self._sizes[job] = left

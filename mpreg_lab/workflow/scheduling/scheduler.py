@@ -81,7 +81,6 @@ from .events import (
 )
 from .failures import FailureHistory, failure_of, lost_in_progress, never_reached, retry_advice
 from .fallbacks import OUR_FAULT, LeftOutError
-from .job_limit import JobLimit
 from .placer import BatchPlacer, Placer
 from .ready import KEY_MASK, Demand, Queue, ReadySteps
 from .results import Results
@@ -378,7 +377,7 @@ class RunScheduler:
                 self._policy.large.add(self._steps[key].function)
             results.ended(key, can_repeat=event.attempt <= self._steps[key].retries)
         self.attempts.release_slot(key, ran_s + event.report_s)
-        self.attempts.is_sent[key] = False
+        self.attempts.end(key)
         # The outcome of the follower can have arrived before this one.
         is_followed = follower >= 0 and self.attempts.is_sent[follower]
         if is_followed and follower not in self.attempts.lent:
@@ -418,7 +417,7 @@ class RunScheduler:
             fill(table.attempts, cached, 0)
             for column in (table.sent_s, table.started_s, table.ended_s):
                 fill(column, cached, None)
-        fill(self.attempts.is_sent, keys, False)
+        self.attempts.end_batch(keys)
         self.record.changed_many(keys, event.ended_s[-1])
         self._left -= len(keys)
         if self.ended is not None:
@@ -493,7 +492,7 @@ class RunScheduler:
         else:
             self.permits.release(key, event.now_s, None if is_left_out else ran_s)
         self.attempts.unchain(key)
-        self.attempts.is_sent[key] = False
+        self.attempts.end(key)
         self._failures.avoid(key, node)
         step = self._steps[key]
         table.node[key], table.attempts[key] = node, event.attempt
@@ -602,7 +601,7 @@ class RunScheduler:
                 if (node := same_node[0]) is not None and self._batcher is not None:
                     self._todo.append(Abort(keys[0], node, 1, keys[1:]))
                     self._batcher.ended_many(node, self._steps[keys[0]], keys, None)
-                    fill(self.attempts.is_sent, keys, False)
+                    self.attempts.end_batch(keys)
             fill(status, queued, StepStatus.CANCELLED)
             self.record.changed_many(queued, now_s)
             self._left -= len(queued)
@@ -617,7 +616,7 @@ class RunScheduler:
         self.attempts.extend(len(keys))
         self._awaited.update(event.awaited)
         if event.n_jobs and self.attempts.jobs is None:
-            self.attempts.jobs = JobLimit(event.n_jobs, self.attempts.is_sent)
+            self.attempts.limit_jobs(event.n_jobs)
         self._policy.add(keys, event.batch_size, event.most_in_batch)
         if isinstance(event.steps, RepeatedStep) and keys and not event.failed:
             self._queue_items(keys, event.steps.step, event.now_s)
@@ -1153,7 +1152,7 @@ class RunScheduler:
                 self._todo.append(Abort(key, node, self.attempts.number[key]))
                 self.attempts.release_slot(key)
                 self.permits.abandon(key, now_s)
-                self.attempts.is_sent[key] = False
+                self.attempts.end(key)
             if table.started_s[key] is not None:
                 table.ended_s[key] = table.known_s[key] = now_s
             self._waiters.pop(key, None)
