@@ -25,6 +25,7 @@ import msgspec
 from mpreg_lab.errors import InvalidStepError, NotationError
 from mpreg_lab.types import FunctionName, StepName
 
+from .cells.export import described_cell
 from .cells.export import to_notation as to_notation
 from .cells.outcome import Outcome
 from .cells.statements import free_name, items_of
@@ -59,7 +60,7 @@ from .model import (
 )
 from .parameters import parameters_of, step_with
 from .plan import SENT_FUNCTION, is_expression
-from .steps.blocks import AFTER, VALUE, with_globals
+from .steps.blocks import AFTER, VALUE, body_of, with_globals
 from .steps.containers import TemporaryList, find
 from .steps.limits import MAX_STEPS
 from .steps.names import line_of, normal_name
@@ -340,6 +341,7 @@ class _Evaluation:
         self._cell = cell
         self._outcome = dataclasses.replace(cell.outcome, ran_here=bool(cell.first))
         self._values: dict[str, object] = {}
+        self._described = ""
         self._source, self._evaluate, self._defaults = source, evaluate, defaults
         self._known: dict[StepName, object] = {name: Ref(name) for name in lines}
         self._groups: dict[StepName, Group] = {}
@@ -370,7 +372,12 @@ class _Evaluation:
         self._values = {name: scope[name] for name in flow.made_here if name in scope}
         self._outcome.values = {name: value for name, value in self._values.items() if name not in flow.latest}
         names = names | self._values
-        self._values |= {name: make(names) for name, make in self._cell.helpers.items()}
+        used = sorted(self._cell.free_names & names.keys())
+        self._described = described_cell(self._source.text, {name: names[name] for name in used})
+        for name, make in self._cell.helpers.items():
+            self._values[name] = make(names)
+            if body := body_of(self._values[name]):
+                body.__doc__ = self._described
 
     def _local(self, line: Line) -> dict[str, object]:
         return self._values | {name: self._known[step] for name, step in line.uses.items()}
@@ -460,7 +467,7 @@ class _Evaluation:
 
     def _describe(self, function: Callable[..., object], text: str, line: Line) -> None:
         """Store the source code of an expression in its function, which is sent to nodes."""
-        function.__name__, function.__doc__ = text, self._source.only(line.statement)
+        function.__name__, function.__doc__ = text, self._described or self._source.only(line.statement)
         show_source(function)
 
     def _free_name(self, text: str) -> StepName:

@@ -60,6 +60,7 @@ plain_attribute = _names("shape size ndim dtypes? name")
 indexer = _names("i?loc i?at flat")
 
 prints = _names("p?print.* display.* info summary help")
+formats = _names("str repr format to_(string|html|latex) array2string (get|describe)_option")
 plots = _names(
     "plot(_.*)? .*_plot .*plot hist imshow scatter_matrix dendrogram draw(_.*)? from_(estimator|predictions)"
 )

@@ -384,6 +384,8 @@ class Reader:
         match node:
             case ast.IfExp() | ast.BoolOp() | ast.Await():
                 return inside
+            case ast.FormattedValue(format_spec=None) if not all(Trait.CONSTANT in each.traits for each in inside):
+                self._act(Act.FORMATS)
             case ast.Starred():
                 return items(inside)
             case ast.List() | ast.Tuple() | ast.Set() | ast.Dict():

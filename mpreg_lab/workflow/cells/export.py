@@ -7,10 +7,13 @@ import builtins
 import inspect
 import keyword
 import math
+import re
+import sys
 import unicodedata
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from graphlib import TopologicalSorter
 from itertools import islice
+from types import ModuleType
 from typing import Any
 
 import msgspec
@@ -31,10 +34,49 @@ from mpreg_lab.workflow.model import (
     references,
     with_references,
 )
-from mpreg_lab.workflow.plan import expression_of
+from mpreg_lab.workflow.plan import expression_of, map_steps
+from mpreg_lab.workflow.steps.blocks import AFTER, body_of, without_waits
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, StepOption, released_in_cells
 
 from .syntax import UNPACKS, free_names
+
+_VERSION = re.compile(r"^(\w+) \(\d+\)")
+_NEEDS = "\n# From the notebook:"
+_MOST_ITEMS = 1000
+
+
+def described_cell(text: str, variables: Mapping[str, object]) -> str:
+    """Return a cell with the variables that it uses. Its steps keep this, because they cannot be turned back into it."""
+    lines, missing = [], []
+    for name, value in variables.items():
+        if isinstance(value, ModuleType):
+            lines.append(f"import {value.__name__} as {name}")
+        elif _is_small_literal(value):
+            lines.append(f"{name} = {_text(value)}")
+        else:
+            missing.append(name)
+    return "\n".join([" ".join([text + _NEEDS, *missing]), *lines, ""])
+
+
+def _is_small_literal(value: object) -> bool:
+    parts: list[Any] = [value]
+    for part in islice(parts, _MOST_ITEMS):
+        if type(part) in (list, tuple, set, dict):
+            parts += islice(part.items() if type(part) is dict else part, _MOST_ITEMS)
+        elif type(part) not in (type(None), bool, int, float, str) or sys.getsizeof(part) > _MOST_ITEMS:
+            return False
+    return len(parts) < _MOST_ITEMS
+
+
+def _cell_of(workflow: Workflow) -> tuple[str, list[str]] | None:
+    """Return the text of `described_cell` if a step has it, and the variables that it lacks."""
+    for step in _all_steps(workflow).values():
+        function = expression_of(step) or body_of(step.args[0] if step.args else None)
+        if function is not None and _NEEDS in (function.__doc__ or ""):
+            text, _, rest = str(function.__doc__).rpartition(_NEEDS)
+            missing, _, variables = rest.partition("\n")
+            return variables + text.strip("\n") + "\n", missing.split()
+    return None
 
 
 def to_notation(workflow: Workflow) -> str:
@@ -42,11 +84,15 @@ def to_notation(workflow: Workflow) -> str:
 
     Arguments may be references, None, booleans, numbers, strings, bytes, and lists, tuples, sets and dicts of them. The
     members of a fan-out may have different values. They may have different references only if these are, in order, the
-    members of another fan-out. Expressions with results keep the names of their variables.
+    members of another fan-out. Expressions with results keep the names of their variables. A cell with other
+    statements is returned as it was written.
 
     Raises:
         WorkflowError: If the notation cannot express a part of the workflow.
     """
+    if cell := _cell_of(workflow):
+        return cell[0]
+    workflow = map_steps(workflow, lambda step: msgspec.structs.replace(step, kwargs=without_waits(step.kwargs)))
     fan_outs = {each.step.name: each for each in workflow.fan_outs} if isinstance(workflow, GrowingWorkflow) else {}
     steps = _all_steps(workflow)
     names: set[str] = {*steps} | {group.name for group in workflow.groups}
@@ -245,7 +291,7 @@ def _run_through(values: Sequence[Any], workflow: Workflow) -> tuple[str, str] |
         return None
     steps = tuple(ref.step for ref in values)
     name = next((group.name for group in workflow.groups if group.steps == steps), None)
-    return (name, _path(values[0])) if name else None
+    return (_variable(name), _path(values[0])) if name else None
 
 
 def _has_reference(value: object) -> bool:
@@ -265,7 +311,7 @@ def _text(value: Any) -> str:
             repr(value) if math.isfinite(value) else "1e999 - 1e999" if value != value else f"{'-' * (value < 0)}1e999"
         )
     if type(value) is Ref:
-        return value.step + _path(value)
+        return _variable(value.step) + _path(value)
     if type(value) is dict:
         return f"{{{', '.join(f'{_text(key)}: {_text(item)}' for key, item in value.items())}}}"
     if type(value) not in (list, tuple, set):
@@ -288,7 +334,13 @@ def _fresh(name: str, taken: set[str]) -> str:
     return name
 
 
+def _variable(step: str) -> str:
+    """Return the name by which a cell refers to a step: `df` for the version `df (1)`."""
+    return _VERSION.sub(r"\1", step)
+
+
 def _plain(name: str) -> str:
+    name = _variable(name)
     if not _is_name(name):
         raise WorkflowError(f"the notation needs plain names, but {name!r} is not one. Rename it")
     return name
@@ -316,10 +368,18 @@ def python_script(workflow: Workflow) -> str:
         WorkflowError: If an argument cannot be written as a Python literal. Names the step and the argument.
     """
     expressions = [step for step in _all_steps(workflow).values() if expression_of(step) is not None]
-    if expressions or isinstance(workflow, GrowingWorkflow):
+    if cell := _cell_of(workflow):
+        functions = {step.function.partition(".")[0] for step in _all_steps(workflow).values()}
+        functions -= {name for step in expressions for name in inspect.signature(step.args[0]).parameters}
+        functions -= {name for step in _all_steps(workflow).values() for name in step.kwargs}
+        for name in sorted({*cell[1]} - functions):
+            raise WorkflowError(
+                f"the cell uses {name!r}, for which Python has no literal. Define or load it in the cell"
+            )
+    if cell or expressions or isinstance(workflow, GrowingWorkflow):
         text = to_notation(workflow)
         quoted = repr(text) if '"""' in text else f'r"""\n{text}"""'
-        names = _variables(expressions)
+        names = _variables(() if cell else expressions)
         lines = [f"text = {quoted}", f"workflow = parse_workflow(text, {names}).workflow"]
         if workflow.keep != "all":
             lines.append(f"workflow = workflow.keeping({workflow.keep!r})")
@@ -378,7 +438,12 @@ def _step(step: Step) -> str:
     if step.args:
         parts.append(_tuple(_literal(value, step, f"argument {i}") for i, value in enumerate(step.args, 1)))
     if step.kwargs:
-        pairs = (f"{key!r}: {_literal(value, step, f'argument {key!r}')}" for key, value in step.kwargs.items())
+        pairs = [
+            f"{key!r}: {_literal(value, step, f'argument {key!r}')}"
+            for key, value in without_waits(step.kwargs).items()
+        ]
+        if AFTER in step.kwargs:
+            pairs.append(f"{AFTER!r}: {_literal([Ref(ref.step) for ref in step.kwargs[AFTER]], step, AFTER)}")
         parts.append(f"kwargs={{{', '.join(pairs)}}}")
     if step.resources:
         parts.append(f"resources={sorted(step.resources)!r}")

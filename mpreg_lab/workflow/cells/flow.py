@@ -229,7 +229,7 @@ class Flow:
         if conventions.sets_style(setting):
             return any(Act.PLOTS in each.effects.acts for each in self.steps)
         if conventions.sets_format(setting):
-            return any(Act.PRINTS in each.effects.acts for each in self.steps)
+            return any(each.effects.acts & {Act.PRINTS, Act.FORMATS} for each in self.steps)
         return bool(self.steps) and not setting.startswith(("sys.path", "logging", "warnings", "_py_warnings"))
 
     def _check_place(self, statement: Statement) -> None:

@@ -16,6 +16,7 @@ class Act(Enum):
     """Something that a statement does outside of its variables."""
 
     PRINTS = auto()
+    FORMATS = auto()
     PLOTS = auto()
     OPENS_FIGURE = auto()  # Before it plots anything.
     CLOSES_FIGURE = auto()  # After all that it plots.
@@ -34,6 +35,7 @@ class Act(Enum):
 
 ACTS_BY_NAME = {
     Act.PRINTS: conventions.prints,
+    Act.FORMATS: conventions.formats,
     Act.PLOTS: conventions.plots,
     Act.DRAWS: conventions.draws,
     Act.READS_FILE: conventions.reads_file,

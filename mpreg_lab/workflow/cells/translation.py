@@ -213,12 +213,10 @@ class _Block(NamedTuple):
     """Statements for `run_block`.
 
     Attributes:
-        text: The whole cell, for exports.
         definitions: The modules, and the functions and classes of the cell, that they use.
     """
 
     name: str
-    text: str
     code: CodeType
     outputs: str | tuple[str, ...]
     definitions: Collection[str]
@@ -232,7 +230,6 @@ class _Block(NamedTuple):
         attributes = {each for name in self.detached for each in scope[name].__code__.co_names}
         code = self.code.replace(co_names=(*self.code.co_names, *sorted(attributes)))
         body = FunctionType(code, {"__name__": "__main__", "__builtins__": builtins, **names})
-        body.__doc__ = self.text
         function = partial(run_block, body, self.outputs)
         vars(function)["__name__"] = self.name
         return function
@@ -267,7 +264,9 @@ class _Translation:
                 name for name in each.changed if not each.inputs[name] and name not in flow.made_here
             )
             outcome.deleted |= each.effects.deletes
-            self.cell.free_names.update(name for name in each.effects.reads if not each.inputs.get(name))
+            of_cell = each.late if each.is_here else ()
+            needed = {*each.effects.reads, *each.inputs, *of_cell} - {*filter(each.inputs.get, each.inputs)}
+            self.cell.free_names |= needed - (flow.latest.keys() & of_cell)
         self._add_first()
         for group in self._groups.ordered:
             self._add_group(group)
@@ -369,7 +368,7 @@ class _Translation:
         ):
             return True
         acts = statement.effects.acts
-        is_ordered = bool(statement.waits) and bool(acts - {Act.PRINTS, Act.ASSERTS, Act.DRAWS})
+        is_ordered = bool(statement.waits) and bool(acts - {Act.PRINTS, Act.FORMATS, Act.ASSERTS, Act.DRAWS})
         is_early = any(
             call is not top and not any(statement.inputs.get(name.id) for name in free_names(call))
             for call in (calls if is_ordered else ast.walk(top))
@@ -527,7 +526,7 @@ class _Translation:
             for part in ast.walk(names):
                 ast.copy_location(part, body[0])
             body = [at(body[0], ast.Expr(names)), *body]
-        block = _Block(title, self._source.text, self._compiled(body, "workflow"), outputs, definitions, functions)
+        block = _Block(title, self._compiled(body, "workflow"), outputs, definitions, functions)
         return ast.Call(_name(SENT_FUNCTION), [self._helper(block.function)], keywords)
 
     def _argument(self, name: str, body: list[ast.stmt]) -> ast.expr:

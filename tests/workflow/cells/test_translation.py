@@ -12,8 +12,11 @@ import numpy as np
 import pytest
 
 from mpreg_lab import LocalCluster
+from mpreg_lab.errors import NotationError, WorkflowError
+from mpreg_lab.workflow.cache_options import with_cache
+from mpreg_lab.workflow.cells.export import python_script
 from mpreg_lab.workflow.cells.syntax import WITH_ITEMS
-from mpreg_lab.workflow.notation import parse
+from mpreg_lab.workflow.notation import parse, to_notation
 from mpreg_lab.workflow.plan import validate
 
 NOTEBOOK = """
@@ -191,3 +194,130 @@ def test_a_cell_gives_the_value_and_the_output_of_python(cluster, notebook, kind
         if found != expected:
             wrong[text] = found, expected
     assert not wrong, "\n".join(f"{text!r}: {found!r}" for text, found in wrong.items())
+
+
+@pytest.mark.parametrize("assigns", [False, True])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "k = 2\na = heavy(old, k)\nprint(a)\nb = heavy(old, 3)\nprint(b)",
+        "t = load()\na = Model()\na.learn(t)\nb = Model()\nb.learn(t)\na, b",
+        "t = table()\na = len(t)\nt['m'] = 1\nb = len(t)",
+        "for i in load():\n    a = heavy(old, i)\nfor i in load():\n    b = heavy(old, i)",
+        "def f(k): return k * sum(t)\nt = load()\na = f(1)\nb = f(2)",
+        "np.random.seed(0)\nt = np.random.rand(3)\na = heavy(t)\nb = heavy(t, 2)",
+        "t = table()\na = t.to_csv('a.csv')\nb = pd.read_csv('b.csv')",
+        "import matplotlib.pyplot as plt\nplt.figure()\na = heavy(old)\nplt.plot(a)\nb = heavy(old, 2)\nplt.plot(b)",
+    ],
+)
+def test_independent_lines_do_not_wait_for_each_other(notebook, text, assigns):
+    script = script_of(text, notebook, assigns=assigns)
+
+    first, second = (script.outcome.results[name][0].step for name in "ab")
+
+    assert first not in {second, *before(script, second)}
+
+
+def test_versions_and_calls_have_their_names_and_results(cluster, notebook):
+    run = cluster.run(script_of("a = load()\na.pop()\nn = len(a)", notebook).workflow)
+
+    assert (run["a (1)"], run["a.pop()"], run["a"], run["n"]) == ([3, 1, 2], 2, [3, 1], 2)
+
+
+@pytest.mark.parametrize("first", ["", "import math\n"])
+def test_lines_may_be_out_of_order(cluster, notebook, first):
+    assert cluster.run(script_of(f"{first}x = heavy(a)\na = load()", notebook).workflow)["x"] == 6
+
+
+def test_a_loop_that_only_appends_is_a_fan_out(notebook):
+    script = script_of("x = []\nfor k in (1, 2):\n    x.append(heavy(old, k))", notebook)
+
+    assert [(step.name, step.function) for step in script.workflow.steps] == [("x[0]", "heavy"), ("x[1]", "heavy")]
+
+
+def test_lines_after_a_false_assertion_do_not_run(cluster, notebook):
+    run = cluster.submit(script_of("a = load()\nassert len(a) > 5\nPath('made').touch()", notebook).workflow)
+    run.join()
+
+    assert type(run.exception) is AssertionError
+    assert "line 2" in run.record.failed[0].failure.traceback
+    assert not Path("made").exists()
+
+
+def test_only_edited_lines_and_their_dependents_run_again(cluster, notebook):
+    def computed(text):
+        run = cluster.run(with_cache(script_of(text, notebook).workflow))
+        return {name for name, step in run.record.steps.items() if step.status != "cached"}
+
+    text = "def f(v): return min(v)\na = load()\na[0] = 7\nb = f(a)\nc = heavy(a, 2)\nif c:\n    d = c + 1"
+    computed(text)
+
+    assert computed("import math\n" + text.replace("b =", "assert a\nb =")) == {"assert a"}
+    assert computed(text.replace("min", "max")) == {"b"}
+    assert computed(text.replace("a, 2", "a, 3")) == {"c", "(if c: …)", "d"}
+
+
+def test_lines_that_draw_one_figure_save_that_figure(cluster, notebook):
+    text = "a = load()\nfig, ax = plt.subplots()\nax.hist(a)\nplt.title('a')\nplt.savefig('a.png')\nplt.close()"
+    execute(f"import matplotlib.pyplot as plt\n{text.replace('a.png', 'b.png')}", notebook)
+
+    cluster.run(script_of(text, notebook).workflow)
+
+    assert Path("a.png").read_bytes() == Path("b.png").read_bytes()
+
+
+def test_draws_continue_from_the_seed_of_an_earlier_cell(cluster, notebook):
+    notebook["In"] = ["np.random.seed(3)"]
+    np.random.seed(3)
+
+    script = script_of("x = np.random.rand()", notebook, assigns=True)
+    run = cluster.run(script.workflow)
+    script.outcome.finish(run.__getitem__)
+
+    assert [run["x"], np.random.rand()] == list(np.random.RandomState(3).rand(2))
+
+
+def test_a_setting_holds_from_its_line_on(cluster, notebook):
+    with np.printoptions():
+        text = "a = str(np.ones(1) / 3)\nnp.set_printoptions(precision=2)\nb = str(np.ones(1) / 3)"
+        script = script_of(text, notebook)
+        found = script.outcome.variables(cluster.run(script.workflow).__getitem__)[0]
+
+    assert found == {"a": "[0.33333333]", "b": "[0.33]"}
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("a = load()\nn = grow(a)\nx = len(a)", "line 2 may change 'a'"),
+        ("old.append(1)", "line 1 works on a copy of 'old'"),
+        ("x = len(old)\nold = load()", "line 1: 'old' is the step further down"),
+        ("k = 1\nx = next(stream)", "line 2 uses 'stream'"),
+    ],
+)
+def test_what_is_not_followed_gets_a_message(notebook, text, words):
+    (doubt,) = parse(text, notebook).doubts
+
+    assert doubt.startswith(words)
+
+
+def test_a_dry_run_does_no_work_in_the_notebook(notebook):
+    with pytest.raises(NotationError, match="would really run"):
+        script_of("k = 1\nx = next(stream)", notebook, is_dry=True)
+
+    assert next(notebook["stream"]) == 1
+
+
+@pytest.mark.parametrize(
+    "text", ["x = load()\nx = sorted(x)\nx = heavy(x, 2)", "a = load()\na[0] += int(np.sum(old)) + 5\nx = heavy(a)"]
+)
+def test_exports_give_the_same_result(cluster, notebook, text):
+    workflow = script_of(text, notebook).workflow
+
+    assert cluster.run(script_of(to_notation(workflow), {}).workflow)["x"] == 12
+    assert cluster.run(execute(python_script(workflow), {"__name__": "export"})["workflow"])["x"] == 12
+
+
+def test_a_script_names_the_variable_that_it_cannot_contain(notebook):
+    with pytest.raises(WorkflowError, match="'large'"):
+        python_script(script_of("large[0] = 1", notebook).workflow)
