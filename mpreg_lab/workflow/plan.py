@@ -42,7 +42,7 @@ from .model import (
 )
 from .parameters import parameters_of_calls
 from .record import RunRecord, StepRecord, StepTable
-from .steps.blocks import body_of, detached, is_detached
+from .steps.blocks import body_of, detached, is_detached, without_waits
 from .steps.limits import MAX_STEPS as MAX_STEPS
 from .steps.names import normal_name
 from .steps.text import plain
@@ -116,7 +116,7 @@ def shape_of(step: Step) -> tuple[int, tuple[str, ...]]:
         return len(step.args), ()
     if (count := arguments_per_call(step.kwargs)) is not None:
         return count, ()
-    return len(step.args), tuple(step.kwargs)
+    return len(step.args), tuple(without_waits(step.kwargs)) if step.kwargs else ()
 
 
 def function_name(step: Step) -> FunctionName:

@@ -33,7 +33,8 @@ only_reads = _names(
     """to_.* save.* write_.* dump.* export.* plot.* hist boxplot show.* info head tail describe summary sample
     value_counts n?unique count sum mean median std var min max corr any all is.* not(na|null) keys values items get
     index predict.* score transform groupby agg query copy astype reshape tolist format join split strip lower upper
-    mkdir unlink touch exists debug warning error"""
+    mkdir unlink touch exists debug warning error pivot.* crosstab sort_(values|index) drop.* fillna rename replace
+    reset_index apply map merge nlargest nsmallest quantile duplicated most_common get_.* evaluate encode decode"""
 )
 """Methods that do not change their object even if they stand alone on a line."""
 returns_part = _names(
@@ -92,7 +93,11 @@ of_generator = _names(
     r"""(numpy\.)?random\.(.*\.)?(?!default_rng)[a-z_]+ (torch|keras|tensorflow)\..*
     networkx\..*(layout|graph)"""
 )
-of_iterator = _names(r"itertools\..* re\.(match|search|fullmatch) hashlib\..*")
+is_familiar = _names(
+    "builtins collections datetime decimal fractions numpy pandas pathlib polars re scipy sklearn statsmodels"
+)
+"""The packages whose methods follow the conventions above."""
+of_local = _names(r"re\.(match|search|fullmatch) hashlib\..*")
 of_file_system = _names(r"(shutil|subprocess)\..* (os|posix|nt)\.(remove|rename|replace|system|symlink)")
 of_clock = _names(r"time\.(time|perf_counter|monotonic)(_ns)? timeit\.default_timer datetime\.datetime\.now")
 of_frontend = _names(r"(ipywidgets|plotly|bokeh|getpass)\..* (builtins|ipykernel.*)\.(raw_)?input .*\.get_ipython")

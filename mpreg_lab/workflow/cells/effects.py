@@ -124,7 +124,12 @@ class Reader:
         self._visits.clear()
         self._replaced.clear()
         self._shows_changes = isinstance(statement, ast.Expr)
-        if is_shown and isinstance(statement, ast.Expr):
+        method = getattr(getattr(getattr(statement, "value", None), "func", None), "attr", "")
+        if (
+            is_shown
+            and isinstance(statement, ast.Expr)
+            and not (conventions.changes_container(method) or method == "shuffle")
+        ):
             self._value(statement.value)
         else:
             self._run([statement])
@@ -368,6 +373,7 @@ class Reader:
             case ast.Subscript():
                 whole = self._value(node.value)
                 self._value(node.slice)
+                self._change(frozenset(each for each in whole if Trait.GROWS in each.traits), is_hidden=True)
                 return new() if isinstance(node.slice, ast.List | ast.Compare) else part(whole)
             case ast.Call():
                 return self._call(node)
@@ -525,10 +531,14 @@ class Reader:
             self._change(owner if is_shallow else owner.union(inside), stored)
         elif conventions.changes_container(name):  # `table.add(1)` changes nothing, but `seen.add(1) or x` does.
             self._change(owner, stored, is_hidden=True)
+        elif not conventions.only_reads(name) and not self._frame.names and not self._calls:
+            # Not in a fan-out, where `[model.embed(text) for text in texts]` is what the cell is for.
+            self._change(frozenset(each for each in owner if Trait.UNFAMILIAR in each.traits), is_hidden=True)
         if conventions.changes_first_argument(name) and call.args and (call.is_unused or name != "shuffle"):
             self._change(call.args[0], stored)
         elif call.is_unused and call.origin and call.args and not has_purpose and not self._calls:
-            self._change(call.args[0], is_hidden=True)
+            if not conventions.only_reads(name) and not call.origin.startswith("builtins."):
+                self._change(frozenset(each for each in call.args[0] if not each.code), is_hidden=True)
         elif name in ("id", "shares_memory", "may_share_memory") and not self._calls:
             self._change(call.given, is_hidden=True)
 

@@ -46,7 +46,7 @@ _MOST_ITEMS = 1000
 
 
 def described_cell(text: str, variables: Mapping[str, object]) -> str:
-    """Return a cell with the variables that it uses. Its steps keep this, because they cannot be turned back into it."""
+    """Return a cell with the variables that it uses. Its steps keep this, as they cannot be turned back into it."""
     lines, missing = [], []
     for name, value in variables.items():
         if isinstance(value, ModuleType):

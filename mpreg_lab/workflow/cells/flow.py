@@ -48,6 +48,7 @@ class Statement:
         late: The global variables of the functions that it may call.
         detached: The functions that must see the variables of the cell instead of their own global ones.
         shared: The objects that it makes reachable through several variables.
+        figures: The statements whose figures it uses through variables.
         joined: The statements that must run in the same step.
         waits: The statements that must end before it starts, although it uses none of their variables.
         is_block: Whether it cannot be a line of the notation, even if it looks like one.
@@ -63,6 +64,7 @@ class Statement:
     late: set[str] = field(default_factory=set)
     detached: set[str] = field(default_factory=set)
     shared: set[Object] = field(default_factory=set)
+    figures: set[Statement] = field(default_factory=set)
     joined: set[Statement] = field(default_factory=set)
     waits: set[Statement] = field(default_factory=set)
     is_here: bool = False
@@ -240,6 +242,8 @@ class Flow:
         if is_free and Act.NEEDS_FRONTEND in statement.effects.own_acts:
             self._run_here(statement, "needs the notebook itself")
         for name, version in statement.inputs.items():
+            if version is not None and has(reach(self._before(name)), Trait.FIGURE):
+                statement.figures.add(version.maker)
             if has(reach(self._before(name)), Trait.LOCAL):
                 if version is not None:
                     self._join(statement, version.maker)
@@ -285,7 +289,9 @@ class Flow:
         names = [name for name in seeing if name in statement.inputs]
         if len(names) > 1 or not self.rules.is_notation:
             statement.joined.update(each for each in self.steps if not each.shared.isdisjoint(changes))
-            if sum(name not in self.latest for name in names) > 1 and has(union(map(self._before, names)), Trait.VIEW):
+            values = union(self._before(name) for name in names if name not in self.latest)
+            contents = reach(each for each in values if Trait.VIEW not in each.traits)
+            if len(names) > 1 and self._existing.share_memory(values | contents):
                 self._run_here(statement, f"changes an array that {names[0]!r} and {names[1]!r} share")
         for name in names:
             # Functions and classes are not copied for a step, so their state cannot have versions.

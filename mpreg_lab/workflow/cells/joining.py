@@ -23,9 +23,13 @@ def link(flow: Flow, namespace: Mapping[str, object]) -> None:
     _order(flow)
 
 
-def _join_figures(statements: Iterable[Statement]) -> None:
+def _join_figures(statements: Sequence[Statement]) -> None:
     plotting = [each for each in statements if Act.PLOTS in each.effects.acts]
     is_one = any(Act.SELECTS_FIGURE in each.effects.own_acts for each in plotting)
+    last_edit = max((each.position for each in plotting if Act.OPENS_FIGURE not in each.effects.acts), default=-1)
+    for each in statements:
+        if each.position <= last_edit:  # Afterwards, a copy of the figure will do.
+            each.joined |= each.figures
     previous = None
     for each in plotting:
         acts = each.effects.acts

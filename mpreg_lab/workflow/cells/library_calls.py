@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import itertools
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -85,8 +86,10 @@ class LibraryCall:
         """Yield what it does outside of its arguments."""
         name, origin = self.name, self.origin
         yield from (act for act, matches in ACTS_BY_NAME.items() if matches(name) and act is not Act.DRAWS)
+        edits_figure = has(self.owner, Trait.FIGURE) and not name.startswith(("save", "get_"))
+        edits_figure |= has(self.keywords.get("ax", ()), Trait.FIGURE)
         accessor = getattr(getattr(self.node.func, "value", None), "attr", "")
-        if conventions.of_pyplot(origin) or accessor == "plot" or (self.is_unused and has(self.owner, Trait.FIGURE)):
+        if conventions.of_pyplot(origin) or accessor == "plot" or edits_figure:
             yield Act.PLOTS
             if name == "figure" and (self.args or "num" in self.keywords):
                 yield Act.SELECTS_FIGURE
@@ -128,10 +131,11 @@ class LibraryCall:
             return frozenset(each for each in inputs if Trait.FIGURE in each.traits) or new(Trait.FIGURE)
         is_lazy = self.is_on("chunksize") or (name == "glob" and not self.origin)
         is_lazy |= name == "split" and has(self.owner, Trait.INSTANCE)
-        if is_lazy or conventions.of_iterator(self.origin) or conventions.is_local(name):
+        is_lazy |= self.origin.startswith("itertools.") and "__reduce__" not in vars(itertools.chain)  # Python 3.14
+        if is_lazy or conventions.of_local(self.origin) or conventions.is_local(name):
             if not self.origin.startswith("PIL."):
                 return new(Trait.ITERATOR, Trait.LOCAL, parts=inputs | items(inputs))
-        elif conventions.is_iterator(name):
+        elif self.origin.startswith("itertools.") or (conventions.is_iterator(name) and not self.owner):
             traits = [Trait.LOCAL] if has(inputs, Trait.LOCAL) else []
             return new(Trait.ITERATOR, *traits, parts=inputs | items(inputs))
         if conventions.returns_part(name) and not (self.owner and name in ("min", "max")):
@@ -141,10 +145,14 @@ class LibraryCall:
         if conventions.keeps_items(name):
             parts |= {each for each in items(inputs) if Trait.ITERATOR not in each.traits}
         if conventions.keeps_arguments(name):
-            parts |= {each for each in inputs | items(self.owner) if Trait.LOCAL not in each.traits}
-        if not name[:1].isupper() and not name.startswith("make_p"):
-            return new(parts=parts)
-        is_random = conventions.draws_later(name) or self.is_on("shuffle")
-        if (is_random and not self._has_seed()) or has(reach(inputs), Trait.RANDOM):
-            return new(Trait.INSTANCE, Trait.RANDOM, parts=parts)
-        return new(Trait.INSTANCE, parts=parts)
+            parts |= {each for each in inputs | items(self.owner) if Trait.ITERATOR not in each.traits}
+            parts |= items(inputs).union(self.keywords.get("random_state", ()))
+        traits = [Trait.GROWS] if name == "defaultdict" else []
+        if name[:1].isupper() or name.startswith("make_p"):
+            traits.append(Trait.INSTANCE)
+            is_random = conventions.draws_later(name) or self.is_on("shuffle")
+            if (is_random and not self._has_seed()) or has(reach(inputs), Trait.RANDOM):
+                traits.append(Trait.RANDOM)
+            if self.origin and not conventions.is_familiar(self.origin.partition(".")[0]):
+                traits.append(Trait.UNFAMILIAR)
+        return new(*traits, parts=parts)

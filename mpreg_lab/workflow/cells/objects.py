@@ -8,8 +8,10 @@ import functools
 import inspect
 import sys
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from itertools import combinations
 from pathlib import PurePath
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
@@ -22,6 +24,15 @@ from . import conventions
 
 Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
 
+_OF_THE_KERNEL = (
+    "mpreg_lab.",
+    "IPython.core.autocall",
+    "IPython.core.interactiveshell",
+    "IPython.terminal",
+    "ipykernel.",
+)
+"""The modules of objects that refer to all variables."""
+
 
 class Trait(Enum):
     """A property of an object."""
@@ -31,6 +42,8 @@ class Trait(Enum):
     ITERATOR = auto()  # Each use changes it.
     LOCAL = auto()  # A copy of it is of no use, so the statements that use it run together.
     FIGURE = auto()
+    GROWS = auto()  # Reading an item may add it.
+    UNFAMILIAR = auto()  # It is from a library whose methods may all change it.
     RANDOM = auto()  # It uses a global random generator.
     VIEW = auto()  # Variables of the notebook share it in a way that their copies would not.
 
@@ -99,7 +112,10 @@ def union(values: Iterable[Value]) -> Value:
 
 def items(value: Value) -> Value:
     """Return what a shallow copy of a value shares with it."""
-    return frozenset(part for each in value for part in each.parts or [each])
+    # An iterator refers to those that it wraps, but does not yield them.
+    return frozenset(
+        part for each in value for part in each.parts or [each] if Trait.ITERATOR not in each.traits & part.traits
+    )
 
 
 def part(value: Value) -> Value:
@@ -134,8 +150,15 @@ class Existing:
         """Return the description of a value, which is the same each time."""
         if id(real) not in self._known:
             self._known[id(real)] = real, Object()
-            self._describe(real, self._known[id(real)][1])
+            with suppress(Exception):  # A metaclass can raise anything. Sending the value reports that.
+                self._describe(real, self._known[id(real)][1])
         return frozenset([self._known[id(real)][1]])
+
+    def share_memory(self, value: Iterable[Object]) -> bool:
+        """Whether two of the objects are different arrays with items in common."""
+        objects = set(value)
+        arrays = [real for real, each in self._known.values() if each in objects and type(real).__name__ == "ndarray"]
+        return any(sys.modules["numpy"].may_share_memory(*pair) for pair in combinations(arrays, 2))
 
     def imported(self, origin: str) -> Value:
         """Return the description of something in a module, given its full name."""
@@ -164,7 +187,7 @@ class Existing:
         kind = type(real)
         if issubclass(kind, ModuleType):
             return str(attribute_of(real, "__name__"))
-        if kind.__name__ in ("RcParams", "_Environ", "Logger") or kind.__module__.startswith("mpreg_lab."):
+        if kind.__name__ in ("RcParams", "_Environ", "Logger") or str(kind.__module__).startswith(_OF_THE_KERNEL):
             return f"{kind.__module__}.{kind.__name__}"
         name, owner = attribute_of(real, "__name__"), attribute_of(real, "__self__")
         is_method = owner is not None and not issubclass(type(owner), ModuleType) and id(owner) in self._named
@@ -178,17 +201,22 @@ class Existing:
         made.parts.add(Object())
         if _is_own(kind):
             made.parts |= self.value(kind)
-        if _is_own(kind) or hasattr(kind, "fit") or package == "torch":
+        if _is_own(kind) or defines(kind, "fit") or package == "torch":
             made.traits.add(Trait.INSTANCE)
-        if hasattr(kind, "__next__") or conventions.is_iterator(kind.__name__):
+        if defines(kind, "__next__") or conventions.is_iterator(kind.__name__):
             made.traits.add(Trait.ITERATOR)
         if is_local(real) or package in ("plotly", "bokeh"):
             made.traits.add(Trait.LOCAL)
-        if hasattr(kind, "get_figure") or hasattr(kind, "savefig"):
+        if defines(kind, "get_figure") or defines(kind, "savefig"):
             made.traits |= {Trait.FIGURE, Trait.LOCAL}
+            return
+        if not conventions.is_familiar(package) and not _is_own(kind):
+            made.traits.add(Trait.UNFAMILIAR)
+        if defines(kind, "default_factory"):
+            made.traits.add(Trait.GROWS)
         if conventions.draws_later(kind.__name__) and attribute_of(real, "random_state") is None:
             made.traits.add(Trait.RANDOM)
-        if package == "numpy" and (base := attribute_of(real, "base")) is not None:
+        if package == "numpy" and type(base := attribute_of(real, "base")).__name__ == "ndarray":
             made.traits.add(Trait.VIEW)
             made.parts |= self.value(base)
         if (owner := attribute_of(real, "__self__")) is not None:
@@ -202,7 +230,9 @@ class Existing:
         parts = [real.func, *real.args] if type(real) is functools.partial else parts_in(real)
         for inner in parts:
             kind = type(inner)
-            if id(inner) in self._named or kind in (FunctionType, MethodType) or hasattr(kind, "fit"):
+            if str(kind.__module__).startswith(_OF_THE_KERNEL) or (kind is dict and "__builtins__" in inner):
+                continue
+            if id(inner) in self._named or kind in (FunctionType, MethodType) or defines(kind, "fit"):
                 yield inner
                 continue
             if _is_own(kind):
@@ -227,6 +257,11 @@ class Existing:
                 if type(function) is FunctionType:
                     methods[name] = self.value(function)
         return Code(frozenset(), methods=methods)
+
+
+def defines(kind: type, name: str) -> bool:
+    """Like `hasattr` for a class, but without asking its metaclass."""
+    return any(name in vars(base) for base in kind.__mro__)
 
 
 def _is_own(definition: Any) -> bool:

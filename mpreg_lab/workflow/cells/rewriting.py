@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import builtins
+import copy
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -14,6 +15,7 @@ from mpreg_lab.parsing import parse_module
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
 from mpreg_lab.workflow.steps.step_options import FIRST_OPTIONS, option_name
 
+from .objects import defines
 from .statements import at, is_call
 from .syntax import FILENAME, Source, are_strings, free_names, root_of
 
@@ -145,7 +147,7 @@ def _is_option(value: ast.BinOp, namespace: Mapping[str, object], assigned: Coll
         if are_strings(right):
             return True
         kinds = [type(namespace.get(name)) for name in names]
-        is_matrix = any(hasattr(kind, "__matmul__") or kind is ModuleType for kind in kinds)
+        is_matrix = any(defines(kind, "__matmul__") or kind is ModuleType for kind in kinds)
         return follows_call and not is_matrix and not any(name in assigned for name in names)
     if not isinstance(value.op, ast.BitOr):
         return False
@@ -253,7 +255,25 @@ def in_order(statements: Sequence[Written], defined: Collection[str]) -> tuple[l
     return list(done), early
 
 
-# --- loops ---
+# --- work that is only collected ---
+
+
+def with_calls_apart(statements: Sequence[Written], namespace: Mapping[str, object]) -> Iterator[Written]:
+    """Give the call in `scores["a"] = f(x)` and `scores.append(f(x))` a line, which need not wait for `scores`."""
+    containers = {name for name, value in list(namespace.items()) if type(value) in (list, dict)}
+    for each in statements:
+        match each.node:
+            case ast.Assign([ast.Name(id=name)], ast.List() | ast.Dict()):
+                containers.add(name)
+            case ast.Assign([ast.Subscript(ast.Name(id=name))], ast.Call() as call) | ast.Expr(
+                ast.Call(ast.Attribute(ast.Name(id=name), "append"), [ast.Call() as call])
+            ) if name in containers and name not in _reads(call) and has_work(call):
+                step = ast.unparse(call)
+                yield Written(at(each.node, ast.Assign([ast.Name(step, ast.Store())], call)), each.options)
+                rest = copy.deepcopy(each.node, {id(call): at(call, ast.Name(step, ast.Load()))})
+                yield Written(rest, has_value=each.has_value)
+                continue
+        yield each
 
 
 def with_fan_outs(

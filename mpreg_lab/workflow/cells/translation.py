@@ -37,6 +37,7 @@ from .rewriting import (
     names_in,
     note_functions,
     statements_of,
+    with_calls_apart,
     with_fan_outs,
     with_options,
 )
@@ -101,6 +102,8 @@ def translate(source: Source, namespace: Scope, *, assigns: bool, earlier: Colle
         if not _needs_repair(flow):
             source.doubts += doubts + flow.doubts
             return cell
+    if cell is None:
+        written = list(with_calls_apart(written, namespace))
     kept: set[ast.For] = set()
     while True:
         flow = _linked_flow(

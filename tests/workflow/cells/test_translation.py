@@ -137,6 +137,9 @@ CELLS = {
         "corner[1] = 4\nx = matrix.sum()",
         "a = load()\nb = a\nx = a is b",
         "a = load()\nadd = a.append\nadd(1)\nx = len(a)",
+        "from collections import defaultdict\nd = defaultdict(list)\nn = len(d[1])\nx = len(d)",
+        "from email.parser import FeedParser\np = FeedParser()\nn = p.feed('a: b')\nx = p.close().items()",
+        "x = {}\nx[1] = load()\nx[2] = load()\nx[1].pop()\nold.append(heavy(x[1]))\nx[3] = same",
         "count_up()\ncount_up()\nx = abs(count)",
     ],
     "definitions": [
@@ -233,6 +236,24 @@ def test_a_loop_that_only_appends_is_a_fan_out(notebook):
     script = script_of("x = []\nfor k in (1, 2):\n    x.append(heavy(old, k))", notebook)
 
     assert [(step.name, step.function) for step in script.workflow.steps] == [("x[0]", "heavy"), ("x[1]", "heavy")]
+
+
+def test_a_call_does_not_wait_for_the_container_of_its_result(notebook):
+    script = script_of("x = {}\nx['a'] = heavy(old)\nx['b'] = heavy(old, 2)", notebook)
+
+    assert before(script, "heavy(old, 2)") == set()
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "t = table()\na = t.km.map(abs)\nb = a.sum()\nc = a.max()",
+        "t = load()\na = dict(zip(old, old))\nb = len(a)\nc = len(a)",
+        "t = np.add(1, 2)\na = heavy(old, next(stream))\nb = heavy(old, next(stream))\nc = np.random.rand()",
+    ],
+)
+def test_single_assignments_without_changes_are_one_step_each(notebook, text):
+    assert [step.name for step in script_of(text, notebook).workflow.steps] == list("tabc")
 
 
 def test_lines_after_a_false_assertion_do_not_run(cluster, notebook):
