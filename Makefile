@@ -94,7 +94,7 @@ coverage: $(READY) $(NODE_READY)
 		$(RUN) coverage combine --quiet && $(RUN) coverage html --quiet --directory build/coverage && \
 		$(RUN) coverage report --skip-covered && exit $$status
 
-# Simulated histories with random faults, see CONTRIBUTING.md: `make hunt SEEDS=20000`, `make hunt SEED=123`.
+# Simulated histories with random faults, see tests/README.md: `make hunt SEEDS=20000`, `make hunt SEED=123`.
 ONE_SEED = --seed $(SEED) $(if $(SHRINK),--shrink) $(if $(THRESHOLDS),--thresholds '$(THRESHOLDS)')
 hunt: $(READY)
 	$(RUN) tests.simulation.hunt $(if $(SEED),$(ONE_SEED) $(if $(FRAMES),--frames),\
@@ -120,7 +120,7 @@ RELEASES ?= 7.0
 kernels: $(READY)
 	$(VENV)/bin/python scripts/kernels.py $(RELEASES)
 
-# Needs Wine and micromamba, see docs/tested.md. `make windows PARTS="tests oracle"` selects parts; CI runs `quick`.
+# Needs Wine and micromamba, see tests/README.md. `make windows PARTS="tests oracle"` selects parts; CI runs `quick`.
 windows: $(READY)
 	$(VENV)/bin/python scripts/windows.py check $(PARTS)
 

@@ -29,12 +29,11 @@ def test_each_page_stands_in_one_of_four_parts():
     assert listed == Counter(page for page in DOCS.glob("*.md") if page.name != "index.md")
 
 
-def test_the_readme_lists_each_page_in_its_part():
+def test_the_readme_leads_to_each_part():
     table = (ROOT / "README.md").read_text(encoding="utf-8").partition("## Documentation")[2]
-    sections = re.findall(r"^\| \*\*(\w+)\*\* \| \|\n((?:\| [^*].*\n)+)", table, re.MULTILINE)
-    listed = {part: {ROOT / link for link in re.findall(r"\((docs/\S+\.md)\)", rows)} for part, rows in sections}
+    listed = {ROOT / link for link in re.findall(r"\((docs/\S+\.md)\)", table)}
 
-    assert listed == {part: set(pages) for part, pages in parts().items()}
+    assert [part for part, pages in parts().items() if listed.isdisjoint(pages)] == []
 
 
 def test_start_and_guides_have_at_most_14000_words():

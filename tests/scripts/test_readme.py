@@ -38,6 +38,7 @@ def test_every_link_in_the_texts_leads_somewhere():
     texts = [
         *ROOT.glob("*.md"),
         ROOT / "pyproject.toml",
+        ROOT / "tests" / "README.md",
         *(ROOT / "docs").rglob("*.md"),
         *ROOT.glob("notebooks/*.ipynb"),
     ]

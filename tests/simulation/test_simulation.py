@@ -1,4 +1,4 @@
-"""Random workflows and random faults on simulated clusters: see "The simulator" in CONTRIBUTING.md."""
+"""Random workflows and random faults on simulated clusters: see "The simulator" in tests/README.md."""
 
 from __future__ import annotations
 
