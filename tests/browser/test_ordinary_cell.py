@@ -1,0 +1,51 @@
+"""A cell that works still works with the magic on its first line."""
+
+import re
+
+from playwright.sync_api import expect
+
+from tests.browser.lab import Lab, notebook_of
+
+SETUP = """%load_ext mpreg_lab
+%mpreg start 2 --processes;
+import warnings
+import pandas as pd
+import matplotlib.pyplot as plt
+
+def load():
+    return pd.DataFrame({"km": [1, 2, None, 4], "fare": [5, 7, 8, 11]})
+
+def score(df, alpha):
+    if alpha > 5:
+        warnings.warn("no convergence")
+    return df.rate.max() / alpha"""
+CELL = """%%mpreg_workflow --assign
+df = load()
+df = df.dropna()
+df["rate"] = df.fare / df.km
+print(len(df), "rides")
+scores = []
+for alpha in [1, 2, 10]:
+    scores.append(score(df, alpha))
+fig, ax = plt.subplots(figsize=(4, 2))
+ax.plot(scores)
+plt.show()
+print("best", max(scores))"""
+
+
+def test_an_ordinary_cell_shows_its_output_and_leaves_its_variables(lab: Lab):
+    later = ["len(df)", "%%mpreg_workflow -o run\ndf = df.head(1)\nfirst = df.km.sum()", "first"]
+    lab.open("ordinary.ipynb", notebook_of([SETUP, CELL, *later]))
+
+    assert not lab.run_all()  # The last cell raises NameError.
+
+    expect(lab.output(1).locator(".mpreg-warned")).to_have_count(1)
+    lab.screenshot("ordinary_cell")
+    expect(lab.output(1).get_by_role("button", name=re.compile("scores.*has warned"))).to_be_visible()
+    expect(lab.output(1).locator("img:visible")).to_have_count(1)
+    expect(lab.output(3)).to_contain_text("old 'df'")
+    expect(lab.output(4)).to_contain_text('run["first"]')
+    cells = lab.save().cells
+    saved = "".join("<figure>" if "image/png" in o.get("data", ()) else o.get("text", "") for o in cells[1].outputs)
+    assert re.search("3 rides\n.*no convergence.*<figure>best 5.0\n", saved, re.DOTALL)
+    assert cells[2].outputs[0].data["text/plain"] == "3"
