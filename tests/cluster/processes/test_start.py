@@ -9,7 +9,7 @@ import pytest
 from jupyter_client.manager import run_kernel
 
 from mpreg_lab import DaskCluster, LocalCluster
-from mpreg_lab.errors import ClusterError, ClusterSpecError
+from mpreg_lab.errors import ClusterError, ClusterSpecError, MpregError
 
 STUCK = """
 import os, pathlib, sys, time
@@ -33,6 +33,18 @@ def test_a_process_that_does_not_start_is_ended_with_an_error(kind, nodes, cause
 
     with pytest.raises(ClusterError, match=f"(?s)did not start within 3 s.*{cause}"):
         kind(nodes, processes=True)
+
+    assert {psutil.pid_exists(int(file.stem)) for file in tmp_path.glob("*.pid")} == {False}
+
+
+def test_the_child_of_a_dask_worker_has_a_time_limit_too(tmp_path, monkeypatch):
+    only_child = STUCK.replace('"resource_tracker" not in', '"mpreg_lab steps" in')
+    # Set in the worker, which itself may take longer.
+    (tmp_path / "sitecustomize.py").write_text(f"{only_child}os.environ['MPREG_START_TIMEOUT'] = '3'")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+
+    with pytest.raises(MpregError, match="did not start within 3 s"), DaskCluster(1, processes=True) as cluster:
+        cluster.submit(abs, -1).result()
 
     assert {psutil.pid_exists(int(file.stem)) for file in tmp_path.glob("*.pid")} == {False}
 

@@ -51,6 +51,8 @@ COPY = f"{PACKAGE}_copy_"
 """How the names begin under which a worker imports the versions of this package that programs have."""
 LIBRARIES = ("msgspec", "xxhash")
 """The libraries that a child needs besides those of Dask."""
+_START_S = 60.0
+"""How long a child may take to start, unless the worker has the variable MPREG_START_TIMEOUT."""
 _READY_S = 5.0
 """How long a task waits until its guest is ready. It then returns without a claim, and is submitted again."""
 _STUCK_S = 1.0
@@ -152,13 +154,7 @@ class Guest:
         with suppress(OSError):
             child.stdin.write(json.dumps([*sent, *self._told[1]]).encode() + b"\n")
             child.stdin.flush()
-        last = b""
-        while not (line := child.stdout.readline()).endswith(STARTED):
-            if not line:
-                child.close()
-                why = last.decode(errors="replace").strip() or f"exit code {child.returncode}"
-                raise UnfitError(f"it cannot import {PACKAGE} ({why}). Install it: pip install mpreg-lab")
-            last = line
+        _wait_for_start(child)
         try:
             descriptor, self._journal = file_in_memory("mpreg-dask")
         except OSError:
@@ -622,6 +618,34 @@ async def open_session(session: str, needs: dict[str, str], archives: dict[str, 
         return socket.gethostname(), [], str(error), False
     is_unguarded = guest.child is not None and host.worker.limit_bytes > 0 and not host.worker.fatal_bytes
     return socket.gethostname(), missing, "", is_unguarded
+
+
+def _wait_for_start(child: BareChild) -> None:
+    """Raise UnfitError if a child ends or takes too long. It is then closed."""
+    assert child.stdout is not None
+    limit_s = _START_S
+    with suppress(KeyError, ValueError):
+        limit_s = float(os.environ["MPREG_START_TIMEOUT"])
+    until_s = time.monotonic() + limit_s
+    timer = threading.Timer(limit_s, child.end)
+    timer.daemon = True
+    timer.start()
+    last = b""
+    try:
+        while line := child.stdout.readline():
+            if line.endswith(STARTED):
+                return
+            last = line
+    finally:
+        timer.cancel()
+    child.close()
+    if time.monotonic() >= until_s:
+        raise UnfitError(
+            f"its child process did not start within {limit_s:g} s. It may be waiting for a slow file system, or code "
+            "that runs when Python starts. To wait longer, set MPREG_START_TIMEOUT on the worker"
+        )
+    why = last.decode(errors="replace").strip() or f"exit code {child.returncode}"
+    raise UnfitError(f"it cannot import {PACKAGE} ({why}). Install it: pip install mpreg-lab")
 
 
 def _missing(needs: dict[str, str], archives: dict[str, bytes], target: Path) -> list[str]:
