@@ -377,7 +377,9 @@ class RunScheduler:
                 self._policy.large.add(self._steps[key].function)
             results.ended(key, can_repeat=event.attempt <= self._steps[key].retries)
         self.attempts.release_slot(key, ran_s + event.report_s)
-        self.attempts.end(key)
+        self.attempts.is_sent[key] = False  # As in `Attempts.end`, whose call every step would pay for.
+        if self.attempts.jobs is not None:
+            self.attempts.jobs.end(key)
         # The outcome of the follower can have arrived before this one.
         is_followed = follower >= 0 and self.attempts.is_sent[follower]
         if is_followed and follower not in self.attempts.lent:
