@@ -45,8 +45,8 @@ class Frontend(Protocol):
     def has_widgets(self) -> bool:
         """Return whether this program is the kernel of a notebook that shows live views."""
 
-    def show_progress(self, progress: Any) -> None:
-        """Show the progress of a wait in the current cell, until its calls have ended."""
+    def show_progress(self, progress: Any, *, is_shared: bool = True) -> None:
+        """Show the progress of a wait in the current cell, until its calls have ended. Waits share one line."""
 
     def show_live(self, run: Any) -> Callable[[], object]:
         """Display the live view of a run in the current cell. Return a function that displays its final state.

@@ -24,6 +24,7 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.node.execution import journal
 from mpreg_lab.node.execution.module_copies import Differences, modules
 from mpreg_lab.node.execution.process_state import ProcessState
+from mpreg_lab.node.execution.stack_probe import ProbedNode
 from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.system import children, forks, loops
 from mpreg_lab.system.crash_memory import attach
@@ -91,6 +92,7 @@ async def _live(orders: int, answers: int) -> None:
     if setup.journal:
         with suppress(OSError):  # The launcher sees that no journal is kept.
             handle.node.calls.executor.journal = journal.Journal(attach(setup.journal, journal.SIZE_BYTES))
+            handle.node.calls.executor.probed = ProbedNode(setup.probe)
     os.write(answers, encode(Answer(handle.member)))
     answering: asyncio.Future[None] | None = None
     while not isinstance(order := await given.get(), Leave):
@@ -183,6 +185,8 @@ class SetUp(msgspec.Struct, frozen=True, tag="set-up"):
     """The faults of its links."""
     journal: str = ""
     """The name of the memory for its journal. Empty: it keeps none."""
+    probe: str = ""
+    """The same for its StackProbe."""
 
 
 class ImportLibraries(msgspec.Struct, frozen=True, tag="import"):

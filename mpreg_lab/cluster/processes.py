@@ -18,7 +18,7 @@ from mpreg_lab import runtime
 from mpreg_lab.deprecation import user_line
 from mpreg_lab.errors import ClusterError, ClusterSpecError, ConnectError, FunctionError
 from mpreg_lab.node.connections import Dial
-from mpreg_lab.node.execution import journal
+from mpreg_lab.node.execution import journal, stack_probe
 from mpreg_lab.node.execution.module_copies import Differences
 from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import (
@@ -44,6 +44,7 @@ from mpreg_lab.values.mappings import place_of
 from mpreg_lab.values.packing.module_state import Place
 from mpreg_lab.values.payload import Payload
 
+from .blocked_nodes import BlockedNodes
 from .draining import save_results
 from .inprocess import InProcessLauncher, has_joined, joined_to
 from .launcher import CLIENT, Handle, Launcher, ListenConfig, Location, all_done
@@ -154,6 +155,8 @@ class ProcessHandle(Handle):
         """The shared arrays of its functions. While they are kept, later functions and nodes can map them too."""
         self._is_open = False
         self._journal: CrashMemory | None = None
+        self._probed: CrashMemory | None = None
+        self.probe: stack_probe.StackProbe | None = None
         self._crash: journal.Crash | None = None
         self.is_stuck = False
         """Whether it is killed to end a cancelled step. Its journal says which other steps had not begun."""
@@ -169,13 +172,15 @@ class ProcessHandle(Handle):
         try:
             with contextlib.suppress(OSError):  # A crash then costs all steps that the node has.
                 self._journal = CrashMemory(journal.SIZE_BYTES)
-                order = msgspec.structs.replace(order, journal=self._journal.name)
+                self._probed = CrashMemory(stack_probe.SIZE_BYTES)
+                self.probe = stack_probe.StackProbe(self._probed.memory, self.pid)
+                order = msgspec.structs.replace(order, journal=self._journal.name, probe=self._probed.name)
             ask_where = partial(interrupt, self._popen)
             answer = await _started(self._execute(order), self.spec.name, limit_s, ask_where, self._log)
             self._member = answer.member
         finally:
-            if self._journal is not None:
-                self._journal.hide()
+            for memory in filter(None, (self._journal, self._probed)):
+                memory.hide()
         await self.relocate(Location.here().since(self._location))
 
     async def prepare(self, libraries: tuple[str, ...]) -> None:
@@ -337,8 +342,9 @@ class ProcessHandle(Handle):
             self._popen.close()
             self._mapped.clear()
             self._crash = self.crash() if self.is_stuck else None
-            memory, self._journal = self._journal, None
-            if memory is not None:
+            memories = self._journal, self._probed
+            self._journal = self._probed = self.probe = None
+            for memory in filter(None, memories):
                 memory.close()
         await self._disconnect()
 
@@ -529,6 +535,7 @@ class ProcessLauncher(Launcher):
         entry.node.peers.supervise()
         entry.node.runs.crash_of = self._crash_of
         entry.node.sender.journal_of = self._journal_of
+        BlockedNodes(entry.node, self._probes).start()
         entry.node.router.has_joined = partial(has_joined, self.handles)
 
     async def prepare(self, specs: Sequence[NodeSpec]) -> None:
@@ -633,6 +640,10 @@ class ProcessLauncher(Launcher):
         if handle is None or (handle.stopping and not handle.is_stuck):
             return None
         return handle.crash()
+
+    def _probes(self) -> dict[NodeName, stack_probe.StackProbe]:
+        handles = [handle for handle in self.alive if isinstance(handle, ProcessHandle) and not handle.paused]
+        return {handle.spec.name: probe for handle in handles if (probe := handle.probe) is not None}
 
     def _journal_of(self, name: NodeName) -> Callable[[], journal.Crash] | None:
         """Return the way to read the journal of a running node. None with faults, which it would get around."""

@@ -538,10 +538,14 @@ def _traceback(error: BaseException) -> str:
     try:
         told = traceback.TracebackException.from_exception(error, limit=-40)
         _drop_our_frames(told, set())
-        text = _CELL_FILE.sub('File "notebook cell"', "".join(told.format()))
-        return _LINE_FILE.sub('File "<workflow>"', text)
+        return with_cell_names("".join(told.format()))
     except Exception as exc:  # noqa: BLE001  # a user's __str__, __repr__ or source lines
         return f"{type(error).__name__} (its traceback cannot be shown: {type(exc).__name__})\n"
+
+
+def with_cell_names(frames: str) -> str:
+    """Replace the generated file names of cells in the text of a traceback."""
+    return _LINE_FILE.sub('File "<workflow>"', _CELL_FILE.sub('File "notebook cell"', frames))
 
 
 def _drop_our_frames(told: traceback.TracebackException, seen: set[int]) -> None:

@@ -38,10 +38,12 @@ class NotebookFrontend:
 
         return bool(settings.current.view == "live")
 
-    def show_progress(self, progress: Progress) -> None:
-        from .progress_display import show_progress
+    def show_progress(self, progress: Progress, *, is_shared: bool = True) -> None:
+        from .progress_display import show_own_line, show_progress
 
-        if (shell := notebook_shell()) is not None:
+        if not is_shared:
+            show_own_line(progress)
+        elif (shell := notebook_shell()) is not None:
             show_progress(progress, shell)
 
     def show_live(self, run: Run) -> Callable[[], object]:

@@ -21,6 +21,7 @@ from mpreg_lab.errors import (
     UnknownNodeError,
 )
 from mpreg_lab.types import StepName
+from mpreg_lab.values.packing.error_pickling import notes_of
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.view.formats.tracebacks import Frame, folded_trace, own_frame, trace_parts
 from mpreg_lab.view.summaries.failures import failure_groups
@@ -77,9 +78,9 @@ def error_lines(
     if run is not None and run.record.failed:
         return _failed(run, cell, lines, variable)
     if isinstance(error, KeyboardInterrupt):
-        return [_title(error, "the run was cancelled"), "", _kept(run)]
+        return [_title(error, "the run was cancelled"), *map(plain, notes_of(error)), "", _kept(run)]
     if isinstance(error, (RunCancelledError, RunTimeoutError)):
-        return [_title(error, plain(str(error))), "", _kept(run)]
+        return [_title(error, plain(str(error))), *map(plain, notes_of(error)), "", _kept(run)]
     step = getattr(error, "step", None) if isinstance(error, MpregError) else None
     return [_title(error, plain(str(error))), *_mark(cell, lines, step or ""), *_elsewhere(error)]
 

@@ -16,6 +16,7 @@ from mpreg_lab.client.calls.progress import EVERY_S, Progress
 from mpreg_lab.view.reports.html import note_html
 from mpreg_lab.view.summaries.progress import ProgressLine
 from mpreg_lab.workflow.record import RunStatus
+from mpreg_lab.workflow.steps.text import plain
 
 from .run_display import CellOutput, RunDisplay, in_progress, release_with_cell
 from .widgets.progress_view import ProgressView
@@ -51,6 +52,14 @@ def show_progress(progress: Progress, shell: InteractiveShell) -> None:
     _current[0].follow(progress)
 
 
+def show_own_line(progress: Progress) -> None:
+    """Show some progress in a new line, which goes on after the cell."""
+    shown = ProgressDisplay(progress)
+    release_with_cell(shown.release)
+    shown.display()
+    shown.follow(progress)
+
+
 class ProgressDisplay:
     """The line in a cell, the live view below it when the user has opened it, and the text for saved notebooks."""
 
@@ -63,7 +72,7 @@ class ProgressDisplay:
         self._is_updating = self._is_released = False
         self._saved, self._saved_status = CellOutput(), ""
         self._details: RunDisplay | None = None
-        self.view = ProgressView(self._cancel, self._show_details)
+        self.view = ProgressView(self._cancel, self._show_details, lambda: plain(self._progress.stack()))
         self.view.line = msgspec.to_builtins(progress.line())
         self.box = VBox([self.view])
         self.box.add_class("mpreg-details")
@@ -113,6 +122,8 @@ class ProgressDisplay:
         if line.status is not RunStatus.RUNNING and line.headline == self.view.line["headline"] == self._saved_status:
             return
         self.view.line = msgspec.to_builtins(line)
+        if not line.stuck:
+            self.view.stack = ""
         self._save(line)
         if self._details is not None and (run := self._progress.run) is not None:
             self._details.switch_to(run)
@@ -147,7 +158,7 @@ class ProgressDisplay:
             self._details = RunDisplay(run) if is_open and run is not None else None
             if self._details is not None:
                 # The line cancels all runs. A re-run would not reach the code that has waited for the results.
-                self._details.view.actions = ["fetch"]
+                self._details.view.actions = ["fetch", "stack"]
             self.box.children = [self.view] if self._details is None else [self.view, self._details.view]
             self.view.is_open = self._details is not None
 

@@ -21,10 +21,11 @@ from IPython.display import display
 from mpreg_lab import runtime
 from mpreg_lab.client.calls.open_run import OpenRun
 from mpreg_lab.client.calls.progress import MOMENT_S, is_wanted
-from mpreg_lab.client.runs.previews import early_results, final_results, step_at
+from mpreg_lab.client.runs.previews import early_results, final_results
 from mpreg_lab.client.runs.reuse import Reuse
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.runs.saved_run import DRAWING, OtherRun
+from mpreg_lab.client.runs.stuck import RunningStep, step_at
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import MpregError
 from mpreg_lab.loop_thread import uninterrupted
@@ -107,6 +108,7 @@ class RunDisplay:
             rerun_failed=self._rerun_failed,
             rerun_outdated=self._rerun_outdated,
             step_at=lambda row: step_at(self._run, row),
+            stack=lambda row: RunningStep(self._run, row).stack(),
             refresh=lambda: self._feed and self._feed.refresh(),
         )
         self._again = CellOutput()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import faulthandler
 import functools
 import os
 import platform
@@ -159,3 +160,24 @@ def as_system_status(code: int) -> int:
     if sys.platform == "win32":
         return code - (1 << 32) if code >> 31 else code
     return -code if code < 0 else code << 8
+
+
+def offer_dumps(path: str) -> int | None:
+    """Let `request_dump` write the stacks of this process to a file, although a thread holds the GIL.
+
+    Returns:
+        The descriptor of the file. None on Windows, which has no signal for that.
+    """
+    if sys.platform == "win32":
+        return None
+    descriptor = os.open(path, os.O_WRONLY)
+    # Unlike SIGUSR1, this signal ends no process whose handler a library has reset.
+    faulthandler.register(signal.SIGWINCH, descriptor, all_threads=True)
+    return descriptor
+
+
+def request_dump(pid: int) -> None:
+    """Ask a process that has called `offer_dumps`."""
+    if sys.platform != "win32":
+        with suppress(OSError):
+            os.kill(pid, signal.SIGWINCH)

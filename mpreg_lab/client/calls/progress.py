@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from mpreg_lab import runtime, terminal
 from mpreg_lab.client.blocking import wait
 from mpreg_lab.client.frontend import Waitable, frontend
+from mpreg_lab.client.runs.stuck import NotedWait, StuckWatch, running_note
 from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.view.summaries.progress import Counts, ProgressLine, progress_bar, progress_line
@@ -57,6 +58,8 @@ class Progress:
         """When the first wait began, and how many calls had ended by then."""
         self._drawn_s: float | None = None
         self._bar = ""
+        self._created_s = self._ended_s = runtime.monotonic()
+        self._stuck = StuckWatch()
 
     def add(self, run: RowRun) -> None:
         """Count the calls of a run too."""
@@ -67,6 +70,7 @@ class Progress:
 
     def _ended(self, run: RowRun) -> None:
         with self._lock:
+            self._ended_s = runtime.monotonic()
             runs, counts = self._state
             self._state = tuple(other for other in runs if other is not run), counts + _counts(run)
 
@@ -92,7 +96,20 @@ class Progress:
         began_s, ended_before = self._began or (runtime.monotonic(), 0)
         can_grow = self._grows and any(run.queue.is_open for run in runs)
         counts = sum(map(_counts, runs), counts)
-        return progress_line(self.name, counts, runtime.monotonic() - began_s, ended_before, can_grow=can_grow)
+        waited_s = max(0.0, (runtime.monotonic() if runs else self._ended_s) - began_s)
+        return progress_line(self.name, counts, waited_s, ended_before, can_grow=can_grow, stuck=self._stuck.text(runs))
+
+    def stack(self) -> str:
+        """Return the call that has been running for the longest time, with its stack. Empty: none is running."""
+        return running_note(self._state[0])
+
+    def display(self) -> bool:
+        """Add a line of its own to the current cell, although nothing waits. Return False where that is impossible."""
+        if _place() != "notebook" or self.run is None:
+            return False
+        self._began = self._created_s, 0
+        frontend().show_progress(self, is_shared=False)
+        return True
 
     def cancel(self) -> None:
         """Cancel the calls that have not ended. Can be called from any thread."""
@@ -104,6 +121,10 @@ class Progress:
 
     def wait(self, work: Waitable, ended: runtime.Event, timeout_s: float | None) -> bool:
         """Same as `blocking.wait`. Shows the progress if a moment has passed since the first call."""
+        with NotedWait(work, self._state[0]) as noted:
+            return self._wait(noted, ended, timeout_s)
+
+    def _wait(self, work: Waitable, ended: runtime.Event, timeout_s: float | None) -> bool:
         self._place = self._place or _place()
         if self._place == "nowhere" or not self._state[0] or not _is_foreground():
             return wait(work, ended, timeout_s)

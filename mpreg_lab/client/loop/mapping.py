@@ -31,9 +31,10 @@ from mpreg_lab.client.history import keep_failure
 from mpreg_lab.client.runs.failed_items import results_note, set_note
 from mpreg_lab.client.runs.items import Items
 from mpreg_lab.client.runs.rows import RowRun
+from mpreg_lab.client.runs.stuck import running_note
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.seeds import seed_of_inner_loop
-from mpreg_lab.errors import UnserialisableResultError
+from mpreg_lab.errors import DebugError, UnserialisableResultError
 from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, Result, RunId, StepName
@@ -81,6 +82,17 @@ class MapResults(Iterator[Result]):
         self._mapping = mapping
         self._arrived: list[Result] = mapping.arrived
         self._results: Generator[Result, None, None] = mapping.results()
+
+    def __repr__(self) -> str:
+        progress = self._mapping.progress
+        return f"MapResults({progress.name if progress.run is None else progress.line().headline})"
+
+    def _ipython_display_(self) -> None:
+        if not self._mapping.progress.display():
+            raise NotImplementedError  # IPython then uses the repr.
+
+    def _so_far(self) -> dict[int, Any]:
+        return self._mapping.so_far()
 
     def __iter__(self) -> Self:
         return self
@@ -201,12 +213,14 @@ class Mapping:
         self.go_on = _GO_ON
         self._all_ranges: list[tuple[RowRun, range]] = []
         """Empty with a buffer, because an endless map would collect them forever."""
+        self._finished: Callable[[], dict[int, Any]] | None = None
+        """Takes their place when an exception has ended the loop."""
         self._passed = 0
         """The number of items before those in `_ranges`."""
         self._notes: set[str] = set()
         self._size = length_of_shortest(iterables) if self._max_failures else None
         self._open_run = client.open_run()
-        self._progress = Progress(settings.desc or self._name, grows=buffersize is not None, is_shown=settings.progress)
+        self.progress = Progress(settings.desc or self._name, grows=buffersize is not None, is_shown=settings.progress)
         self._runs = LoopRuns(client, self._context, is_listed=True, is_endless=buffersize is not None)
         self._has_name_in_open_run = False
         self._first_run = None if self._open_run is None else self._open_run.id
@@ -502,14 +516,22 @@ class Mapping:
         self._first_in_run = self._count
         run.continues, self._first_run = self._first_run, self._first_run or run.id
         self._client.aio.runs.add(run)
-        self._progress.add(run)
+        self.progress.add(run)
 
     # --- results ---
+
+    def so_far(self) -> dict[int, Any]:
+        """Return the results that are finished, by the positions of their items."""
+        if self._buffered is not None:
+            raise DebugError("results_so_far() cannot read a map with buffersize, which keeps no results. Iterate it")
+        collect = self._finished or finished_results(self._all_ranges, [], ())
+        return collect()
 
     def offer_results(self, error: BaseException, first: list[Any]) -> None:
         """Let `results_so_far` find the results in the exception that ends the loop. See `finished_results`."""
         if self._all_ranges:
-            set_note(error, results_note(finished_results(self._all_ranges, first, self.left_out)))
+            self._finished = finished_results(self._all_ranges, first, self.left_out)
+            set_note(error, results_note(self._finished))
             self._all_ranges = []  # The traceback can refer to the iterator.
         keep_failure(self._client.aio.runs, error)
 
@@ -518,9 +540,12 @@ class Mapping:
         step = _AwaitedStep(self.cancel)
         run.queue.listen(key, step.end)
         left_s = None if self._until_s is None else max(0.0, self._until_s - runtime.monotonic())
-        if not self._progress.wait(step, step.ended, left_s):
+        if not self.progress.wait(step, step.ended, left_s):
+            error = TimeoutError(MAP_TIMEOUT)
+            if note := running_note([run]):
+                error.add_note(note)
             self.cancel_and_wait()
-            raise TimeoutError(MAP_TIMEOUT)
+            raise error
 
     def _instead(self, run: RowRun, key: int, position: int) -> list[Any]:
         """Return what is yielded for a step without a result, or raise its exception."""

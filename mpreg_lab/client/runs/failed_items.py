@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
@@ -157,11 +157,12 @@ def debug(error: BaseException | None = None, *, from_start: bool = False) -> No
 
 
 @hide_internal_frames
-def results_so_far(error: BaseException | None = None) -> Any:
+def results_so_far(error: BaseException | Iterator[Any] | None = None) -> Any:
     """Return the results that `parallel_map`, `map` or `apply` had when an exception or an interrupt ended it.
 
     Args:
-        error: That exception. None: the one that is being handled, or else that of the last failed loop.
+        error: That exception, or what `map` has returned, also while its calls go on.
+            None: the one that is being handled, or else that of the last failed loop.
 
     Returns:
         A dict of results by the positions of their items. For `apply`, a Series with the labels of the items.
@@ -169,6 +170,11 @@ def results_so_far(error: BaseException | None = None) -> Any:
     Raises:
         DebugError: If the exception has not ended such a loop.
     """
+    if (so_far := getattr(error, "_so_far", None)) is not None:
+        return so_far()
+    if not isinstance(error, BaseException | None):
+        wanted = "an exception or no argument, or the result of cluster.map"
+        raise DebugError(f"results_so_far() needs {wanted}, not {type(error).__name__}")
     note, _ = _offered(error, ResultsNote, "results_so_far", "an item of parallel_map, map or apply")
     return note.get()
 

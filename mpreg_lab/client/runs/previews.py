@@ -1,4 +1,4 @@
-"""What live views read from a run besides its record: single steps, and the first results."""
+"""The results that live views show of a run in progress, or of a large loop."""
 
 from __future__ import annotations
 
@@ -8,11 +8,9 @@ from itertools import chain, islice
 from mpreg_lab.view.formats.values import ShownResult, first_results
 from mpreg_lab.view.summaries.step_states import MOST_LISTED
 from mpreg_lab.workflow.columns import ranges_where
-from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.ranges import ranges_of
 from mpreg_lab.workflow.record import RunRecord, StepRecord
 
-from .rows import RowRun
 from .run import Run
 from .saved_run import SavedRun, Unavailable
 
@@ -20,14 +18,6 @@ _SHOWN = 50
 _SMALL_BYTES = 64 * 1024
 """A larger result is not copied or fetched for a preview."""
 _LARGE = "(a large result, which is not loaded for this preview)"
-
-
-def step_at(run: Run, row: int) -> Step | None:
-    """Return a step with its arguments. None if they cannot be loaded."""
-    try:
-        return (run.queue.steps if isinstance(run, RowRun) else run.workflow.steps)[row]
-    except Exception:  # noqa: BLE001  # unpickling an item
-        return None
 
 
 def final_results(run: SavedRun) -> dict[str, object]:

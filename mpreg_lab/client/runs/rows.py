@@ -134,6 +134,9 @@ class RowRun(Run):
             table = record.table
             return unused(table.names, record.groups, {table.names[need] for needs in table.needs for need in needs})
 
+    def _step_at(self, row: int) -> Step:
+        return self.queue.steps[row]
+
     def _uses(self, function: FunctionName) -> bool:
         return self.queue.uses(function)
 

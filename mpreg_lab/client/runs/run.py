@@ -59,7 +59,7 @@ from mpreg_lab.workflow.plan import (
     unknown_function,
     with_latest_functions,
 )
-from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepStatus
+from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepRecord, StepStatus
 from mpreg_lab.workflow.scheduling.fallbacks import LeftOutError, fallbacks_for, with_fallbacks
 from mpreg_lab.workflow.steps.names import by_name
 from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, figure_mark
@@ -72,6 +72,7 @@ from .reuse import Origins, Reuse
 from .run_errors import RunErrors
 from .run_results import RunResults
 from .saved_run import SavedRun, Unavailable
+from .stuck import NotedWait
 
 if TYPE_CHECKING:
     from mpreg_lab.client.debug import StepCall
@@ -413,8 +414,8 @@ class Run(SavedRun):
                     "waiting for a run on the event loop of the cluster would deadlock. Use `await run`"
                 )
             try:
-                with program:
-                    if not wait(self, self._completion.done, timeout):
+                with program, NotedWait(self, [self]) as noted:
+                    if not wait(noted, self._completion.done, timeout):
                         return False
             except KeyboardInterrupt:
                 self.cancel()
@@ -794,9 +795,17 @@ class Run(SavedRun):
     def _name_on_nodes(self, step: StepName) -> StepName:
         return step
 
+    def _key_on_nodes(self, row: int) -> tuple[RunId, int]:
+        whole, _, key = place_on_nodes(self, self.record.table.names[row])
+        return whole.id, key
+
+    def _step_at(self, row: int) -> Step:
+        return self.workflow.steps[row]
+
     def _call_of(self, name: str | None, function: Callable[..., Any] | None) -> StepCall:
-        name = self._step_to_debug(name)
-        return self._call_with(name, self.workflow.step(name), function)
+        # The search and the workflow would create all steps of a large loop.
+        step = StepName(name) if name and self._plan.keys.get(StepName(name), -1) >= 0 else self._step_to_debug(name)
+        return self._call_with(step, self._step_at(self._plan.keys[step]), function)
 
     def _call_with(self, name: StepName, step: Step, function: Callable[..., Any] | None = None) -> StepCall:
         """Return the call of the step of this name, given with its arguments."""
@@ -804,7 +813,7 @@ class Run(SavedRun):
 
         if self._owner.here:
             raise WrongThreadError("debugging on the event loop of the cluster would block it. Use another thread")
-        record = self.record.steps[name]
+        record = StepRecord(self.record.table, self._plan.keys[name])
         if step.function == EARLIER_RESULT:
             raise DebugError(f"{name!r} is a result of an earlier run. Debug the step of that run", step=name, run=self)
         if why := _why_no_arguments(step):

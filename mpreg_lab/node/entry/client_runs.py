@@ -250,6 +250,13 @@ class ClientRuns:
                 served.run.lost(name, unsent, reason, is_member=is_member, crash=crash)
             self._single.lost(name, unsent, reason)
 
+    def note_starts(self, node: NodeName, journal: Crash) -> None:
+        """Record the calls that a blocked node is making, according to its journal."""
+        with self._lock:
+            for served in list(self._served.values()):
+                if not served.run.over:
+                    served.run.note_starts(node, journal)
+
     def is_running_on(self, node: NodeName, journal: Crash) -> bool:
         """Whether a node is making a call whose outcome is expected here, according to its journal."""
         with self._lock:

@@ -11,6 +11,7 @@ from types import MappingProxyType
 import msgspec
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.calling.stacks import TimeoutStacks, stack_text
 from mpreg_lab.engine.driver import Driver
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.errors import MpregError, NodeLostError, RunTimeoutError
@@ -39,7 +40,7 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.types import POOL, NodeName, RunId, StepName
 from mpreg_lab.values.items import Brief, payload_of
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.workflow.columns import RepeatedStep
+from mpreg_lab.workflow.columns import RepeatedStep, keys_where
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse
 from mpreg_lab.workflow.ranges import RangeValues, overlap
@@ -134,6 +135,7 @@ class EntryRun:
             random=runtime.random,
             batcher=placer,
             journal_of=partial(_journal_of, weakref.ref(self)),
+            stack_of=TimeoutStacks(submit.u),
         )
         self._rows, self._results = self._scheduler.rows, self._scheduler.results
         self._results.wanted.update(plan.wanted)
@@ -390,16 +392,25 @@ class EntryRun:
 
     def is_running_on(self, node: NodeName, journal: Crash) -> bool:
         """Whether the journal of a node has the start of a call whose outcome is expected, but not its end."""
-        scheduler = self._scheduler
-        begun = {
-            key
-            for key in scheduler.attempts.sent_to(node)
-            if journal.start_of(self.id, key, scheduler.attempts.number[key]) is not None
-        }
+        return bool(self._running_on(node, journal))
+
+    def note_starts(self, node: NodeName, journal: Crash) -> None:
+        """Record the starts of those calls. The outcomes of others come when the node can report again."""
+        status = self.record.table.status
+        self._driver.feed(
+            [each for each in self._running_on(node, journal) if status[each.key] is not StepStatus.RUNNING]
+        )
+
+    def _running_on(self, node: NodeName, journal: Crash) -> list[Began]:
+        attempts = self._scheduler.attempts
+        starts_s = {key: journal.start_of(self.id, key, attempts.number[key]) for key in attempts.sent_to(node)}
+        begun = {key: began_s for key, began_s in starts_s.items() if began_s is not None}
         for outcome in journal.outcomes(self.id, set(begun)) if begun else ():
-            if scheduler.attempts.is_current(outcome.key, outcome.attempt):
-                begun.discard(outcome.key)
-        return bool(begun)
+            if attempts.is_current(outcome.key, outcome.attempt):
+                begun.pop(outcome.key, None)
+        now_s = self._driver.now_s
+        origin_s = runtime.monotonic() - now_s
+        return [Began(now_s, key, attempts.number[key], began_s - origin_s) for key, began_s in begun.items()]
 
     def lose_results(self, places: Collection[tuple[RunId, StepName]]) -> None:
         """See `ClientRuns.lose_results`."""
@@ -550,10 +561,15 @@ class EntryRun:
         table = self._scheduler.record.table
         under_way = (StepStatus.QUEUED, StepStatus.RUNNING)
         out = [name for name, status in zip(table.names, table.status, strict=True) if status in under_way]
-        return RunTimeoutError(
+        error = RunTimeoutError(
             f"the run took longer than {self._timeout_s:g} s. In progress: {', '.join(out[:8])}"
             + (f" and {len(out) - 8} more" if len(out) > 8 else "")
         )
+        running = keys_where(table.status, StepStatus.RUNNING.__eq__)
+        key = min(running, key=lambda key: table.started_s[key] or 0.0, default=None)
+        if key is not None and (node := table.node[key]) and (stack := stack_text(self.id, key, node)):
+            error.add_note(f"step {table.names[key]!r} was here:\n{stack}")
+        return error
 
 
 def _journal_of(held: weakref.ref[EntryRun], node: NodeName) -> ReadJournal | None:

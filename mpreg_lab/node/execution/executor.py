@@ -17,6 +17,7 @@ from weakref import WeakSet
 from msgspec.structs import force_setattr, replace
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.calling import stacks
 from mpreg_lab.engine.calling.interrupt import interrupt
 from mpreg_lab.engine.calling.usage import LARGE_BYTES
 from mpreg_lab.engine.calling.workers import WorkerThreads
@@ -49,6 +50,7 @@ from .caller import Caller, attempt_of
 from .dispatcher import TICK_S, Dispatcher
 from .jobs import Job, JobsByRun, Report
 from .journal import Journal, tag_of
+from .stack_probe import ProbedNode, running_stacks
 
 MAX_CHAINS = 100_000
 """The maximum number of chains on a node. It suffices for the largest workflows, and takes some hundred megabytes."""
@@ -96,6 +98,7 @@ class Executor:
         late: The number of ended calls whose result was discarded, because they had been cancelled.
         find: See FindFunction.
         journal: Notes the starts and the outcomes of calls. None: no other process could read them.
+        probed: Tells the launcher where calls are. None: as for the journal.
     """
 
     def __init__(
@@ -118,6 +121,7 @@ class Executor:
         self._node = node
         self.find = find
         self.journal: Journal | None = None
+        self.probed: ProbedNode | None = None
         self._slots = slots
         self._report = report
         self._loop = asyncio.get_running_loop()
@@ -144,6 +148,13 @@ class Executor:
         self._stopped = False
         with _executors_lock:
             _executors.add(self)
+        stacks.sources.add(self)
+
+    def stacks_of(self, run: RunId, key: int, node: NodeName) -> list[list[stacks.Place]]:
+        """See StackSource."""
+        jobs = self._started_jobs() if node == self._node else ()
+        making = [job for job in jobs if job.run == run and (current := job.current) and current[0].key == key]
+        return [stack for _, _, stack in running_stacks(making)]
 
     def submit(self, *jobs: Job) -> None:
         """Add chains. Has no effect after `stop`."""
@@ -417,6 +428,8 @@ class Executor:
             self._memory.check()
         now_s = runtime.monotonic()
         jobs, advancing = self._started_jobs(), 0
+        if self.probed is not None:
+            self.probed.answer(jobs)
         for job in jobs:
             running = job.current
             if type(calls := job.calls) is BatchCalls:

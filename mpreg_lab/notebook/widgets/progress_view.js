@@ -8,7 +8,7 @@ import { keepSavedOutput } from "./saved_output.js";
 /** @import { Model } from "./notebook_page.js" */
 /** @import { ProgressLine, RunStatus } from "./run_messages.d.ts" */
 
-/** @typedef {{ line: ProgressLine, marks: Record<RunStatus, string>, is_open: boolean }} LineTraits */
+/** @typedef {{ line: ProgressLine, marks: Record<RunStatus, string>, is_open: boolean, stack: string }} LineTraits */
 
 /**
  * @param {Model<LineTraits>} model
@@ -31,11 +31,16 @@ function createLine(model, parent) {
   };
   const details = createButton("mpreg-quiet", "", () => send({ kind: "details", open: !model.get("is_open") }));
   const cancel = createButton("mpreg-button", "Cancel", () => send({ kind: "cancel" }));
+  const item = element("span");
+  const toggle = createButton("mpreg-quiet", "", () => send({ kind: "stack", open: !model.get("stack") }));
+  const stack = element("pre");
+  const stuck = element("div", { class: "mpreg-stuck" }, item, toggle, stack);
   const root = element(
     "div",
     { class: "mpreg-wait tex2jax_ignore mathjax_ignore", "data-lm-suppress-shortcuts": "true" },
     earlier,
     element("div", { class: "mpreg-header" }, mark, headline, pace, details, cancel),
+    stuck,
     element("div", { class: "mpreg-progress", "aria-hidden": "true" }, done, failed),
   );
   const update = () => {
@@ -45,6 +50,11 @@ function createLine(model, parent) {
     setText(earlier, line.earlier.join("\n"));
     setText(headline, line.headline);
     setText(pace, line.pace);
+    setText(item, line.stuck);
+    stuck.hidden = !line.stuck;
+    setText(stack, model.get("stack"));
+    stack.hidden = !model.get("stack");
+    setText(toggle, stack.hidden ? "Show stack" : "Hide stack");
     done.style.width = `${line.total ? (100 * line.done) / line.total : 0}%`;
     failed.style.width = `${line.total ? (100 * line.failed) / line.total : 0}%`;
     cancel.hidden = line.status !== "running";
@@ -54,7 +64,7 @@ function createLine(model, parent) {
   parent.append(root);
   update();
   const stops = [
-    onChange(model, ["line", "is_open"], update),
+    onChange(model, ["line", "is_open", "stack"], update),
     followTheme(root),
     hideSavedOutputs(root, "mpreg-wait").show,
   ];

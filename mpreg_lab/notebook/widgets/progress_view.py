@@ -22,6 +22,7 @@ class ProgressView(View):
     Args:
         cancel: Called when Cancel is pressed, on the thread that handles widget messages.
         show_details: Called with whether the full view should be shown, on the same thread.
+        read_stack: Returns the stack of the stuck item, on the same thread.
     """
 
     _esm = script("progress_view.js")
@@ -31,8 +32,12 @@ class ProgressView(View):
     """A ProgressLine."""
     marks = traitlets.Dict().tag(sync=True)
     is_open = traitlets.Bool().tag(sync=True)
+    stack = traitlets.Unicode().tag(sync=True)
 
-    def __init__(self, cancel: Callable[[], object], show_details: Callable[[bool], object]) -> None:
+    def __init__(
+        self, cancel: Callable[[], object], show_details: Callable[[bool], object], read_stack: Callable[[], str]
+    ) -> None:
+        self._read_stack = read_stack
         self._cancel, self._show_details = cancel, show_details
         super().__init__(marks={state.value: look.mark for state, look in _LOOKS.items()})
 
@@ -42,3 +47,5 @@ class ProgressView(View):
                 self._cancel()
             case {"kind": "details", "open": bool(is_open)}:
                 self._show_details(is_open)
+            case {"kind": "stack", "open": bool(is_open)}:
+                self.stack = self._read_stack() if is_open else ""

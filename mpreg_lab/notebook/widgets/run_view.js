@@ -31,7 +31,7 @@ import { formatClock, formatTimeLeft } from "./text.js";
  */
 
 /** @typedef {"rerun" | "rerun_failed" | "rerun_outdated"} Rerun */
-/** @typedef {"alive" | "debug" | "printed" | Rerun | "result" | "trace"} Question */
+/** @typedef {"alive" | "debug" | "printed" | Rerun | "result" | "stack" | "trace"} Question */
 
 /**
  * What is known of the answer to a question. While the kernel is silent, `hint` says why that may be.
@@ -42,6 +42,7 @@ import { formatClock, formatTimeLeft } from "./text.js";
  * @property {string} [error]
  * @property {Rendered} [result]
  * @property {string} [printed]
+ * @property {string} [stack]
  * @property {TracePart[]} [trace]
  * @property {string} [command] The line that debugs the step.
  * @property {number} [version]

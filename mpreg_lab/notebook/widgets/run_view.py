@@ -75,6 +75,7 @@ class RunView(View):
         rerun_outdated: Runs those too whose reused results are outdated.
         debug: Returns the line for a cell that debugs a step.
         step_at: Returns the step of a row without building the whole workflow.
+        stack: Returns the stack of the running step in a row.
         refresh: Asks for a call of `update`, because a page has opened something that the last one lacks.
     """
 
@@ -111,10 +112,12 @@ class RunView(View):
         rerun_failed: Callable[[], object] | None = None,
         rerun_outdated: Callable[[], object] | None = None,
         step_at: Callable[[int], Step | None] | None = None,
+        stack: Callable[[int], str] | None = None,
         refresh: Callable[[], object] = lambda: None,
     ) -> None:
         self._workflow = workflow
         self._step_at = step_at or self._step_of_workflow
+        self._stack = stack
         self._refresh = refresh
         self._cancel, self._fetch, self._rerun, self._debug = cancel, fetch, rerun, debug
         self._rerun_failed, self._rerun_outdated = rerun_failed, rerun_outdated
@@ -140,7 +143,14 @@ class RunView(View):
         self._placing, self._detailing, self._estimating = _Pace(), _Pace(), _Pace()
         # The thread of the feed updates records, while the kernel's thread collapses and expands folds.
         self._lock = threading.Lock()
-        possible = {"cancel": cancel, "fetch": fetch, "rerun": rerun, "debug": debug, "rerun_failed": rerun_failed}
+        possible = {
+            "cancel": cancel,
+            "fetch": fetch,
+            "rerun": rerun,
+            "debug": debug,
+            "rerun_failed": rerun_failed,
+            "stack": stack,
+        }
         super().__init__(actions=[name for name, act in possible.items() if act is not None])
         if record is not None:
             self.update(record, results)
@@ -249,23 +259,26 @@ class RunView(View):
             case {"kind": "ask", "id": int(number), "what": str(what), "step": int(index)} if index in range(
                 self._count
             ):
-                self._answer_soon(number, what, StepRecord(self._record.table, index))
+                self._answer_soon(number, what, index)
 
-    def _answer_soon(self, number: int, what: str, step: StepRecord) -> None:
+    def _answer_soon(self, number: int, what: str, row: int) -> None:
         """Reply from a separate thread, so that the kernel does not wait for a node."""
 
         def answer() -> None:
-            self.send({"kind": "answer", "id": number, **encodable(self._answer(what, step))})
+            self.send({"kind": "answer", "id": number, **encodable(self._answer(what, row))})
 
         # The context identifies the message that is answered.
         here = contextvars.copy_context().run
         threading.Thread(target=here, args=(answer,), name="mpreg-answer", daemon=True).start()
 
-    def _answer(self, what: str, step: StepRecord) -> dict[str, Any]:
+    def _answer(self, what: str, row: int) -> dict[str, Any]:
+        step = StepRecord(self._record.table, row)
         try:
             match what:
                 case "result" if self._fetch is not None:
                     return {"result": msgspec.to_builtins(self._fetch(step.name))}
+                case "stack" if self._stack is not None:
+                    return {"stack": plain(self._stack(row))}
                 case "alive":
                     return {}
                 case "printed":

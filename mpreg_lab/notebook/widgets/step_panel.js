@@ -128,6 +128,9 @@ export class StepPanel {
         create: () => this.createFailure(step, failure),
       });
     }
+    if (actions.includes("stack") && state.steps.status[step] === "running") {
+      sections.push({ name: "stack", facts: asked("stack"), create: () => this.createStack(step) });
+    }
     const { cache, changes = "" } = detail;
     if (cache) sections.push({ name: "cache", facts: [cache, changes], create: () => createCache(cache, changes) });
     if (SUCCEEDED.has(state.steps.status[step])) {
@@ -326,6 +329,15 @@ export class StepPanel {
     const button = length && !answer?.printed ? this.createAskButton("printed", step, label) : null;
     const shown = element("pre", { class: "mpreg-text" }, text.trimEnd());
     return createSection("Printed", text, shown, button, createNote(answer));
+  }
+
+  /** @param {number} step */
+  createStack(step) {
+    const answer = this.answerTo("stack", step);
+    const text = answer?.stack ?? "";
+    const button = this.createAskButton("stack", step, text ? "Read again" : "Show stack");
+    const shown = text ? element("pre", { class: "mpreg-text" }, text) : null;
+    return createSection("Stack", text, shown, button, createNote(answer));
   }
 
   /** @param {number} step */

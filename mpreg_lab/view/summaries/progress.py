@@ -18,6 +18,7 @@ class ProgressLine(msgspec.Struct, frozen=True):
         headline: The name and the counts, such as `fit: 12 of 40 done, 1 failed`.
         pace: The time so far, the rate and the time left, as far as they are known.
         earlier: The headlines of other loops of the same cell.
+        stuck: An item that runs far longer than the others, with its time. There is then no time left.
     """
 
     status: RunStatus
@@ -27,6 +28,7 @@ class ProgressLine(msgspec.Struct, frozen=True):
     headline: str
     pace: str
     earlier: tuple[str, ...] = ()
+    stuck: str = ""
 
 
 class Counts(msgspec.Struct, frozen=True):
@@ -47,7 +49,9 @@ class Counts(msgspec.Struct, frozen=True):
         return Counts(*map(sum, zip(msgspec.structs.astuple(self), msgspec.structs.astuple(other), strict=True)))
 
 
-def progress_line(name: str, counts: Counts, waited_s: float, ended_before: int, *, can_grow: bool) -> ProgressLine:
+def progress_line(
+    name: str, counts: Counts, waited_s: float, ended_before: int, *, can_grow: bool, stuck: str = ""
+) -> ProgressLine:
     """Describe some calls.
 
     Args:
@@ -62,16 +66,16 @@ def progress_line(name: str, counts: Counts, waited_s: float, ended_before: int,
         headline += f" ({counts.cached:,} cached)"
     headline += "".join(f", {n:,} {word}" for word in ("failed", "cancelled") if (n := getattr(counts, word)))
     pace = [f"{waited_s:.1f} s" if waited_s < 59.95 else duration(waited_s)]
-    if waited_s > 0 and (per_s := (counts.done + counts.failed - ended_before) / waited_s) > 0:
+    if not stuck and waited_s > 0 and (per_s := (counts.done + counts.failed - ended_before) / waited_s) > 0:
         pace.append(f"{per_s:,.{int(per_s < 100)}f} per s" if per_s >= 1 else f"one per {duration(1 / per_s)}")
         if total is not None and (left_s := round(counts.left / per_s)):
             pace.append(f"~{left_s} s left" if left_s < 60 else f"~{duration(left_s)} left")
-    return ProgressLine(status, counts.done, counts.failed, total, headline, " · ".join(pace))
+    return ProgressLine(status, counts.done, counts.failed, total, headline, " · ".join(pace), stuck=stuck)
 
 
 def progress_bar(progress: ProgressLine, width: int) -> str:
     """Return the line for a terminal, with exactly `width` characters."""
-    text = f"{progress.headline}, {progress.pace.replace(' · ', ', ')}"
+    text = f"{progress.headline}, {progress.stuck or progress.pace.replace(' · ', ', ')}"
     room = min(_BAR, width - len(text) - 3)
     if progress.total and room >= _BAR // 4:
         text = f"[{'█' * (room * (progress.done + progress.failed) // progress.total):{room}}] {text}"

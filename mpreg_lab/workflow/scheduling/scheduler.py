@@ -115,6 +115,7 @@ class RunScheduler:
         random: Returns a random number from 0 to 1, for jitter.
         batcher: The placer, if its nodes accept batches.
         journal_of: Returns the way to read the journal of a node. None: it cannot be read now.
+        stack_of: Returns the frames of a step that runs on a node, as text. Empty: they are unknown.
 
     Attributes:
         rows: The steps and their dependencies.
@@ -144,6 +145,7 @@ class RunScheduler:
         random: Callable[[], float] = lambda: 0.5,
         batcher: BatchPlacer | None = None,
         journal_of: Callable[[NodeName], ReadJournal | None] = lambda _: None,
+        stack_of: Callable[[int, NodeName], str] = lambda *_: "",
     ) -> None:
         count = len(plan.needs)
         self.plan = plan
@@ -164,6 +166,7 @@ class RunScheduler:
         self._placer = placer
         self._batcher = batcher
         self._journal_of = journal_of
+        self._stack_of = stack_of
         self._steps = self.rows.steps
         self._table = self.record.table
         self._missing: list[int] = self._table.new_column()  # the number of results that each step waits for
@@ -1082,12 +1085,16 @@ class RunScheduler:
             f"step {step.name!r} ({step.function}) on node {node!r} took longer than {step.timeout_s:g} s; {state}",
             step=step.name,
         )
+        traceback = ""
+        if started_s is not None and attempt > step.retries and (stack := self._stack_of(key, node)):
+            error.add_note(f"it was here:\n{stack}")
+            traceback = f"Traceback (most recent call last):\n{stack}\nStepTimeoutError: {error}\n"
         self._todo.append(Abort(key, node, attempt))
         if started_s is not None and self._journal_of(node) is not None:
             # If it cannot be interrupted, its node is restarted. The steps behind it are not to blame.
             self._deadlines.allow_restart(node, now_s)
             self._failures.expect_restart()
-        self._raised(Raised(now_s, key, attempt, started_s, now_s, error, failure_of(error)))
+        self._raised(Raised(now_s, key, attempt, started_s, now_s, error, failure_of(error, traceback)))
 
     def _fail(self, key: int, error: object, failure: Failure, now_s: float) -> None:
         """Record the final failure of a step. If that exceeds `max_failures`, skip the rest of its group."""
