@@ -11,7 +11,9 @@ import sys
 from bdb import BdbQuit
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
+from contextvars import Context
 from dataclasses import dataclass, field, replace
+from functools import partial
 from importlib import metadata
 from os import PathLike
 from pdb import Pdb
@@ -94,16 +96,14 @@ class StepCall:
                 exception. Otherwise, the debugger starts where the function raises it.
         """
         debugger = frontend().debugger()
-        args, kwargs = copied_arguments(self.args, self.kwargs)
         steps_through = from_start or self.exception is None
         if isinstance(self.exception, NodeLostError | StepTimeoutError):
             # Without a stop, the function could end this process too, or never return.
             steps_through = True
             terminal.write(f"{_text(self.exception)}\nThe function may do the same here. It stops at its first line\n")
-        enter_step(self.step.run, self.step.step, self.step.attempt, self.step.node)
-        with _shown(self._sources), nullcontext() if self._seed is None else seeded(self._seed):
+        with self._prepared() as make_call:
             try:
-                value = _call(self.function, args, kwargs, debugger if steps_through else None)
+                value = make_call(debugger if steps_through else None)
             except BdbQuit:
                 return
             except (Exception, SystemExit) as error:  # noqa: BLE001  # a user's function
@@ -111,8 +111,17 @@ class StepCall:
             else:
                 if not steps_through:
                     self._report_success(value)
-            finally:
-                leave_step()
+
+    @contextmanager
+    def _prepared(self) -> Iterator[Callable[..., Any]]:
+        """Enter the step, and yield a function that makes the call with copies. It accepts a debugger."""
+        args, kwargs = copied_arguments(self.args, self.kwargs)
+        enter_step(self.step.run, self.step.step, self.step.attempt, self.step.node)
+        try:
+            with _shown(self._sources), nullcontext() if self._seed is None else seeded(self._seed):
+                yield partial(_call, self.function, args, kwargs)
+        finally:
+            leave_step()
 
     def save(self, path: str | PathLike[str]) -> None:
         """Write the call to a file for `Run.load_failure`.
@@ -234,7 +243,7 @@ def call_of(
 # --- calls --------------------------------------------------------------------------------------------------------
 
 
-def _call(function: Callable[..., Any], args: Any, kwargs: Any, debugger: Pdb | None) -> Any:
+def _call(function: Callable[..., Any], args: Any, kwargs: Any, debugger: Pdb | None = None) -> Any:
     """Call a function, and run its coroutine if it is async. With a debugger, stop at its first line."""
     value = function(*args, **kwargs) if debugger is None else debugger.runcall(function, *args, **kwargs)
     if not inspect.iscoroutine(value):
@@ -242,8 +251,10 @@ def _call(function: Callable[..., Any], args: Any, kwargs: Any, debugger: Pdb | 
     with _no_running_loop():
         loop = asyncio.new_event_loop()
         try:
+            task = loop.create_task(value if debugger is None else _traced(value, debugger))
             # Without asyncio.run, whose signal handler would ignore an interrupt at the prompt of the debugger.
-            return loop.run_until_complete(value if debugger is None else _traced(value, debugger))
+            # In another context than the task, so that a profiler gives the time of a wait to its `await`.
+            return Context().run(loop.run_until_complete, task)
         finally:
             loop.close()
 

@@ -421,6 +421,18 @@ def _debug(
     notebook.run(run, cluster).debug(step, from_start=from_start)
 
 
+@_command(
+    "profile",
+    SavedRun.profile,
+    examples={
+        "%mpreg profile": "the slowest step of the last run",
+        "%mpreg profile train first": "the step `train` of the run in the variable `first`",
+    },
+)
+def _profile(notebook: Notebook, step: str | None = None, run: str = "-1", *, cluster: str | None = None) -> object:
+    return notebook.run(run, cluster).profile(step)
+
+
 _ONLY_RECORD = (
     "%mpreg {}: only the record of this run is left, which cannot {}. "
     "Keep the run in a variable: %%mpreg_workflow -o run"

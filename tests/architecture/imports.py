@@ -107,6 +107,7 @@ LIBRARIES = {
     "numpy": (*_APPLY, "examples.ml_inference", "testing", "view"),
     "pandas": (*_APPLY, "notebook", "view"),
     "pickle": ("errors", "protocol", "values"),
+    "pyinstrument": ("client.profiling",),
     "pyodide": ("browser",),
     "pyodide_js": ("browser",),
     "tblib": ("cluster.dask_pool.agent.host",),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from contextvars import copy_context
 from os import PathLike
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +25,7 @@ from mpreg_lab.view.reports.html import run_html, run_page
 from mpreg_lab.view.reports.state import time_left
 from mpreg_lab.view.reports.text import run_text
 from mpreg_lab.view.summaries.cell_results import is_worth_showing
+from mpreg_lab.view.summaries.stretches import slowest
 from mpreg_lab.view.summaries.tables import events_frame, fan_out_frame, faults_frame, results_of_steps, sweep_frame
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.parameters import step_with
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
     from pandas import DataFrame
 
     from mpreg_lab.client.debug import StepCall
+    from mpreg_lab.client.profiling import Profile
 
 AnyPath = str | PathLike[str] | None
 
@@ -222,6 +225,45 @@ class SavedRun:
             DebugError: If the function or an argument is not available, or no step has failed.
         """
         self._call_of(step, function).debug(from_start=from_start)
+
+    @hide_internal_frames
+    def profile(self, step: str | None = None, *, function: Callable[..., Any] | None = None) -> Profile:
+        """Call the function of a step here, with the arguments that it had, and show where its time goes.
+
+        The function gets copies of the arguments, and its latest version is used. An interrupt ends the call, and keeps
+        the profile. This needs the extra `profile`.
+
+        Args:
+            step: The name of the step. For a fan-out, the slowest of its steps is used. None: the slowest step of the
+                run.
+            function: The function. None: the one that was registered in this program.
+
+        Returns:
+            An object that displays as text, and whose `session` is that of pyinstrument.
+
+        Raises:
+            UnknownStepError: If the run has no step or fan-out of this name.
+            DebugError: If the function or an argument is not available, or no step has run.
+        """
+        from mpreg_lab.client.profiling import profile
+
+        name = self._step_to_profile(step)
+        # The wrappers of functions set variables for their step.
+        return copy_context().run(profile, self._call_of(name, function), self.record.title(name))
+
+    def _step_to_profile(self, name: str | None) -> StepName:
+        record = self._still
+        if name is None:
+            steps = [record.table.names[row] for _, row in slowest(record.table, 1)]
+        elif (group := record.group(record.known(name))) is not None:
+            steps = sorted(group.steps, key=lambda step: record.steps[step].ran_s or 0.0)
+        else:
+            return record.known(name)
+        if not steps:
+            raise DebugError(
+                "no step has run to its end, so none is the slowest. Name one: run.profile(name)", run=self
+            )
+        return steps[-1]
 
     @hide_internal_frames
     def save_failure(
