@@ -109,7 +109,7 @@ class RunDisplay:
             rerun_outdated=self._rerun_outdated,
             step_at=lambda row: step_at(self._run, row),
             stack=lambda row: RunningStep(self._run, row).stack(),
-            refresh=lambda: self._feed and self._feed.refresh(),
+            refresh=self._refresh,
         )
         self._again = CellOutput()
         self._cell: int | None = None
@@ -156,6 +156,10 @@ class RunDisplay:
         record = self._run.record
         record.end(RunStatus.FAILED, 0.0)
         self.view.update(record)
+
+    def _refresh(self) -> None:
+        if self._feed is not None:
+            self._feed.refresh()
 
     def _fetch(self, step: str) -> Rendered:
         result = self._run[step]

@@ -177,6 +177,8 @@ SEES_ONLY = {
     "view": (
         "view",
         "workflow.record",
+        "workflow.columns",  # These two are the columns of a record, which views of loops read by ranges.
+        "workflow.ranges",
         "workflow.cache_notes",
         "workflow.steps.notices",
         "workflow.steps.text",

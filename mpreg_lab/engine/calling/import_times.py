@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -13,7 +12,7 @@ from mpreg_lab.patches import Patch, Patches
 _KEPT = 64
 
 
-class _Imports(threading.local):
+class _Imports(runtime.local):
     """The start and the end of the latest imports of a thread, without those that they contain."""
 
     def __init__(self) -> None:

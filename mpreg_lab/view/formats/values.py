@@ -16,7 +16,6 @@ import msgspec
 
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import Ref, Step
-from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.steps.text import plain, whole
 
 from .style import clip, counted, line
@@ -164,8 +163,7 @@ def call_text(step: Step | None) -> str:
     """Return the arguments of a step in one line. For an item of a loop, that is its value."""
     if step is None:
         return ""
-    args = step.args[step.function == SENT_FUNCTION :]
-    texts = [item_text(value) for value in args[:_FEW_ITEMS]]
+    texts = [item_text(value) for value in step.args[:_FEW_ITEMS]]
     texts += [f"{name}={item_text(value)}" for name, value in islice(step.kwargs.items(), _FEW_ITEMS)]
     return line(", ".join(texts), _ITEM_WIDTH)
 

@@ -51,7 +51,8 @@ def stretches(table: StepTable) -> Iterator[Stretch]:
         rows = map(range, range(count), range(1, count + 1))
         return map(Stretch, rows, table.functions, table.status, table.node, zip(table.started_s), zip(table.ended_s))
     columns: list[Any] = [table.functions, table.status, table.node, table.started_s, table.ended_s]
-    pieces = [list(column.pieces(range(count))) for column in (*columns, table.ready_s, table.sent_s)]
+    also_equal: list[Any] = [table.ready_s, table.sent_s]
+    pieces = [list(column.pieces(range(count))) for column in columns + also_equal]
     edges = {count}
     for keys, values in chain(*pieces):
         if type(values) in (Same, Times):
