@@ -241,6 +241,11 @@ class Flow:
             self._run_here(statement, "changes a setting")
         if is_free and Act.NEEDS_FRONTEND in statement.effects.own_acts:
             self._run_here(statement, "needs the notebook itself")
+        if self.rules.assigns and isinstance(statement.node, ast.Assign) and not statement.written.options:
+            for name in filter(str.isidentifier, statement.effects.assigns):
+                is_for_later_cells = self._last_use[name][0] == statement.position
+                if is_for_later_cells and has(self._reader.variable(name), Trait.LOCAL):
+                    self._run_here(statement, f"makes {name!r}, which a node cannot send back")
         for name, version in statement.inputs.items():
             if version is not None and has(reach(self._before(name)), Trait.FIGURE):
                 statement.figures.add(version.maker)
@@ -294,6 +299,8 @@ class Flow:
             if len(names) > 1 and self._existing.share_memory(values | contents):
                 self._run_here(statement, f"changes an array that {names[0]!r} and {names[1]!r} share")
         for name in names:
+            if name in self.latest and has(self._before(name) & effects.hidden, Trait.UNFAMILIAR):
+                self._join(statement, self.latest[name].maker)  # It may not survive a copy either.
             # Functions and classes are not copied for a step, so their state cannot have versions.
             for each in reach(self._before(name)):
                 if each.code is not None and not changes.isdisjoint(reach([each])):

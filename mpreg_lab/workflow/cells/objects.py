@@ -252,7 +252,7 @@ class Existing:
     def _class(self, kind: type) -> Code:
         methods = {}
         for base in filter(_is_own, reversed(kind.__mro__)):
-            for name, member in vars(base).items():
+            for name, member in vars(base).copy().items():
                 function = attribute_of(member, "fget") or attribute_of(member, "__func__") or member
                 if type(function) is FunctionType:
                     methods[name] = self.value(function)

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Collection, Mapping
 from functools import partial
 from itertools import islice
-from types import FunctionType
+from types import FunctionType, MethodType, MethodWrapperType
 from typing import Any, NamedTuple
 
 from .attributes import attribute_of
@@ -82,6 +82,8 @@ def run_block(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: A
 
 def _output(names: Mapping[str, Any], name: str) -> Any:
     value = names.get(name, None if name == VALUE else Missing())
+    if issubclass(type(value), io.IOBase) and value.closed:  # After `with open(...) as file`, it is not missed.
+        return Missing()
     return Missing(type(value).__name__) if is_local(value) else value
 
 
@@ -140,6 +142,8 @@ def is_local(value: Any, depth: int = 3) -> bool:
         return True
     if issubclass(kind, io.IOBase):
         return not issubclass(kind, io.StringIO | io.BytesIO) or value.closed
+    if kind in (MethodType, MethodWrapperType):
+        return depth > 0 and is_local(value.__self__, depth - 1)
     if kind in (enumerate, zip, map, filter):
         return is_local(value.__reduce__()[1], depth)
     methods = "__getstate__", "__reduce__", "__reduce_ex__"
