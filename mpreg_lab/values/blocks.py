@@ -21,6 +21,7 @@ from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import Ref
 
 from .comparing.fingerprint import is_plain
+from .copies.originals import repeated_in
 from .items import BRIEF_TYPES, FlatArguments, Item, ToCopy, as_payload
 from .packing.nans import NAN, dump_plain
 from .payload import CannotTravelError, Payload, check_serialisable
@@ -32,6 +33,8 @@ LARGEST_BYTES = 512 << 10
 """A larger item is a row of its own, whose arguments can be shared with other rows and leave memory early."""
 TYPICAL_BYTES = 32 << 10
 """The same if the items are larger than this on average. The run would keep a copy of all of them."""
+_FIRST_WITH_REPEATS = 64
+"""Items that have a large value in common skip the smaller blocks, each of which would contain it."""
 _NO_KEYWORDS: dict[str, Any] = {}
 
 
@@ -210,12 +213,17 @@ def blocks_of(calls: FlatArguments, pack_objects: PackObjects) -> list[Block] | 
     """Pack the arguments of calls as they are now. None: they are too large, or `pack_objects` has refused some."""
     blocks = []
     start = total_bytes = 0
+    was_too_large = False
     count = 1  # Few at first, so that large arguments are not read in vain.
     while start < len(calls):
-        block = _block(calls[start : start + count], pack_objects)
+        repeated_bytes = _repeated_bytes(calls[start : start + 2], pack_objects)
+        if repeated_bytes and start == 1 and not was_too_large:
+            count = _FIRST_WITH_REPEATS
+        block = _block(calls[start : start + count], pack_objects, has_repeats=repeated_bytes > 0)
         if block is None or (size_bytes := size_of(block)) > LARGEST_BYTES:
             if count == 1:
                 return None
+            was_too_large = True
             count = 1
             continue
         blocks.append(block)
@@ -223,8 +231,16 @@ def blocks_of(calls: FlatArguments, pack_objects: PackObjects) -> list[Block] | 
         total_bytes += size_bytes
         if total_bytes > TYPICAL_BYTES * start + LARGEST_BYTES:
             return None
-        count = max(1, min(MOST_ITEMS, 8 * count, BLOCK_BYTES * block.count // max(1, size_bytes)))
+        count = max(1, min(MOST_ITEMS, 8 * count, BLOCK_BYTES * block.count // max(1, size_bytes - repeated_bytes)))
     return blocks
+
+
+def _repeated_bytes(pair: FlatArguments, pack_objects: PackObjects) -> int:
+    """Return the size of what two neighbours have in common. A block has it once, however many items it has."""
+    if len(pair) < 2 or not (repeated := repeated_in(*pair)):
+        return 0
+    value = pack_objects([tuple(repeated)])
+    return 0 if value is None else size_of(Block(1, value))
 
 
 def blocks_of_parts(parts: TableBlocks, *, is_pickled: bool) -> list[Block] | None:
@@ -249,10 +265,10 @@ def size_of(block: Block) -> int:
     return block.value.packed_bytes or block.value.memory_bytes
 
 
-def _block(calls: FlatArguments, pack_objects: PackObjects) -> Block | None:
+def _block(calls: FlatArguments, pack_objects: PackObjects, *, has_repeats: bool) -> Block | None:
     if _are_constants(calls.values):
         return block_of(calls)
-    if is_plain(calls.values):
+    if not has_repeats and is_plain(calls.values):
         # One pickle for each item, so that items never share a list or a dict on their node.
         items = list(map(pickle.dumps, zip(calls, repeat(_NO_KEYWORDS)), repeat(5)))
         if NAN in b"".join(items):

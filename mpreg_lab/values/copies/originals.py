@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gc
 import sys
-from itertools import compress
+from itertools import compress, islice
 from logging import Logger
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any
@@ -12,11 +12,31 @@ from typing import Any
 from .class_rules import package_of, rules_of
 from .copying import IMMUTABLE, Memo, are_immutable, is_handle_class
 from .handles import has_finalizer, is_resource_class
+from .sizes import estimated_bytes
 
 _CONTAINERS = frozenset((dict, list, set))
 _WITHOUT_PARTS = IMMUTABLE - {FunctionType, BuiltinFunctionType}
+_MOST_PAIRS = 50
 _MANY = 100
 """Searching a smaller container for mutable items takes no time."""
+_REPEATED_BYTES = 4 << 10
+"""A smaller value costs little if each item has its own."""
+
+
+def repeated_in(first: tuple[Any, ...], second: tuple[Any, ...]) -> list[Any]:
+    """Return the large values that the arguments of two calls have in common, such as the table in `(key, table)`."""
+    found = []
+    pairs = list(zip(first, second, strict=False))
+    for one, other in islice(pairs, _MOST_PAIRS):
+        if type(one) in IMMUTABLE or issubclass(type(one), type):
+            continue
+        if one is not other:
+            if _is_opaque(type(one)):  # Slices of one table refer to it, but are copied without it.
+                continue
+            pairs += islice(zip(gc.get_referents(one), gc.get_referents(other), strict=False), _MOST_PAIRS)
+        elif estimated_bytes(one) >= _REPEATED_BYTES:
+            found.append(one)
+    return found
 
 
 class Originals:
@@ -49,6 +69,8 @@ class Originals:
         kind = type(value)
         if kind in _CONTAINERS or kind is tuple:
             parts = gc.get_referents(value)
+            if set(map(type, parts)) == {tuple} and are_immutable(inner := gc.get_referents(*parts)):
+                parts = inner  # Rows of constants need no copies either.
             if kind is not tuple and len(value) >= _MANY and are_immutable(parts):
                 self._flat.append(value)
             return parts

@@ -19,7 +19,6 @@ import pytest
 import mpreg_lab
 from mpreg_lab import LocalCluster, Ref, Step, Workflow, parse_workflow
 from mpreg_lab.node.execution.caller import INLINE_BYTES
-from mpreg_lab.values.blocks import LARGEST_BYTES
 from mpreg_lab.workflow.model import Group
 
 PACKAGE = str(Path(mpreg_lab.__file__).parent)
@@ -65,8 +64,7 @@ def many_fan_outs(cluster: LocalCluster, count: int) -> None:
 
 
 def map_with_a_shared_table(cluster: LocalCluster, count: int) -> None:
-    # A table that fits into a block is an item like any other, which each call reads.
-    rows = [(i, str(i).zfill(LARGEST_BYTES // count + 1)) for i in range(count)]
+    rows = [(i, i) for i in range(count)]
     assert list(cluster.map(len, [rows] * count)) == [count] * count
 
 

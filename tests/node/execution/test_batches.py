@@ -3,6 +3,7 @@
 import decimal
 import functools
 import os
+import pickle
 import random
 import sys
 import textwrap
@@ -233,3 +234,15 @@ def test_a_large_variable_that_is_only_read_is_not_compared_for_each_call(proces
     reads = in_one_batch(process, "reads_table", limit=1)
 
     assert reads[1] == reads[-1]
+
+
+@pytest.mark.parametrize("words", [200, 30_000])
+@pytest.mark.parametrize("star", [True, False], ids=["argument", "inside the item"])
+def test_a_value_that_items_repeat_is_packed_a_few_times_and_each_call_has_a_copy(process, define, words, star):
+    work = define("def work(item, table=None): table = table or item[1]; table.popitem(); return len(table)")
+    table = {f"w{number}": number for number in range(words)}
+
+    found = list(process.options(star=star).map(work, [(number, table) for number in range(200)]))
+
+    assert found == [words - 1] * 200
+    assert 0 < process.runs[-1].packed_bytes < 6 * len(pickle.dumps(table))
