@@ -1,4 +1,4 @@
-"""Distinct types for strings with different meanings, and the type variables of results."""
+"""Distinct types for strings with different meanings, sets of simple types, and the type variables of results."""
 
 from typing import TYPE_CHECKING, Any, Never, NewType, TypeVar
 
@@ -21,6 +21,10 @@ RunId = NewType("RunId", str)
 
 POOL = NodeName("any worker")
 """The node of a step that was given to Dask, until one of its workers starts the step."""
+
+SCALARS: frozenset[type] = frozenset((type(None), bool, int, float))
+ATOMS = SCALARS | {str, bytes}
+"""The types whose values have no parts, and that msgpack keeps as they are."""
 
 Frame = str | bytes
 """A websocket message: text (JSON) or binary (msgpack and raw buffers)."""

@@ -8,7 +8,7 @@ from typing import Any
 
 from mpreg_lab.errors import UnserialisableArgumentError
 from mpreg_lab.protocol.messages import SharedArgument
-from mpreg_lab.types import StepName
+from mpreg_lab.types import SCALARS, StepName
 from mpreg_lab.values.copies.copying import Memo, copied, copied_arguments
 from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
 from mpreg_lab.values.shared_memory import SHARED_BYTES
@@ -19,9 +19,9 @@ from mpreg_lab.workflow.steps.containers import is_container
 _LONG_TEXT = 1024
 """A string of at least this many characters is sent only once when several steps have it as an argument."""
 _FEW_ITEMS = 50
-_NUMBERS = frozenset((int, float, bool, type(None), Ref))
+_NUMBERS = SCALARS | {Ref}
 """Arguments of these types are small and immutable."""
-_PLAIN = _NUMBERS | {str}
+_UNCHECKED = _NUMBERS | {str}
 _arguments_of = attrgetter("args", "kwargs")
 
 
@@ -32,12 +32,12 @@ def keeping(workflow: Workflow, keep: Keep | None) -> Workflow:
 
 def are_plain(values: Iterable[Any]) -> bool:
     """Whether all values are numbers, strings or references, which need no copy and no check."""
-    return _PLAIN.issuperset(map(type, values))
+    return _UNCHECKED.issuperset(map(type, values))
 
 
 def have_plain_arguments(steps: Iterable[Step]) -> bool:
     """Whether all arguments of these steps are plain. See `are_plain`."""
-    return _argument_types(steps) <= _PLAIN
+    return _argument_types(steps) <= _UNCHECKED
 
 
 def shared_arguments(
@@ -57,7 +57,7 @@ def shared_arguments(
     values: dict[int, Any] = {}
     for key, step in enumerate(steps):
         for value in (*step.args, *step.kwargs.values()) if step.kwargs else step.args:
-            if type(value) in _PLAIN and (type(value) is not str or len(value) < _LONG_TEXT):
+            if type(value) in _UNCHECKED and (type(value) is not str or len(value) < _LONG_TEXT):
                 continue
             values[id(value)] = value
             having = users.setdefault(id(value), [])
@@ -108,7 +108,7 @@ def is_small(value: Any) -> bool:
             todo += [*item, *item.values()] if len(item) <= left else [None] * left
         elif isinstance(item, (list, tuple, set, frozenset)):
             todo += item if len(item) <= left else [None] * left
-        elif type(item) not in _PLAIN or (type(item) is str and len(item) >= _LONG_TEXT):
+        elif type(item) not in _UNCHECKED or (type(item) is str and len(item) >= _LONG_TEXT):
             return False
         left -= 1
         if left < 0:
@@ -130,18 +130,18 @@ def check_arguments(steps: Sequence[Step], check: Callable[[Any, str], object] =
     Raises:
         UnserialisableArgumentError: If an argument cannot be serialised. Names the step and the argument.
     """
-    if _argument_types(steps) <= _PLAIN:
+    if _argument_types(steps) <= _UNCHECKED:
         return
     checked: set[int] = set()  # The steps of a fan-out often have the same function or table as an argument.
     for step in steps:
         for position, value in enumerate(step.args):
             # A sent function can refer to anything if its node is in this process. Otherwise, sending it fails.
             is_sent = step.function == SENT_FUNCTION
-            if type(value) not in _PLAIN and id(value) not in checked and (position or not is_sent):
+            if type(value) not in _UNCHECKED and id(value) not in checked and (position or not is_sent):
                 _check_argument(step, f"argument {position + (not is_sent)}", value, check)
                 checked.add(id(value))
         for keyword, value in step.kwargs.items():
-            if type(value) not in _PLAIN and id(value) not in checked:
+            if type(value) not in _UNCHECKED and id(value) not in checked:
                 _check_argument(step, f"argument {keyword!r}", value, check)
                 checked.add(id(value))
 

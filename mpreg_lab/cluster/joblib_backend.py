@@ -40,14 +40,14 @@ from mpreg_lab.deprecation import warn_caller
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.errors import MpregError, NoStepError, RunCancelledError
 from mpreg_lab.step_context import current_step, has_seed, release_slot
-from mpreg_lab.types import StepName
+from mpreg_lab.types import SCALARS, StepName
 from mpreg_lab.values import shared_memory
 from mpreg_lab.values.blocks import LARGEST_BYTES
 from mpreg_lab.values.copies.copying import StepMemo, copied
 from mpreg_lab.values.copies.differences import warn_again, warn_of_uncopied
 from mpreg_lab.values.copies.handles import is_mapped
 from mpreg_lab.values.inspection.libraries import imported, module_of
-from mpreg_lab.values.items import SCALARS, FlatArguments
+from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.packing.moved_values import MovedValue, NoRoomError
 from mpreg_lab.values.payload import Payload, Separate, add_note
 from mpreg_lab.values.stand_in import StandIn, as_buffers

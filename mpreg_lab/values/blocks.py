@@ -17,12 +17,12 @@ from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
-from mpreg_lab.types import StepName
+from mpreg_lab.types import ATOMS, StepName
 from mpreg_lab.workflow.model import Ref
 
 from .comparing.fingerprint import is_plain
 from .copies.originals import repeated_in
-from .items import BRIEF_TYPES, FlatArguments, Item, ToCopy, as_payload
+from .items import FlatArguments, Item, ToCopy, as_payload
 from .packing.nans import NAN, dump_plain
 from .payload import CannotTravelError, Payload, check_serialisable
 
@@ -285,4 +285,4 @@ def _are_constants(values: Sequence[Any]) -> bool:
     kinds = set(map(type, values))
     if kinds == {tuple}:
         kinds = set(map(type, chain.from_iterable(values)))
-    return kinds <= BRIEF_TYPES
+    return kinds <= ATOMS

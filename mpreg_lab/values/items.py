@@ -7,6 +7,8 @@ from collections.abc import Iterator, Sequence
 from sys import getsizeof
 from typing import Any, overload
 
+from mpreg_lab.types import ATOMS, SCALARS
+
 from .comparing.fingerprint import is_plain
 from .copies.copying import copied_arguments
 from .packing.nans import dump_plain
@@ -17,8 +19,6 @@ from .unpickling import load_plain, loads
 Brief = bytes | int | float | str | None
 """A small result: a value that msgpack keeps as it is, or else its pickle."""
 
-SCALARS = frozenset((type(None), bool, int, float))
-BRIEF_TYPES = SCALARS | {str, bytes}
 MOST_BYTES = 16 * 1024
 """Larger results are not briefs. They can be shared, stay on their node, and move to disk."""
 _PROBED = 1024
@@ -122,7 +122,7 @@ def are_small_constants(values: Sequence[Any]) -> bool:
         return True
     if kinds == {str} and max(map(len, values)) < MOST_BYTES // 5:  # A character has up to four bytes.
         return True
-    return kinds <= BRIEF_TYPES and max(map(getsizeof, values)) < MOST_BYTES
+    return kinds <= ATOMS and max(map(getsizeof, values)) < MOST_BYTES
 
 
 def small_pickle(value: Any, *, any_class: bool = False) -> bytes | None:

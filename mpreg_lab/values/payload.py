@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from typing import Any
 
 from mpreg_lab.errors import MpregError, NotEnoughMemoryError, UnserialisableResultError
-from mpreg_lab.types import StepName
+from mpreg_lab.types import SCALARS, StepName
 from mpreg_lab.workflow.model import Ref, follow, substitute
 
 from . import shared_memory
@@ -16,7 +16,7 @@ from .comparing.fingerprint import Fingerprint, fingerprint, from_trailer, trail
 from .copies.copying import IMMUTABLE, StepMemo, copied, copied_arguments
 from .copies.differences import received
 from .copies.reducers import _new_error, _variable
-from .copies.sizes import SCALARS, estimated_bytes
+from .copies.sizes import estimated_bytes
 from .inspection.libraries import module_of
 from .mappings import place_of
 from .packing.blame import CannotTravelError, check_serialisable, is_plain

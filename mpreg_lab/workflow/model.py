@@ -16,9 +16,9 @@ from msgspec.structs import astuple, force_setattr
 from mpreg_lab.errors import InvalidStepError, ReferenceValueError, UnknownStepError, WorkflowError
 from mpreg_lab.parsing import parse_expression
 from mpreg_lab.public import public_dir
-from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
+from mpreg_lab.types import ATOMS, FunctionName, NodeName, Resource, StepName
 
-from .steps.containers import SCALARS, TooDeepError, find, is_container, replaced
+from .steps.containers import TooDeepError, find, is_container, replaced
 from .steps.limits import limited
 from .steps.names import known_name, normal_name
 from .steps.step_options import RAISE, SPELLINGS, STEP_OPTIONS, VALUES, exceptions_in, paths_in
@@ -514,7 +514,7 @@ def references(step: Step, plain: PlainArguments | None = None) -> list[Ref]:
     for value in (*step.args, *step.kwargs.values()) if step.kwargs else step.args:
         if type(value) is Ref:
             found.append(value)
-        elif type(value) not in SCALARS and is_container(value) and (plain is None or id(value) not in plain):
+        elif type(value) not in ATOMS and is_container(value) and (plain is None or id(value) not in plain):
             deeper.append(value)
     for value in deeper:
         try:

@@ -19,8 +19,8 @@ from mpreg_lab import runtime
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.runs.step_queue import SubmittedStep
 from mpreg_lab.client.weak import Watched, Weak, release_unused, weak_reference
-from mpreg_lab.types import StepName
-from mpreg_lab.values.copies.sizes import SCALARS, estimated_bytes
+from mpreg_lab.types import SCALARS, StepName
+from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref, Step

@@ -8,9 +8,9 @@ from typing import Any
 
 from mpreg_lab.node.execution.journal import RESULT_BYTES_PER_S
 from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, Each, keys_in, spans_of
-from mpreg_lab.types import NodeName, StepName
+from mpreg_lab.types import ATOMS, NodeName, StepName
 from mpreg_lab.values.blocks import Blocks, InBlock, size_of
-from mpreg_lab.values.items import BRIEF_TYPES, Item, item_of, payload_of, plain_pickle
+from mpreg_lab.values.items import Item, item_of, payload_of, plain_pickle
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.ranges import Times
@@ -130,4 +130,4 @@ def _is_valid(outcome: BatchReturned, count: int) -> bool:
         if first < end:
             return False
         end = first + length
-    return end <= count and BRIEF_TYPES.issuperset(map(type, outcome.values))
+    return end <= count and ATOMS.issuperset(map(type, outcome.values))

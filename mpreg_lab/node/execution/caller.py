@@ -46,8 +46,7 @@ from mpreg_lab.protocol.messages import (
     CallReturned,
 )
 from mpreg_lab.step_context import enter_step
-from mpreg_lab.types import NodeName, RunId, StepName
-from mpreg_lab.values.copies.sizes import SCALARS
+from mpreg_lab.types import ATOMS, SCALARS, NodeName, RunId, StepName
 from mpreg_lab.values.payload import CannotTravelError, Handed, Payload, check_serialisable
 from mpreg_lab.workflow.chunks import WithCaught
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
@@ -67,7 +66,6 @@ from .values import Inputs
 
 INLINE_BYTES = 64 * 1024
 """Packed results up to this size are sent with their outcome. Larger ones stay on the node until they are fetched."""
-_PLAIN = frozenset((int, float, str, bool, type(None)))
 _NOTABLE_IMPORT_S = 0.02
 _TOO_BRIEF_S = 0.00005
 """A faster step has no time to fill much memory, so its result is not measured."""
@@ -317,7 +315,7 @@ class Caller:
         payload: Payload | None
         payload = result = Payload(value)
         try:
-            if type(value) not in _PLAIN and self.checks_results:
+            if type(value) not in ATOMS and self.checks_results:
                 check_serialisable(value, "its result")
             if cached is not None:
                 payload.fingerprint()  # Now, so that it travels with the result.

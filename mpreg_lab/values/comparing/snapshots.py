@@ -21,7 +21,7 @@ T = TypeVar("T")
 CONSTANTS = frozenset((type(None), bool, int, float, complex, str, bytes))
 LEAVES = CONSTANTS | {date, datetime, time, timedelta, Decimal}
 CONTAINERS = frozenset((list, tuple, dict, set, frozenset))
-_PLAIN = LEAVES | CONTAINERS
+_IN_SNAPSHOTS = LEAVES | CONTAINERS
 _MANY_ITEMS, _LONG_TEXT = 100, 100_000
 """Reading less takes no longer than a comparison with a snapshot."""
 _TEXTS = frozenset((str, bytes))
@@ -103,7 +103,7 @@ def _containers_of_large(items: list[Any]) -> list[Any] | None:
     count, has_long_text = 0, False
     while items:
         kinds = set(map(type, items))
-        if not kinds <= _PLAIN:
+        if not kinds <= _IN_SNAPSHOTS:
             return None
         count += len(items)
         if count < _MANY_ITEMS and not kinds.isdisjoint(_TEXTS):

@@ -10,11 +10,11 @@ from itertools import islice
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
+from mpreg_lab.types import SCALARS
+
 from .class_rules import rules_of
 
-SCALARS = frozenset((type(None), bool, int, float, complex))
-"""Types whose values are too small to count."""
-_FLAT = SCALARS | {str, bytes, bytearray}
+_FLAT = SCALARS | {complex, str, bytes, bytearray}
 _SHARED = (type, ModuleType, FunctionType, BuiltinFunctionType)
 _SAMPLE = 16
 """The number of items that stand for all items of a container."""

@@ -15,12 +15,12 @@ from types import MemberDescriptorType
 from typing import Any
 
 from mpreg_lab.errors import ReferenceValueError
+from mpreg_lab.types import ATOMS
 
 _WRAPPERS = frozenset((ChainMap, UserDict, UserList))
 """Containers whose items are in their attributes."""
 _BASES = frozenset((list, tuple, set, frozenset, deque, dict, OrderedDict)) | _WRAPPERS
 _SEQUENCES = frozenset((list, tuple, set, frozenset, deque))
-SCALARS = frozenset((int, float, bool, str, bytes, type(None)))
 
 
 class TooDeepError(Exception):
@@ -77,7 +77,7 @@ def replaced(container: Any, resolve: Callable[[Any], object], kind: type) -> An
     own = type(container)
     if own is list or own is tuple:
         old = container
-    elif own is dict and SCALARS.issuperset(map(type, container)):
+    elif own is dict and ATOMS.issuperset(map(type, container)):
         old = container.values()
     else:
         return _Replacement(resolve, kind).of(container)
@@ -96,7 +96,7 @@ def replaced(container: Any, resolve: Callable[[Any], object], kind: type) -> An
 
 
 def _has_containers(kinds: set[type]) -> bool:
-    return not kinds <= SCALARS and not all(_BASES.isdisjoint(kind.__mro__) for kind in kinds)
+    return not kinds <= ATOMS and not all(_BASES.isdisjoint(kind.__mro__) for kind in kinds)
 
 
 def _base(container: Any) -> Any:
