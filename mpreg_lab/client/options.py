@@ -107,7 +107,7 @@ class CallOptions(Executor, Generic[Result]):
         if isinstance(fn, Workflow):
             raise TypeError("options() are for calls of functions. In a workflow, give them to the steps")
         with checking_arguments():
-            for name in ("desc", "progress", "star"):
+            for name in ("desc", "progress", "star", "share_values"):
                 if getattr(self._settings, name) != LoopSettings._field_defaults[name]:
                     raise TypeError(f"{name}= is an option of map() and apply(). Leave it out for submit()")
         place = self._place(fn)

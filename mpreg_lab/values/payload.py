@@ -341,6 +341,9 @@ class Handed(Payload):
 class Sources(dict[StepName, Payload]):
     """Results for `Payload.arguments` that are provided in another way if a call takes only a part of them."""
 
+    only_first = False
+    """Whether only the first argument is a reference. Searching large arguments for others takes long."""
+
     def for_item(self, step: StepName) -> Payload:
         """Return a result of which the call takes an item or a field."""
         return self[step]
@@ -367,6 +370,8 @@ def _with_results(
                 taken[ref] = follow(loaded[ref.step], ref)
         return taken[ref]
 
+    if isinstance(results, Sources) and results.only_first:
+        return [resolve(args[0]), *args[1:]], kwargs
     return [substitute(value, resolve) for value in args], {name: substitute(kwargs[name], resolve) for name in kwargs}
 
 

@@ -114,6 +114,21 @@ def test_an_item_changes_a_copy_of_its_argument(loop):
     assert shared == [0]
 
 
+@promise(without=("submit", "fan_out", "joblib"), clusters=("processes",))
+def test_a_global_model_is_loaded_once_for_a_thread_although_it_changes(loop):
+    work = loop.define("""
+        import threading, types
+        model = types.SimpleNamespace(calls=0)
+        def work(item):
+            model.calls += 1
+            return threading.get_ident() if model.calls == 1 else 0
+    """)
+
+    loaded_by = [thread for thread in loop(work, ITEMS, node="a") if thread]
+
+    assert 0 < len(loaded_by) == len(set(loaded_by))
+
+
 FILLS_A_LIST = """
     collected_CELL = []
     def work(item):

@@ -31,7 +31,7 @@ from mpreg_lab.errors import (
     WorkflowError,
 )
 from mpreg_lab.loop_thread import LoopThread, uninterrupted
-from mpreg_lab.protocol.messages import Each, NewSteps
+from mpreg_lab.protocol.messages import Each, NewSteps, OfLoop
 from mpreg_lab.step_context import has_seed, is_in_step
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.values.blocks import Block, TableBlocks, blocks_of, blocks_of_parts
@@ -309,6 +309,7 @@ class Submitter:
         keeps_names: bool = False,
         batch_size: int = 0,
         n_jobs: int = 0,
+        loop: OfLoop | None = None,
     ) -> Placed | None:
         """Add the steps of a workflow to a run. Return None if it accepts no more. A `flush` must follow.
 
@@ -318,7 +319,7 @@ class Submitter:
             listen: Returns the function that is called with the key of each step when it has ended.
             waits: Whether the caller does not modify the arguments until the steps have ended.
             keeps_names: Whether steps that represent results of other runs are added under their own names.
-            batch_size, n_jobs: See NewSteps.
+            batch_size, n_jobs, loop: See NewSteps.
         """
         self.loop.check_not_here(doing, waits=waits)
         check_arguments(plan.workflow.steps)
@@ -349,6 +350,8 @@ class Submitter:
         )
         memo = None if waits or self.aio._share_values else SubmittedMemo()
         arguments, shared = shared_arguments(sent, memo, run.queue.unique, self.aio._may_share)
+        if loop is not None and sent[-1].function == SENT_FUNCTION and type(function := arguments[-1][0][0]) is Ref:
+            loop = replace(loop, function=function.step)
         payloads = tuple(map(Payload, arguments))
         self._capture(sent, (*payloads, *[each.value for each in shared]))
 
@@ -367,6 +370,7 @@ class Submitter:
                 together=True,
                 batch_size=batch_size,
                 n_jobs=n_jobs,
+                loop=loop,
                 cache_keys={names[name]: key for name, key in plan.cache_keys.items()},
             )
 
@@ -432,17 +436,27 @@ class Submitter:
         return blocks_of(calls, pack_objects)
 
     def add_items(
-        self, run: RowRun, items: Items, context: CallerContext, batch_size: int, n_jobs: int = 0
+        self,
+        run: RowRun,
+        items: Items,
+        context: CallerContext,
+        batch_size: int,
+        n_jobs: int = 0,
+        loop: OfLoop | None = None,
     ) -> range | None:
         """Add a step for each item. See `StepQueue.add_items`."""
         step = items.step
         objects = self._prepare((step,), uses_earlier=False, doing="map()")
         sent = with_sent_functions(_unchecked_plan(step), objects).workflow.steps[0] if objects else step
+        is_original = loop is not None and loop.shares_values and not self.pickles_arguments()
+        memo = None if is_original else SubmittedMemo()
         # As the argument of two steps, the function is sent only once.
-        shared = shared_arguments((sent, sent), SubmittedMemo(), run.queue.unique, self._may_share_function)[1]
+        shared = shared_arguments((sent, sent), memo, run.queue.unique, self._may_share_function)[1]
         if len(shared) != len(sent.args):
             return None
         self._capture((sent,), [argument.value for argument in shared])
+        if loop is not None:
+            loop = replace(loop, function=shared[0].name if shared else None, are_items=True)
         new = NewSteps(
             steps=(replace(sent, args=()),),
             needs=((),),
@@ -453,6 +467,7 @@ class Submitter:
             each=Each(items.names.line, items.names.positions.start, tuple(items.blocks.blocks), items.stays_whole),
             batch_size=batch_size,
             n_jobs=n_jobs,
+            loop=loop,
         )
         return uninterrupted(run.queue.add_items)(items, new, context)
 

@@ -20,6 +20,7 @@ from mpreg_lab.client.runs.items import Items
 from mpreg_lab.client.runs.map_run import MapRun
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.engine.settings.caller_context import CallerContext
+from mpreg_lab.protocol.messages import OfLoop
 from mpreg_lab.values.blocks import size_of
 from mpreg_lab.values.unpickling import load_plain
 
@@ -63,9 +64,11 @@ class LoopRuns:
     def _is_full(self, run: MapRun) -> bool:
         return self.is_endless and (len(run.table) >= MOST_CALLS or run.packed_bytes >= _MOST_PACKED_BYTES)
 
-    def add(self, run: RowRun, items: Items, batch_size: int, n_jobs: int = 0) -> range | None:
+    def add(
+        self, run: RowRun, items: Items, batch_size: int, n_jobs: int = 0, loop: OfLoop | None = None
+    ) -> range | None:
         """Add items as one range, and return their keys. None: each needs a step of its own."""
-        keys = self.client.add_items(run, items, self.context, batch_size, n_jobs)
+        keys = self.client.add_items(run, items, self.context, batch_size, n_jobs, loop)
         if keys is not None and is_own(run):
             run.packed_bytes += sum(map(size_of, items.blocks.blocks))
         return keys

@@ -36,6 +36,7 @@ from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.seeds import seed_of_inner_loop
 from mpreg_lab.errors import DebugError, UnserialisableResultError
 from mpreg_lab.loop_thread import on_node_loop
+from mpreg_lab.protocol.messages import OfLoop
 from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, Result, RunId, StepName
 from mpreg_lab.values.blocks import BlockKind, Blocks, TableBlocks
@@ -221,6 +222,7 @@ class Mapping:
         self._size = length_of_shortest(iterables) if self._max_failures else None
         self._open_run = client.open_run()
         self.progress = Progress(settings.desc or self._name, grows=buffersize is not None, is_shown=settings.progress)
+        self._of_loop = OfLoop(settings.share_values)
         self._runs = LoopRuns(client, self._context, is_listed=True, is_endless=buffersize is not None)
         self._has_name_in_open_run = False
         self._first_run = None if self._open_run is None else self._open_run.id
@@ -439,7 +441,7 @@ class Mapping:
         run = self._next_run()
         names = ItemNames(self._group, range(self._count, self._count + len(packed)))
         items = Items(self._step(function), names, packed, calls.width, originals)
-        keys = self._runs.add(run, items, self._batch_size, self._settings.n_jobs or 0)
+        keys = self._runs.add(run, items, self._batch_size, self._settings.n_jobs or 0, self._of_loop)
         if keys is None:
             return False
         is_cheap = originals is None and not _is_about_single_calls(items.step)
@@ -468,6 +470,7 @@ class Mapping:
                 waits=self._waits,
                 batch_size=self._batch_size,
                 n_jobs=self._settings.n_jobs or 0,
+                loop=self._of_loop,
             )
             if placed is not None:
                 break

@@ -16,6 +16,7 @@ class LoopSettings(NamedTuple):
         progress: Whether the progress line and the advice after a slow loop may appear.
         star: Whether each item is a tuple of arguments.
         threads: Whether the calls run on threads of the caller's process, instead of the nodes.
+        share_values: Whether the calls receive their arguments without copies.
     """
 
     n_jobs: int | None = None
@@ -23,6 +24,7 @@ class LoopSettings(NamedTuple):
     progress: bool = True
     star: bool = False
     threads: bool = False
+    share_values: bool = False
 
 
 DEFAULT_SETTINGS = LoopSettings()
@@ -58,7 +60,7 @@ def hint_for(keyword: str) -> str | None:
 def settings_in(options: Mapping[str, Any]) -> LoopSettings:
     """Return those options that concern the loop. Raises TypeError or ValueError if one is invalid."""
     settings = LoopSettings(**{name: options[name] for name in LoopSettings._fields if name in options})
-    for name in ("progress", "star", "threads"):
+    for name in ("progress", "star", "threads", "share_values"):
         if not isinstance(value := getattr(settings, name), bool):
             hint = ". For a number of threads, write threads=True, n_jobs=..." if name == "threads" else ""
             raise TypeError(f"{name} must be True or False, not {value!r:.40}{hint}")

@@ -30,6 +30,7 @@ from mpreg_lab.protocol.messages import (
     CancelCalls,
     Chain,
     NewSteps,
+    OfLoop,
     Outcome,
     RemoteResult,
     Submit,
@@ -108,6 +109,7 @@ class RunCalls:
         self._settings = submit.settings
         self._added_settings = [""]
         """The settings of each of these."""
+        self._loops: list[OfLoop | None] = [None]
         self._with_items: set[int] = set()
         """The steps that were sent with their inputs in an item. Their nodes do not keep these."""
         self._sent: list[tuple[float, int]] = scheduler.record.table.new_column()
@@ -130,6 +132,7 @@ class RunCalls:
         self._append_starts.append(first)
         self._late.update(new.late or ())
         self._added_settings.append(new.settings)
+        self._loops.append(new.loop)
         if new.cache_keys:
             self._reuse_cached(new.steps, first, new.cache_keys)
 
@@ -272,6 +275,7 @@ class RunCalls:
             caching = self._caching(key, step) if step.cache or step.always_run else None
             # An item has the options of the first call, and the reasons of a cached step name its inputs.
             is_alike = caching == first.caching and _seed_of(step) == first.seed and not (needs and caching)
+            is_alike = is_alike and self._loop_of(key) == first.loop
             if is_alike and list(results.shared_with(key)) == shared and not (needs and self._fallbacks):
                 own = item_for(self._arguments[key], needs, self._value_of, name)
             items.append(own or b"")
@@ -336,7 +340,11 @@ class RunCalls:
             is_temporary,
             _seed_of(step),
             item,
+            self._loop_of(key),
         )
+
+    def _loop_of(self, key: int) -> OfLoop | None:
+        return self._loops[bisect(self._append_starts, key) - 1]
 
     def _shortened_before(self, key: int) -> Shortened:
         self._shortened = self._shortened or ShortenedLists(self._scheduler.record.table)

@@ -19,8 +19,9 @@ from msgspec.structs import replace
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.guards import Guards
 from mpreg_lab.engine.calling.interrupt import interruptible_on
-from mpreg_lab.engine.calling.invoke import end_child
+from mpreg_lab.engine.calling.invoke import Arguments, end_child
 from mpreg_lab.engine.calling.usage import FILLING_S
+from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.set_ups.per_node_values import holding
 from mpreg_lab.engine.settings.caller_context import context_of, contexts_by_key
 from mpreg_lab.engine.settings.seeds import Turn, seed_of
@@ -38,12 +39,13 @@ from mpreg_lab.values.copies.copying import (
     copied_result,
 )
 from mpreg_lab.values.copies.differences import check_arguments, received
-from mpreg_lab.values.copies.originals import Originals
+from mpreg_lab.values.copies.originals import Originals, repeated_in
 from mpreg_lab.values.items import Brief, Item, ToCopy, arguments_in, brief_of, may_have_objects
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.ranges import pack_offsets
 
 from .caller import Caller
+from .copy_costs import CopyCosts, costs_of, notice_of_copies
 from .jobs import Job
 from .journal import Journal, tag_of
 from .loading import LoadedBlocks
@@ -134,6 +136,7 @@ class BatchCalls(Sequence[Call]):
             submitted=self._first.submitted,
             seed=self.seed,
             item=item,
+            loop=self._first.loop,
         )
 
     def load(self, run: RunId, loaded: LoadedBlocks) -> None:
@@ -151,11 +154,10 @@ class BatchCalls(Sequence[Call]):
             self.items = self._blocks.items(range(start, start + len(self)), load_block)
         self.began_s = runtime.monotonic()
 
-    def sent_function(self, job: Job) -> SentFunction | None:
+    def sent_function(self, job: Job, caller: Caller) -> SentFunction | None:
         """Return the function that precedes each item. None: there is none, or each call must load it."""
         if self._sent is None and self.batch.shared is not None:
-            with suppress(KeyError, MpregError):  # Each call fails with the reason.
-                self._sent = SentFunction(job.values[self.batch.shared])
+            self._sent = caller.sent_function(job, self._first, self.batch.shared)
         return None if self._sent is None or self._sent.function is None else self._sent
 
     def following(self, job: Job, loaded: LoadedBlocks, count: int) -> list[Call]:
@@ -230,7 +232,7 @@ def make_batch(
     calls.began_s = runtime.monotonic()
     position: int | None = next(calls.todo, None)
     while position is not None:
-        # The first call is made like any other: it compares variables, and sets up what the others use.
+        # The first call is made like any other: it is measured, and sets up what the others use.
         job.position = position
         call = calls[position]
         if job.unfetched is not None:
@@ -264,11 +266,10 @@ def _make_quick_calls(
     """
     items = calls.items
     run = job.run
-    sent = calls.sent_function(job)
+    sent = calls.sent_function(job, caller)
     if items is None or (sent is None and calls.batch.shared is not None):
         return position
     first = () if sent is None else (sent.function,)
-    originals = None if sent is None else sent.originals
     called = first[0] if first else function
     seed = calls.seed
     turn = None if seed is None else Turn()
@@ -288,6 +289,13 @@ def _make_quick_calls(
     no_keywords: dict[str, Any] = {}
     # The thread is prepared for this call, and again for a later one with other settings.
     entered = calls.without_arguments(position)
+    shares = caller.shares(entered)
+    bound = None if sent is None else sent.originals
+    repeated = [] if shares else _repeated_at_end(items)
+    copies = None
+    if bound is not None or repeated:
+        # Only loops have the option that the notice names.
+        copies = _Copies(called, bound, repeated, None if entered.loop is None else costs_of(caller.node, run))
     submitted = entered.submitted
     context = None
     prepared = Context()
@@ -324,12 +332,16 @@ def _make_quick_calls(
                     after_each = guards.after_each
                     after_last = guards.after_last
                     variables.run(guards.begin)
-                if type(item := items[at]) is tuple and originals is None:
+                item = items[at]
+                if copies is not None:
+                    args, kwargs = copies.arguments(item, first, printed, began_s)
+                    has_objects = True
+                elif type(item) is tuple or (shares and type(item) is ToCopy):
                     args = first + item
                     kwargs = no_keywords
                     has_objects = False
-                elif has_objects := originals is not None or may_have_objects(item):
-                    args, kwargs = received(_arguments, item, first, originals)
+                elif has_objects := may_have_objects(item):
+                    args, kwargs = received(_arguments, item, first)
                 else:
                     args, kwargs = arguments_in(item, *first)
                 if seed is not None and turn is not None:
@@ -398,12 +410,40 @@ def _make_quick_calls(
         caller.leave(job, entered)
 
 
-def _arguments(
-    memo: Memo, item: Item, first: tuple[Any, ...], originals: Originals | None
-) -> tuple[Any, dict[str, Any]]:
-    if originals is not None:
-        originals.begin_copy(memo)
-        first = (copied(first[0], memo),)
+class _Copies:
+    """Gives each call of a batch its own copy of what the function binds, and of what the items repeat."""
+
+    def __init__(self, called: Any, bound: Originals | None, repeated: list[Any], costs: CopyCosts | None) -> None:
+        self._called = called
+        self._bound = bound
+        self._values = repeated
+        self._repeated = Originals(repeated)
+        self._costs = costs
+
+    def arguments(self, item: Item, first: tuple[Any, ...], printed: Printed, began_s: float) -> Arguments:
+        processor_s = runtime.thread_time()
+        arguments = received(self._copied, item, first)
+        processor_s = runtime.thread_time() - processor_s
+        if self._costs is not None and self._costs.add(began_s, runtime.monotonic(), processor_s):
+            printed.add_notice(notice_of_copies(self._called, self._values))
+        return arguments
+
+    def _copied(self, memo: Memo, item: Item, first: tuple[Any, ...]) -> Arguments:
+        self._repeated.begin_copy(memo)
+        if self._bound is not None:
+            self._bound.begin_copy(memo)
+            first = (copied(self._called, memo),)
+        return _arguments(memo, item, first)
+
+
+def _repeated_at_end(items: Sequence[Item]) -> list[Any]:
+    """Return the large values that the last two items have in common. The first blocks of a loop are small."""
+    if type(items) is list and type(items[-1]) is ToCopy and type(items[-2]) is ToCopy:
+        return repeated_in(items[-1], items[-2])
+    return []
+
+
+def _arguments(memo: Memo, item: Item, first: tuple[Any, ...]) -> Arguments:
     if type(item) is ToCopy:
         return first + copied_arguments(tuple(item), {}, memo)[0], {}
     return arguments_in(item, *first)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
@@ -32,6 +33,7 @@ from mpreg_lab.engine.settings.seeds import seed_of
 from mpreg_lab.engine.tracking import RelativePathRefused
 from mpreg_lab.errors import (
     ClusterError,
+    MpregError,
     NodeLostError,
     NotCachedError,
     UnknownFunctionError,
@@ -44,6 +46,7 @@ from mpreg_lab.protocol.messages import (
     Call,
     CallFailed,
     CallReturned,
+    OfLoop,
 )
 from mpreg_lab.step_context import enter_step
 from mpreg_lab.types import ATOMS, SCALARS, NodeName, RunId, StepName
@@ -57,11 +60,13 @@ from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.text import whole
 
 from .cached_call import CachedCall
+from .copy_costs import costs_of, notice_of_copies
 from .hand_over import Captured, capture
 from .jobs import Job
 from .loading import LoadedBlocks
 from .module_copies import modules
 from .process_state import ProcessState
+from .sent_function import SentFunction
 from .values import Inputs
 
 INLINE_BYTES = 64 * 1024
@@ -122,6 +127,7 @@ class Caller:
         self.seed_error: Callable[[Call], Exception] | None = None
         """Returns why an async call cannot have a seed at all. None: it can."""
         self._process = os.getpid()  # A function can fork it.
+        self._sent: WeakKeyDictionary[Payload, dict[object, SentFunction]] = WeakKeyDictionary()
         self.blocks = LoadedBlocks()
         self.node = node
         self._lock = lock
@@ -152,7 +158,7 @@ class Caller:
                     return self._cached(job, call, found, began_s, cached, printed)
             is_sent = call.function == SENT_FUNCTION
             attempt = attempt_of(job.run, call) if self.interrupts else None
-            value = invoke(function, self._arguments(job, call, printed, cached, how), how, is_sent, attempt)
+            value = invoke(function, self._arguments(job, call, function, printed, cached, how), how, is_sent, attempt)
             return self.returned(job, call, value, began_s, printed, cached)
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
             return self.raised(job, call, error, began_s, printed, cached, is_ours=not is_of_function(error))
@@ -176,7 +182,7 @@ class Caller:
             began_s += loading_s
             if cached is not None and (found := await cached.find()) is not None:
                 return self._cached(job, call, found, began_s, cached, printed)
-            value = await invoke_async(function, self._arguments(job, call, printed, cached, how), how)
+            value = await invoke_async(function, self._arguments(job, call, function, printed, cached, how), how)
             return self.returned(job, call, value, began_s, printed, cached)
         except asyncio.CancelledError as error:
             if call.key in job.dropped:
@@ -192,7 +198,7 @@ class Caller:
     def _prepare(
         self, job: Job, call: Call, function: Function, printed: Printed
     ) -> tuple[Function, Call, CachedCall | None, Invocation, float]:
-        """Return what a call is made with, and how long it took to load its item.
+        """Return what a call is made with, and how long it took to load what the calls of its loop share.
 
         That time is not the item's. Otherwise, items would seem slow, and go on travelling singly.
         """
@@ -200,6 +206,11 @@ class Caller:
         loading_s = 0.0
         if call.item is not None:
             call, loading_s = self.blocks.with_item(job.run, call)
+        # The key of a cached call describes the function as it was sent, so the call needs a new copy.
+        if call.loop is not None and call.loop.function is not None and call.caching is None:
+            before_s = runtime.monotonic()
+            self.sent_function(job, call, call.loop.function)
+            loading_s += runtime.monotonic() - before_s
         if call.fallbacks or call.shortened:
             function, call = _with_fallbacks(function, call, printed)
         seed = None if call.seed is None else seed_of(*call.seed, call.step)
@@ -208,6 +219,28 @@ class Caller:
         if self._captures and job.pack and cached is None:
             how.capture = partial(capture, job, call)
         return function, call, cached, how, loading_s
+
+    def shares(self, call: Call) -> bool:
+        """Whether a call receives its arguments without copies."""
+        return self.shares_values or (call.loop is not None and call.loop.shares_values)
+
+    def sent_function(self, job: Job, call: Call, name: StepName) -> SentFunction | None:
+        """Return the function in a shared argument. That of a loop stays loaded as long as this node has the argument.
+
+        Each thread has its own, because programs rely on that for variables that are not thread-safe.
+
+        Returns:
+            None if it cannot be loaded. Each call then fails with the reason.
+        """
+        try:
+            payload = job.values[name]
+            by_thread = {} if call.loop is None else self._sent.setdefault(payload, {})
+            thread = None if payload.is_loaded else runtime.current_thread()
+            if thread not in by_thread:
+                by_thread[thread] = SentFunction(payload, is_shared=self.shares(call))
+        except (KeyError, MpregError):
+            return None
+        return by_thread[thread]
 
     def copies(self, job: Job, call: Call) -> Copies:
         """Return which variables of the function of a call are copies of those of the program."""
@@ -238,7 +271,7 @@ class Caller:
         """Return a call that uses the cache. None if this node has none."""
         if self._cache is not None:
             settings = context_of(job.run, job.settings, call.key).settings
-            return CachedCall(self._cache, job, call, function, settings, shared=self.shares_values)
+            return CachedCall(self._cache, job, call, function, settings, shared=self.shares(call))
         if call.caching is not None and call.caching.only:
             raise NotCachedError(f"step {call.step!r} is not cached: node {self.node!r} has no cache", step=call.step)
         return None
@@ -266,16 +299,35 @@ class Caller:
             lookup=cached.lookup(),
         )
 
+    def _inputs(self, job: Job, call: Call) -> Mapping[StepName, Payload]:
+        """Return the values that take the place of the references of a call."""
+        loop = call.loop
+        if loop is None and not self.memory.has_large and job.handed is None:
+            return job.values
+        previous = job.calls[job.position - 1].step if job.position and not (loop and loop.are_items) else None
+        inputs = Inputs(job.values, self.memory, previous, stay=not job.pack)
+        if previous is not None and job.handed is not None:
+            inputs[previous], job.handed = job.handed, None
+        if loop is not None and loop.function is not None:
+            inputs.only_first = loop.are_items
+            sent = self.sent_function(job, call, loop.function) if call.caching is None else None
+            if sent is not None and sent.function is not None:
+                inputs[loop.function] = Handed(sent.function) if sent.originals is None else Payload(sent.function)
+        return inputs
+
     def _arguments(
-        self, job: Job, call: Call, printed: Printed, cached: CachedCall | None, how: Invocation
+        self, job: Job, call: Call, function: Function, printed: Printed, cached: CachedCall | None, how: Invocation
     ) -> Arguments:
-        results: Mapping[StepName, Payload] | None = job.values if call.refers else None
-        if (self.memory.has_large or job.handed is not None) and results is not None:
-            previous = job.calls[job.position - 1].step if job.position else None
-            results = inputs = Inputs(results, self.memory, previous, stay=not job.pack)
-            if previous is not None and job.handed is not None:
-                inputs[previous], job.handed = job.handed, None
-        arguments = call.arguments.arguments(results, self.shares_values)
+        results = self._inputs(job, call) if call.refers else None
+        if call.loop is None or results is None or self.shares(call) or _has_only_item(call.loop, results):
+            arguments = call.arguments.arguments(results, self.shares(call))
+        else:
+            began_s = runtime.monotonic()
+            processor_s = runtime.thread_time()
+            arguments = call.arguments.arguments(results, False)
+            if costs_of(self.node, job.run).add(began_s, runtime.monotonic(), runtime.thread_time() - processor_s):
+                called, *args = arguments[0] if call.function == SENT_FUNCTION else (function, *arguments[0])
+                printed.add_notice(notice_of_copies(called, args))
         if call.discards:
             self._discard_inputs(job, call)
         if call.shortened:
@@ -406,6 +458,11 @@ class Caller:
     def _usage(self, job: Job, began_s: float, ran_s: float) -> Usage:
         """Return the processor time and the memory of a step that has just ended, if its function is not async."""
         return Usage() if job.meter is None else job.meter.usage(ran_s, alone=self.was_alone(began_s))
+
+
+def _has_only_item(loop: OfLoop, inputs: Mapping[StepName, Payload]) -> bool:
+    """Whether a call needs no copy of anything but its own item."""
+    return loop.are_items and loop.function is not None and type(inputs.get(loop.function)) is Handed
 
 
 def _with_fallbacks(function: Function, call: Call, printed: Printed) -> tuple[Function, Call]:

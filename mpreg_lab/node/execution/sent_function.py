@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from functools import partial
 from types import BuiltinFunctionType, FunctionType, MethodDescriptorType, ModuleType, WrapperDescriptorType
+from typing import Any
 
 from mpreg_lab.values.comparing.fingerprint import with_generators
 from mpreg_lab.values.copies.copying import are_immutable, is_handle_class
@@ -25,17 +26,20 @@ _REBUILT_BYTES = 64 << 10
 class SentFunction:
     """Loads the function in a payload, for many calls. Raises UnserialisableResultError if that is not possible.
 
+    Args:
+        is_shared: Whether calls need no copies, because of `share_values`.
+
     Attributes:
         function: None: each call must get it from the payload itself.
         originals: None: calls use the function itself. Otherwise, each needs a copy.
     """
 
-    def __init__(self, payload: Payload) -> None:
+    def __init__(self, payload: Payload, *, is_shared: bool) -> None:
         is_local = payload.is_loaded
-        function = payload.value() if is_local else payload.copy()
-        self.function = None
+        function = payload.value() if is_local or is_shared else payload.copy()
+        self.function: Any = None
         self.originals = None
-        if _has_no_state(function):
+        if is_shared or _has_no_state(function):
             self.function = function
             return
         if estimated_bytes(function) > _COPIED_BYTES:

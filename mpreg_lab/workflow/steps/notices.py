@@ -33,6 +33,7 @@ class NoticeKind(StrEnum):
     MISALIGNED = "misaligned"
     SHARED_GENERATORS = "shared generators"
     IMPORTED_MODULES = "imported modules"
+    COSTLY_COPIES = "costly copies"
     WARNING = "warning"
     """A line of any warning that Python shows only once in a process. Its values identify the line."""
 

@@ -302,7 +302,7 @@ _IN_CELLS = {_RELEASED_IN_CELLS[name]: name for name in STEP_OPTIONS if name in 
 RELEASED_IN_CALLS = SPELLINGS | _IN_CELLS | {"per_node": "limit_per_node", "cache_ttl": "ttl"}
 """The spelling for each released keyword of `options` and `parallel_map`."""
 
-LOOP_OPTIONS = ("n_jobs", "desc", "progress", "star", "threads")
+LOOP_OPTIONS = ("n_jobs", "desc", "progress", "star", "threads", "share_values")
 """The options that concern a loop as a whole. A step has none of them."""
 
 

@@ -10,7 +10,6 @@ from collections import Counter
 from functools import partial
 from itertools import repeat
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -18,7 +17,7 @@ import pytest
 from mpreg_lab import Client, LocalCluster, current_step, parse_workflow
 from mpreg_lab.cluster.processes import _END_S, ProcessHandle
 from mpreg_lab.node.entry.sender import Sender
-from mpreg_lab.node.execution.batches import _shared_function
+from mpreg_lab.node.execution.sent_function import SentFunction
 from mpreg_lab.protocol.messages import Calls
 from mpreg_lab.values.payload import Payload
 from tests.cluster.launching import WAYS, launched
@@ -137,8 +136,8 @@ def test_each_call_of_a_batch_has_its_own_name_output_and_failure(cluster, capsy
 
 def test_calls_of_a_batch_share_a_function_only_if_it_has_no_state():
     def is_shared(function):
-        job = SimpleNamespace(values={"f": Payload.packed(*Payload(function).pack())})
-        return _shared_function(job, SimpleNamespace(shared="f")) is not None
+        sent = SentFunction(Payload.packed(*Payload(function).pack()), is_shared=False)
+        return sent.function is not None and sent.originals is None
 
     assert all(map(is_shared, (abs, math.sqrt, str, Path, str.upper, int.__add__, np.sqrt, partial(round, ndigits=2))))
     assert not any(

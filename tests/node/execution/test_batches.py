@@ -8,11 +8,14 @@ import random
 import sys
 import textwrap
 import threading
+import time
 import warnings
 
+import pandas as pd
 import pytest
 
 from mpreg_lab import LocalCluster, current_step
+from tests.promises.ways import WAYS, forced
 
 COUNT = 12
 LATE = COUNT - 1
@@ -246,3 +249,55 @@ def test_a_value_that_items_repeat_is_packed_a_few_times_and_each_call_has_a_cop
 
     assert found == [words - 1] * 200
     assert 0 < process.runs[-1].packed_bytes < 6 * len(pickle.dumps(table))
+
+
+SLOW_TO_COPY = """
+    class Table:
+        def __init__(self): self.rows = list(range(1000))
+        def __setstate__(self, state):
+            until_s = time.thread_time() + 0.01
+            while time.thread_time() < until_s: pass
+            vars(self).update(state)
+    def work(item, prices): prices.rows.append(item); return len(prices.rows) - 1000
+    work.table = Table
+"""
+
+
+@pytest.mark.parametrize("way", WAYS[1:])
+def test_costly_copies_are_named_once_and_share_values_saves_them(process, define, shown, way):
+    work = define(SLOW_TO_COPY, time=time)
+    items = pd.Series(range(60))
+
+    with forced(way):
+        shared = process.options(share_values=True).apply(items, work, args=(work.table(),))
+        assert shown() == ""
+        copied = process.apply(items, work, args=(work.table(),))
+
+    assert sorted(shared) == list(range(1, 61))
+    assert set(copied) == {1}
+    (notice,) = shown().splitlines()
+    assert "Table 'prices'" in notice
+    assert "share_values=True" in notice
+
+
+def test_with_share_values_threads_use_the_object_of_the_caller_and_return_copies(process, define, shown):
+    source = """
+        class Client:
+            def __init__(self): self.lock, self.asked = threading.Lock(), []
+            def get(self, item): self.asked.append(item); return self.asked
+        work = Client().get
+    """
+    get = define(source, threading=threading)
+
+    found = in_one_batch(process, get, threads=True, n_jobs=1, share_values=True)
+
+    assert sorted(get.__self__.asked) == list(range(COUNT))
+    assert sorted(map(len, found)) == list(range(1, COUNT + 1))
+    assert shown() == ""
+
+
+def test_share_values_is_a_flag_of_loops(process):
+    with pytest.raises(TypeError, match="share_values must be True or False"):
+        process.options(share_values="table")
+    with pytest.raises(TypeError, match=r"share_values= is an option of map\(\)"):
+        process.options(share_values=True).submit(abs, 1)
