@@ -11,8 +11,8 @@ from mpreg_lab.types import ATOMS, SCALARS
 
 from .comparing.fingerprint import is_plain
 from .copies.copying import copied_arguments
+from .packing.known_classes import KnownClasses
 from .packing.nans import dump_plain
-from .packing.pickling import pack_value
 from .payload import Payload
 from .unpickling import load_plain, loads
 
@@ -76,7 +76,7 @@ def _as_tuples(values: Sequence[Any], width: int) -> list[tuple[Any, ...]]:
     return list(FlatArguments(values, width))
 
 
-def brief_of(value: Any, *, any_class: bool) -> Any:
+def brief_of(value: Any, classes: KnownClasses | None = None, most_bytes: int = 0) -> Any:
     """Return a result as a Brief. Ellipsis if it is large. See `small_pickle`."""
     kind = type(value)
     # A NaN is pickled, because msgpack would lose its identity.
@@ -89,7 +89,7 @@ def brief_of(value: Any, *, any_class: bool) -> Any:
         return value
     if kind is str and value.isascii() and len(value) < _PROBED:
         return value
-    return small_pickle(value, any_class=any_class) or ...
+    return small_pickle(value, classes, most_bytes) or ...
 
 
 def brief_in(result: Payload, *, may_repack: bool) -> Any:
@@ -99,14 +99,14 @@ def brief_in(result: Payload, *, may_repack: bool) -> Any:
         may_repack: Whether a small array may be pickled again, as one piece. That loses its fingerprint.
     """
     if result.is_loaded and (not result.packed_bytes or type(result.value()) in SCALARS):
-        return brief_of(result.value(), any_class=False)
+        return brief_of(result.value())
     if not 0 < result.packed_bytes <= MOST_BYTES:
         return ...
     head, buffers = result.pack()
     if not buffers:
         return bytes(head)
     if may_repack and result.is_loaded:
-        return brief_of(result.value(), any_class=True)
+        return brief_of(result.value(), KnownClasses())
     return ...
 
 
@@ -125,21 +125,23 @@ def are_small_constants(values: Sequence[Any]) -> bool:
     return kinds <= ATOMS and max(map(getsizeof, values)) < MOST_BYTES
 
 
-def small_pickle(value: Any, *, any_class: bool = False) -> bytes | None:
+def small_pickle(value: Any, classes: KnownClasses | None = None, most_bytes: int = 0) -> bytes | None:
     """Return the pickle of a small value. None if it is large, or is not plain data.
 
     Args:
-        any_class: Whether it may contain other objects too.
+        classes: If given, it may contain other objects too.
+        most_bytes: With `classes`, a higher limit than MOST_BYTES.
     """
     kind = type(value)
     if kind in SCALARS or ((kind is str or kind is bytes) and len(value) < MOST_BYTES // 4):
         return dump_plain(value)
-    if any_class:
+    if classes is not None:
+        most_bytes = max(most_bytes, MOST_BYTES)
         try:
-            head, buffers = pack_value(value, inline_bytes=MOST_BYTES)
+            head, buffers = classes.pack(value, most_bytes)
         except TypeError:  # The caller names the part that cannot be pickled.
             return None
-        return None if buffers or len(head) > MOST_BYTES else bytes(head)
+        return None if buffers or len(head) > most_bytes else bytes(head)
     if kind in _CONTAINERS and len(value) < _PROBED and is_plain(value):
         return head if len(head := dump_plain(value)) <= MOST_BYTES else None
     return None

@@ -67,6 +67,7 @@ _REFILLS = 16
 """A buffer is refilled in so many parts."""
 _MOST_IN_BATCH = 100_000
 """The limit for `chunksize`."""
+_RESULT_BYTES = 256 << 10
 _LOADED_AT_ONCE = 1024
 _GO_ON_IN_ONE_LINE = (
     "to get the results of the other items: parallel_map(..., return_exceptions=True), or on_error=None"
@@ -222,7 +223,9 @@ class Mapping:
         self._size = length_of_shortest(iterables) if self._max_failures else None
         self._open_run = client.open_run()
         self.progress = Progress(settings.desc or self._name, grows=buffersize is not None, is_shown=settings.progress)
-        self._of_loop = OfLoop(settings.share_values)
+        # Results in ranges cannot move to disk, so only a loop that releases them at once may have larger ones.
+        takes_all = waits and self._open_run is None and client.aio.runs.stored is None
+        self._of_loop = OfLoop(settings.share_values, result_bytes=_RESULT_BYTES if takes_all else 0)
         self._runs = LoopRuns(client, self._context, is_listed=True, is_endless=buffersize is not None)
         self._has_name_in_open_run = False
         self._first_run = None if self._open_run is None else self._open_run.id
@@ -286,14 +289,16 @@ class Mapping:
                         self._read_next()
                     # With a buffer, each result that is used makes room for one more item.
                     most = min(keys.stop - key, _LOADED_AT_ONCE if self._unread is None else 1)
+                    if printed := run.table.printed:
+                        if key in printed:
+                            terminal.write(terminal.without_repeats(warn_again(printed[key], self._notes), self._notes))
+                        # As in a plain loop, the output of a later item follows the results before it.
+                        most = next(filter(printed.__contains__, range(key + 1, key + most)), key + most) - key
                     self.arrived += reversed(self._runs.take_range(run, range(key, key + most)))
                     if self.arrived:
                         key += len(self.arrived)
                         yield self.arrived.pop()
                         continue
-                    if key in run.table.printed:
-                        output = warn_again(run.table.printed[key], self._notes)
-                        terminal.write(terminal.without_repeats(output, self._notes))
                     if run.table.status[key].succeeded:
                         yield self._runs.take(run, key)
                     else:

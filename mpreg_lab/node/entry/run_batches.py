@@ -107,6 +107,7 @@ def returned_many(
     started_s = Times.unpacked(origin_s, outcome.began)
     ended_s = Times.unpacked(origin_s, outcome.ended)
     size_bytes = sum(map(length_hint, values))  # It is 0 for numbers.
+    size_bytes += sum(map(len, outcome.printed.values()))
     mean_s = (outcome.total_s + size_bytes / RESULT_BYTES_PER_S) / len(values)
     events = []
     start = 0
@@ -114,9 +115,9 @@ def returned_many(
         part = slice(start, start + len(keys))
         total_s = mean_s * len(keys)
         cached = [key for key in keys if key in outcome.cached] if outcome.cached else ()
-        events.append(
-            ReturnedMany(now_s, keys, started_s[part], ended_s[part], values[part], total_s, payload_of, node, cached)
-        )
+        printed = {key: outcome.printed[key] for key in keys if key in outcome.printed} if outcome.printed else {}
+        times = started_s[part], ended_s[part]
+        events.append(ReturnedMany(now_s, keys, *times, values[part], total_s, payload_of, node, cached, printed))
         start = part.stop
     return events
 

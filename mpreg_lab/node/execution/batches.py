@@ -1,6 +1,6 @@
 """Makes the calls of a batch: independent calls of one function, for which the thread is prepared only once.
 
-Each call is still a step, with its own name, output and outcome. Only plain successes take the short way.
+Each call is still a step, with its own name, output and outcome. Successes with small results are reported together.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ from mpreg_lab.values.copies.copying import (
 )
 from mpreg_lab.values.copies.differences import check_arguments, received
 from mpreg_lab.values.copies.originals import Originals, repeated_in
-from mpreg_lab.values.items import Brief, Item, ToCopy, arguments_in, brief_of, may_have_objects
+from mpreg_lab.values.items import Brief, Item, ToCopy, arguments_in, brief_of, may_have_objects, payload_of
+from mpreg_lab.values.packing.known_classes import KnownClasses
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.ranges import pack_offsets
 
@@ -66,6 +67,7 @@ class BatchCalls(Sequence[Call]):
         todo: The positions of the calls that have not begun. Threads take from it without a lock.
         done: The key, start, end and result of each call that has not been reported.
         of_cache: The outcomes of those among them that have used the cache, by their keys.
+        printed: The output of those among them that have any, by their keys.
         items: The arguments of the calls. None until `load` has succeeded.
         began_s: When a thread began with its calls. Infinite until then, and while its blocks are loaded.
     """
@@ -80,6 +82,7 @@ class BatchCalls(Sequence[Call]):
         self.todo = iter(range(len(self.keys)))
         self.done: deque[tuple[int, float, float, Brief]] = deque()
         self.of_cache: dict[int, CallReturned] = {}
+        self.printed: dict[int, str] = {}
         self.items: Sequence[Item] | None = None
         self.began_s = math.inf
         self._sent: SentFunction | None = None
@@ -184,6 +187,8 @@ class BatchCalls(Sequence[Call]):
         ended = pack_offsets(ended_s, origin_s)
         total_s = sum(map(sub, ended_s, began_s))
         done = BatchReturned(spans_of(keys), list(values), origin_s, began, ended, total_s, runtime.monotonic())
+        if self.printed:
+            done = replace(done, printed={key: self.printed.pop(key) for key in keys if key in self.printed})
         if not self.of_cache:
             return done
         outcomes = [self.of_cache.pop(key) for key in keys if key in self.of_cache]
@@ -296,6 +301,8 @@ def _make_quick_calls(
     if bound is not None or repeated:
         # Only loops have the option that the notice names.
         copies = _Copies(called, bound, repeated, None if entered.loop is None else costs_of(caller.node, run))
+    classes = KnownClasses() if job.pack else None
+    result_bytes = 0 if entered.loop is None else entered.loop.result_bytes
     submitted = entered.submitted
     context = None
     prepared = Context()
@@ -371,12 +378,16 @@ def _make_quick_calls(
                 has_changes = state is not None and state.has_changes
                 if after_last is not None and (is_last or has_changes or job.dropped):
                     variables.run(after_last)
-                is_plain = printed.is_empty and not (holding and (run, steps[at], 1) in holding)
+                is_plain = not (holding and (run, steps[at], 1) in holding)
                 if (ran_s := ended_s - began_s) >= filling_s:
                     grown_bytes = meter.large_growth(ended_s, alone=caller.was_alone(calls.began_s))
                     is_plain = is_plain and grown_bytes is None
-                if is_plain and (brief := brief_of(value, any_class=job.pack)) is not ...:
-                    if journal is not None:
+                if is_plain and (brief := brief_of(value, classes, result_bytes)) is not ...:
+                    if not printed.is_empty and (text := printed.take()):
+                        calls.printed[key] = text
+                        if journal is not None:
+                            journal.ended(run, CallReturned(key, 1, 0.0, ran_s, 0.0, payload_of(brief), text))
+                    elif journal is not None:
                         journal.returned(tag, key, ran_s, brief)
                     job.since_s = None
                     job.told = False

@@ -388,7 +388,7 @@ class Caller:
         if job.pack and (usage is not None or payload.size_bytes > INLINE_BYTES):
             usage = usage or Usage()
             usage.out_bytes = payload.size_bytes
-            if usage.out_bytes > INLINE_BYTES:
+            if usage.out_bytes > max(INLINE_BYTES, 0 if call.loop is None else call.loop.result_bytes):
                 result.release_buffers()
                 payload = None
         if ran_s > _TOO_BRIEF_S and type(value) not in SCALARS:

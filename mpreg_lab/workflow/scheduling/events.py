@@ -89,7 +89,7 @@ class Returned(_Event, frozen=True):
 
 
 class ReturnedMany(_Event, frozen=True):
-    """The first attempts of steps in a batch have returned small results, and printed nothing."""
+    """The first attempts of steps in a batch have returned small results."""
 
     keys: Sequence[int]
     started_s: Sequence[float]
@@ -102,6 +102,8 @@ class ReturnedMany(_Event, frozen=True):
     """Where they ran, if they were given to the POOL."""
     cached: Sequence[int] = ()
     """Those of the keys whose results come from the cache."""
+    printed: dict[int, str] = {}
+    """The output of those that have any."""
 
 
 class Raised(_Event, frozen=True):

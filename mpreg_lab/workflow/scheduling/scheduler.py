@@ -377,7 +377,9 @@ class RunScheduler:
             # Otherwise, many quick steps with large results would be sent ahead of those that consume them.
             if size_bytes := results.size_bytes(key):
                 ran_s += size_bytes / BYTES_PER_S
-                self._policy.large.add(self._steps[key].function)
+                # No step consumes the result of an item that has come with its outcome.
+                if not (event.report_s and table.has_ranges):
+                    self._policy.large.add(self._steps[key].function)
             results.ended(key, can_repeat=event.attempt <= self._steps[key].retries)
         self.attempts.release_slot(key, ran_s + event.report_s)
         self.attempts.is_sent[key] = False  # As in `Attempts.end`, whose call every step would pay for.
@@ -413,6 +415,7 @@ class RunScheduler:
             self.values.add_range(keys[0], event.values)
         else:
             self.values.update(zip(keys, map(event.load, event.values), strict=True))
+        table.printed.update(event.printed)  # Before the status, as in `_returned`.
         write(table.started_s, keys, event.started_s)
         write(table.ended_s, keys, event.ended_s)
         write(table.known_s, keys, event.ended_s)
@@ -456,7 +459,10 @@ class RunScheduler:
                 self._time_out(key, event.now_s)
             else:
                 result = event.load(value)
-                self._returned(Returned(event.now_s, key, 1, started_s, ended_s, result, "", ended_s, key in cached))
+                printed = event.printed.get(key, "")
+                self._returned(
+                    Returned(event.now_s, key, 1, started_s, ended_s, result, printed, ended_s, key in cached)
+                )
 
     def _pass_on(self, dependents: Iterable[int], now_s: float, follower: int = -1) -> None:
         """Note that an input of each of these steps has ended, and let those go on that wait for no other.

@@ -5,16 +5,19 @@ import functools
 import os
 import pickle
 import random
+import subprocess
 import sys
 import textwrap
 import threading
 import time
 import warnings
 
+import numpy as np
 import pandas as pd
 import pytest
 
-from mpreg_lab import LocalCluster, current_step
+from mpreg_lab import LocalCluster, current_step, parallel_map
+from mpreg_lab.client.loop import mapping
 from tests.promises.ways import WAYS, forced
 
 COUNT = 12
@@ -301,3 +304,47 @@ def test_share_values_is_a_flag_of_loops(process):
         process.options(share_values="table")
     with pytest.raises(TypeError, match=r"share_values= is an option of map\(\)"):
         process.options(share_values=True).submit(abs, 1)
+
+
+def in_ranges(run):
+    return sum(len(results) for _, results in run.briefs.ranges)
+
+
+def test_results_stay_in_their_range_up_to_a_size_and_may_be_changed(process, define):
+    work = define("def work(size): return np.zeros(size, 'uint8')", np=np)
+    parallel_map(work, [1])
+    for size, stay in ((mapping._RESULT_BYTES - 1000, True), (mapping._RESULT_BYTES, False)):
+        found = parallel_map(work, [size] * COUNT, chunksize=3)
+
+        found[-1] += 1
+        assert [(len(each), each.sum()) for each in found] == [(size, 0)] * LATE + [(size, size)]
+        assert (in_ranges(process.runs[-1]) > 0) == stay
+
+
+def test_output_and_objects_of_a_notebook_class_stay_in_their_range_and_outlive_a_crash(define, shown, tmp_path):
+    source = """
+        class Answer:
+            def __init__(self, item): self.item = item
+            def twice(self): return 2 * self.item
+        def work(item):
+            if item == LATE: os._exit(1)
+            print(item)
+            return Answer(item)
+    """
+    work = define(source, os=os)
+    with LocalCluster(1, processes=True, slots=1, store=tmp_path) as cluster:
+        list(cluster.map(work, range(LATE), chunksize=3))
+        run = cluster.runs[-1]
+        lines = shown()
+        *answers, lost = in_one_batch(cluster, work, on_error=None)
+
+    assert in_ranges(run) > 0
+    assert lines.split() == list(map(str, range(LATE)))
+    assert lines in shown()
+    assert lost is None
+    assert {type(answer) for answer in answers} == {work.__globals__["Answer"]}
+    program = (
+        f"import mpreg_lab; cluster = mpreg_lab.LocalCluster(1, store={str(tmp_path)!r}); run = cluster.runs[0]\n"
+        "print(run['work[8]'].twice(), run.record.steps['work[8]'].printed)"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == ["16", "8"]
