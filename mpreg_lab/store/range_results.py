@@ -13,11 +13,11 @@ from mpreg_lab.values.payload import Packed
 RESULTS = -(1 << 41)
 """The base key of these values. The range that starts at step n has the key RESULTS - n."""
 ELSEWHERE: list[Any] = []
-"""Stands for a result that is a value of its own, or was not saved. No Brief is a list."""
+"""Stands for a result that is a value of its own, or was not saved. No SmallResult is a list."""
 
 
 def pack_results(briefs: Sequence[Any]) -> Packed:
-    """Return the value for a Brief or ELSEWHERE for each step."""
+    """Return the value for a SmallResult or ELSEWHERE for each step."""
     return msgspec.msgpack.encode(briefs), ()
 
 

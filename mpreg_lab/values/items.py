@@ -16,11 +16,11 @@ from .packing.nans import dump_plain
 from .payload import Payload
 from .unpickling import load_plain, loads
 
-Brief = bytes | int | float | str | None
+SmallResult = bytes | int | float | str | None
 """A small result: a value that msgpack keeps as it is, or else its pickle."""
 
 MOST_BYTES = 16 * 1024
-"""Larger results are not briefs. They can be shared, stay on their node, and move to disk."""
+"""Larger results are not small. They can be shared, stay on their node, and move to disk."""
 _PROBED = 1024
 _LEAST, _MOST = -(2**63), 2**63 - 1
 _CONTAINERS = frozenset((list, tuple, dict))
@@ -76,8 +76,8 @@ def _as_tuples(values: Sequence[Any], width: int) -> list[tuple[Any, ...]]:
     return list(FlatArguments(values, width))
 
 
-def brief_of(value: Any, classes: KnownClasses | None = None, most_bytes: int = 0) -> Any:
-    """Return a result as a Brief. Ellipsis if it is large. See `small_pickle`."""
+def small_result_of(value: Any, classes: KnownClasses | None = None, most_bytes: int = 0) -> Any:
+    """Return a result as a SmallResult. Ellipsis if it is large. See `small_pickle`."""
     kind = type(value)
     # A NaN is pickled, because msgpack would lose its identity.
     if (
@@ -92,27 +92,27 @@ def brief_of(value: Any, classes: KnownClasses | None = None, most_bytes: int = 
     return small_pickle(value, classes, most_bytes) or ...
 
 
-def brief_in(result: Payload, *, may_repack: bool) -> Any:
-    """Same as `brief_of`, for a result that may have been pickled already.
+def small_result_in(result: Payload, *, may_repack: bool) -> Any:
+    """Same as `small_result_of`, for a result that may have been pickled already.
 
     Args:
         may_repack: Whether a small array may be pickled again, as one piece. That loses its fingerprint.
     """
     if result.is_loaded and (not result.packed_bytes or type(result.value()) in SCALARS):
-        return brief_of(result.value())
+        return small_result_of(result.value())
     if not 0 < result.packed_bytes <= MOST_BYTES:
         return ...
     head, buffers = result.pack()
     if not buffers:
         return bytes(head)
     if may_repack and result.is_loaded:
-        return brief_of(result.value(), KnownClasses())
+        return small_result_of(result.value(), KnownClasses())
     return ...
 
 
-def payload_of(brief: Brief) -> Payload:
-    """Return the result that a Brief stands for."""
-    return Payload.packed(brief) if type(brief) is bytes else Payload(brief)
+def payload_of(small: SmallResult) -> Payload:
+    """Return the result that a SmallResult stands for."""
+    return Payload.packed(small) if type(small) is bytes else Payload(small)
 
 
 def are_small_constants(values: Sequence[Any]) -> bool:

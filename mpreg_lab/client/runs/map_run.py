@@ -13,7 +13,7 @@ from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.errors import DebugError, RunCancelledError, StepNotFinishedError
 from mpreg_lab.step_context import CurrentStep
 from mpreg_lab.types import NodeName, StepName
-from mpreg_lab.values.items import Brief, payload_of
+from mpreg_lab.values.items import SmallResult, payload_of
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.columns import keys_where
 from mpreg_lab.workflow.model import Step
@@ -90,7 +90,7 @@ class MapRun(RowRun):
     def _contexts(self) -> CallerContext:
         return self._context
 
-    def _take_range(self, first: int, briefs: list[Brief]) -> None:
+    def _take_range(self, first: int, briefs: list[SmallResult]) -> None:
         if self.briefs.range_at(first) is None:  # Otherwise, it is repeated after a reconnection.
             self.briefs.add_range(first, briefs)
             self.queue.end_range(range(first, first + len(briefs)))

@@ -21,7 +21,7 @@ from mpreg_lab.errors import (
 from mpreg_lab.loop_thread import uninterrupted
 from mpreg_lab.protocol.messages import RunDone, Supply
 from mpreg_lab.types import FunctionName, RunId, StepName
-from mpreg_lab.values.items import Brief, payload_of
+from mpreg_lab.values.items import SmallResult, payload_of
 from mpreg_lab.values.payload import Payload, add_note, loaded_error
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.columns import replace_where
@@ -320,11 +320,11 @@ class RowRun(Run):
         has_failed = key >= 0 and self._record.table.status[key] is StepStatus.FAILED
         return has_failed and key in outcomes and outcomes[key] is None and not self.queue.has_ended(key)
 
-    def take_briefs(self, briefs: Mapping[int, Brief]) -> None:
+    def take_briefs(self, briefs: Mapping[int, SmallResult]) -> None:
         """Same as `take_outcomes`, for small results."""
         self.take_outcomes({key: payload_of(brief) for key, brief in briefs.items()})
 
-    def _take_range(self, first: int, briefs: list[Brief]) -> None:
+    def _take_range(self, first: int, briefs: list[SmallResult]) -> None:
         self.take_briefs(dict(enumerate(briefs, first)))
 
     @property

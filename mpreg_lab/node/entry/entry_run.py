@@ -38,7 +38,7 @@ from mpreg_lab.protocol.messages import (
     Supply,
 )
 from mpreg_lab.types import POOL, NodeName, RunId, StepName
-from mpreg_lab.values.items import Brief, payload_of
+from mpreg_lab.values.items import SmallResult, payload_of
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.columns import RepeatedStep, keys_where
 from mpreg_lab.workflow.model import Step
@@ -521,7 +521,7 @@ class EntryRun:
                 outcomes[key] = None
         return RunUpdate(self.id, update.changes, outcomes, self.appends.applied, briefs=briefs or None)
 
-    def _briefs_of(self, keys: range) -> list[Brief]:
+    def _briefs_of(self, keys: range) -> list[SmallResult]:
         """Return the results of a range that has returned. A client in this process shares the list."""
         values = self._scheduler.values
         assert isinstance(values, RangeValues)

@@ -40,7 +40,15 @@ from mpreg_lab.values.copies.copying import (
 )
 from mpreg_lab.values.copies.differences import check_arguments, received
 from mpreg_lab.values.copies.originals import Originals, repeated_in
-from mpreg_lab.values.items import Brief, Item, ToCopy, arguments_in, brief_of, may_have_objects, payload_of
+from mpreg_lab.values.items import (
+    Item,
+    SmallResult,
+    ToCopy,
+    arguments_in,
+    may_have_objects,
+    payload_of,
+    small_result_of,
+)
 from mpreg_lab.values.packing.known_classes import KnownClasses
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.ranges import pack_offsets
@@ -80,7 +88,7 @@ class BatchCalls(Sequence[Call]):
         self.keys = batch.keys
         self.steps = batch.steps
         self.todo = iter(range(len(self.keys)))
-        self.done: deque[tuple[int, float, float, Brief]] = deque()
+        self.done: deque[tuple[int, float, float, SmallResult]] = deque()
         self.of_cache: dict[int, CallReturned] = {}
         self.printed: dict[int, str] = {}
         self.items: Sequence[Item] | None = None
@@ -382,16 +390,16 @@ def _make_quick_calls(
                 if (ran_s := ended_s - began_s) >= filling_s:
                     grown_bytes = meter.large_growth(ended_s, alone=caller.was_alone(calls.began_s))
                     is_plain = is_plain and grown_bytes is None
-                if is_plain and (brief := brief_of(value, classes, result_bytes)) is not ...:
+                if is_plain and (small := small_result_of(value, classes, result_bytes)) is not ...:
                     if not printed.is_empty and (text := printed.take()):
                         calls.printed[key] = text
                         if journal is not None:
-                            journal.ended(run, CallReturned(key, 1, 0.0, ran_s, 0.0, payload_of(brief), text))
+                            journal.ended(run, CallReturned(key, 1, 0.0, ran_s, 0.0, payload_of(small), text))
                     elif journal is not None:
-                        journal.returned(tag, key, ran_s, brief)
+                        journal.returned(tag, key, ran_s, small)
                     job.since_s = None
                     job.told = False
-                    calls.done.append((key, began_s, ended_s, brief))
+                    calls.done.append((key, began_s, ended_s, small))
                 else:
                     del args, kwargs, item  # Otherwise, a result that is an argument would be copied.
                     value = copied_result(value)

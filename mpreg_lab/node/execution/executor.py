@@ -43,7 +43,7 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.step_context import cancel_started, enter_step
 from mpreg_lab.types import FunctionName, NodeName, RunId
-from mpreg_lab.values.items import brief_in
+from mpreg_lab.values.items import small_result_in
 
 from .batches import BatchCalls, make_batch
 from .caller import Caller, attempt_of
@@ -534,7 +534,7 @@ class Executor:
             end_step(attempt)
         # On threads, the processor time of the first call shows whether batches take turns for the GIL.
         is_measured = not job.position and outcome.usage is not None and not job.pack
-        if not is_measured and type(job.calls) is BatchCalls and self._put_brief(job, job.calls, outcome):
+        if not is_measured and type(job.calls) is BatchCalls and self._put_small(job, job.calls, outcome):
             return True
         if outcome.ran_s is not None:
             function = job.calls[job.position].function
@@ -550,7 +550,7 @@ class Executor:
         job.position += 1
         return type(outcome) is CallReturned and outcome.key not in job.dropped
 
-    def _put_brief(self, job: Job, calls: BatchCalls, outcome: CallReturned | CallFailed) -> bool:
+    def _put_small(self, job: Job, calls: BatchCalls, outcome: CallReturned | CallFailed) -> bool:
         """Report a plain success together with the others of its batch. Return False if it is none."""
         if type(outcome) is not CallReturned or outcome.printed or outcome.value is None or job.since_s is None:
             return False
@@ -558,7 +558,7 @@ class Executor:
             return False
         if outcome.usage is not None and (outcome.usage.memory_bytes or 0) >= LARGE_BYTES:
             return False
-        if (brief := brief_in(outcome.value, may_repack=outcome.lookup is None)) is ...:
+        if (small := small_result_in(outcome.value, may_repack=outcome.lookup is None)) is ...:
             return False
         job.values.pop(calls.steps[job.position], None)
         if outcome.lookup is not None:
@@ -566,9 +566,9 @@ class Executor:
             if self.journal is not None and job.pack:
                 self.journal.ended(job.run, outcome)
         elif self.journal is not None:
-            self.journal.returned(tag_of(job.run), outcome.key, outcome.ran_s, brief)
+            self.journal.returned(tag_of(job.run), outcome.key, outcome.ran_s, small)
         began_s, job.since_s, job.told = job.since_s, None, False
-        calls.done.append((outcome.key, began_s, began_s + outcome.ran_s, brief))
+        calls.done.append((outcome.key, began_s, began_s + outcome.ran_s, small))
         return True
 
     # --- reports. The caller has the lock ---

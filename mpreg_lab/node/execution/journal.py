@@ -27,13 +27,13 @@ from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import CallFailed, CallReturned, CallsDone, Outcome
 from mpreg_lab.types import RunId
 from mpreg_lab.values.comparing.hashing import digest_of
-from mpreg_lab.values.items import Brief, payload_of
+from mpreg_lab.values.items import SmallResult, payload_of
 
 _MARKER_BYTES = 8
 _START = struct.Struct("<QIId")
 """The tag of the run, the key, the attempt, and the time."""
 _MESSAGE = -1.0
-"""As the duration of an outcome: its value is a CallsDone message. Otherwise, it is the Brief of a first attempt."""
+"""As the duration of an outcome: its value is a CallsDone message. Otherwise, the SmallResult of a first attempt."""
 _STARTS = 1 << 15
 _OUTCOMES_AT = _MARKER_BYTES + _STARTS * _START.size
 SIZE_BYTES = _OUTCOMES_AT + (8 << 20)
@@ -63,7 +63,7 @@ class Journal:
         self.places = chain.from_iterable(repeat(range(_MARKER_BYTES, _OUTCOMES_AT, _START.size)))
         memory.seek(_OUTCOMES_AT)
 
-    def returned(self, tag: int, key: int, ran_s: float, value: Brief) -> None:
+    def returned(self, tag: int, key: int, ran_s: float, value: SmallResult) -> None:
         """Note the result of a call in a batch."""
         checksum = crc32(value) if type(value) is bytes else 0
         record = _encode((self._marker, tag, key, ran_s, checksum, value, self._marker))
