@@ -140,7 +140,9 @@ def awaited_in(variables: Context, awaitable: Awaitable[Any]) -> Generator[Any, 
 
 def _has_old_numpy() -> bool:
     """Whether NumPy is imported, in a version whose settings are not all in context variables."""
-    return "numpy" in sys.modules and getattr(imported("numpy"), "__version__", "").startswith(("1.", "2.0."))
+    # Each item of a loop asks, so the usual answer takes no further call.
+    version: str = getattr(sys.modules.get("numpy"), "__version__", "")
+    return version.startswith(("1.", "2.0.")) and imported("numpy") is not None
 
 
 def _copy_decimal_context() -> None:

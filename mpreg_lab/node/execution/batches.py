@@ -299,6 +299,7 @@ def _make_quick_calls(
     thread = runtime.current_thread().ident if caller.interrupts else None
     contexts = contexts_by_key(run)
     node_values = printed.place[0]
+    node = caller.node
     no_keywords: dict[str, Any] = {}
     # The thread is prepared for this call, and again for a later one with other settings.
     entered = calls.without_arguments(position)
@@ -341,7 +342,7 @@ def _make_quick_calls(
                     prepared = caller.enter(job, entered, printed)
                     context = context_of(run, job.settings, key)
                 variables = context.enter(prepared)
-                variables.run(set_step, (run, steps[at], 1, caller.node, printed))
+                variables.run(set_step, (run, steps[at], 1, node, printed))
                 if guards is None:
                     guards = Guards(called, run, steps[at], caller.copies(job, entered), takes_turns=turn is not None)
                     after_each = guards.after_each

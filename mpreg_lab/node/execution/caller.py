@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import inspect
 import os
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context, ContextVar
 from functools import partial
+from types import CoroutineType
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -78,7 +78,7 @@ _TOO_BRIEF_S = 0.00005
 
 def _call_sent_function(function: Function, /, *args: Any, **kwargs: Any) -> Any:
     result = function(*args, **kwargs)
-    return asyncio.run(result) if inspect.iscoroutine(result) else result
+    return asyncio.run(result) if type(result) is CoroutineType else result
 
 
 def _get_earlier_result(step: str) -> None:

@@ -6,6 +6,7 @@ import pickle
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from contextvars import ContextVar
+from functools import lru_cache
 from types import CodeType, FunctionType, MethodType
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
@@ -233,6 +234,7 @@ def _marker_state(value: Any) -> Any:
     return (named, slots) if are_immutable((named | slots).values()) else None
 
 
+@lru_cache(1024)
 def _compared_names(code: CodeType) -> set[str]:
     """Return the global variables that are an operand of `is` or `==`."""
     found = set()
