@@ -71,3 +71,6 @@ class CacheNote(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
         """The first reasons in one line. Empty if there are none."""
         more = f" and {len(self.reasons) - 3:,} more" if len(self.reasons) > 3 else ""
         return "; ".join(reason.text for reason in self.reasons[:3]) + more
+
+
+ALWAYS_RUNS = CacheNote(reasons=(Reason(ReasonKind.REQUESTED, "it always runs"),))

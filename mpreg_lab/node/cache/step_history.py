@@ -16,7 +16,7 @@ from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import CallFailed, CallReturned, Claim, Claimed, ClaimedMany, ClaimMany
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.comparing.fingerprint import combined
-from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
+from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 from mpreg_lab.workflow.scheduling.rows import Rows
@@ -33,7 +33,6 @@ _FORMAT = "steps 1"
 _MOST_LINES = 2000
 _MOST_REPEATED_CALLS = 100_000
 _MOST_MAPS = 8
-ALWAYS_RUNS = CacheNote(reasons=(Reason(ReasonKind.REQUESTED, "it always runs"),))
 
 _runs_here: WeakValueDictionary[RunId, RunNotes] = WeakValueDictionary()
 """The active runs of all entry nodes in this process."""

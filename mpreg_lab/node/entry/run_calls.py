@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from mpreg_lab.engine.settings.caller_context import settings_of
-from mpreg_lab.node.cache.step_history import ALWAYS_RUNS, RunNotes, StepHistory
+from mpreg_lab.node.cache.step_history import RunNotes, StepHistory
 from mpreg_lab.node.execution.caller import INLINE_BYTES
 from mpreg_lab.node.execution.calls import NOT_SENT
 from mpreg_lab.node.execution.journal import RESULT_BYTES_PER_S
@@ -41,6 +41,7 @@ from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
 from mpreg_lab.values.blocks import InBlock, block_of, for_call
 from mpreg_lab.values.items import Item
 from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.cache_notes import ALWAYS_RUNS
 from mpreg_lab.workflow.columns import LazyColumn, are_all, compact, fill, read
 from mpreg_lab.workflow.model import Step, references
 from mpreg_lab.workflow.plan import SENT_FUNCTION

@@ -407,7 +407,8 @@ def _content(record: RunRecord, box: Fold) -> _Content:
     if not _Content(line(name, 500), ()).fits(_WIDTHS[-1]) and box.name == name and _is_code(name):
         name = _brief(name)
     if text_width(below, SUBLABEL_PX) > _room(_WIDTHS[-1]) and any(map(_is_code, functions[:3])):
-        below = "expression" if count == 1 else f"{count:,} \N{MULTIPLICATION SIGN} expression"
+        kind = _statements(functions[0]) or "expression"
+        below = kind if count == 1 else f"{count:,} \N{MULTIPLICATION SIGN} {kind}"
     lines = below, "@ " + ", ".join(resources[:3]) if resources else ""
     least_px = _MEMBER_PX if count == 1 and box.name.endswith("]") else 0.0
     grid = _grid(record, box) if count > 1 else (0, 0)
@@ -419,10 +420,17 @@ def _is_code(text: str) -> bool:
     return text.startswith("for ") or "(" in text or any(f" {sign} " in text for sign in (*"+-*/<>%@|&", "if", "for"))
 
 
+def _statements(code: str) -> str:
+    """Return the beginning of a step of statements, whose name is such as `(for x in xs: …)`. Empty for other code."""
+    if not code.startswith("(") or not code.endswith((" …)", "…")):
+        return ""
+    return shorten_end(line(code[1:].removesuffix(")")), _room(_WIDTHS[-1]), SUBLABEL_PX)
+
+
 def _brief(code: str) -> str:
     """Return a label for source code that does not fit: the variables of a loop, or its kind."""
     if not code.startswith("for "):
-        return "expression"
+        return _statements(code) or "expression"
     variables = code.partition(" in ")[0]
     return variables if _Content(variables, ()).fits(_WIDTHS[-1]) else "for loop"
 

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import counted, duration, line
-from mpreg_lab.workflow.cache_notes import CacheNote, ReasonKind
+from mpreg_lab.workflow.cache_notes import ALWAYS_RUNS, CacheNote, ReasonKind
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.steps.text import plain
 
@@ -52,6 +52,8 @@ def reasons_without_time(record: RunRecord) -> str:
                 (inputs if reason.kind is ReasonKind.INPUT else causes)[reason.text] += 1
                 kinds[reason.text] = reason.kind
     counts = causes or inputs
+    if all(note == ALWAYS_RUNS for note in table.cache.copy().values()):
+        counts.clear()  # No step uses the cache, so all of them run.
     ordered = [text for text, _ in counts.most_common()]
     if len(ordered) > _MOST_REASONS:
         # Many changed files must not hide one changed function.
