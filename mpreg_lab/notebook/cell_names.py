@@ -18,7 +18,7 @@ from mpreg_lab.workflow.cells.outcome import Outcome
 from mpreg_lab.workflow.record import RunStatus
 
 from .earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
-from .step_output import line_of
+from .step_output import line_of, say_if_cached
 
 _VARIABLE = "_mpreg_cell_names"
 _UNDEFINED = re.compile(r"name '(\w+)' is not defined")
@@ -101,6 +101,7 @@ class CellNames:
     def _take(self, source: _Source) -> None:
         outcome = source.cell.outcome
         if source.run is not None and source.run.status is RunStatus.DONE:
+            say_if_cached(source.run, outcome.printing)
             try:
                 outcome.finish(source.run.__getitem__)
             except MpregError as error:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import contextvars
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 
 from mpreg_lab import terminal
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.values import is_picture
-from mpreg_lab.workflow.record import RunStatus
+from mpreg_lab.workflow.record import RunStatus, StepStatus
 from mpreg_lab.workflow.steps.text import FIGURE, figure_mark, unmarked
 
 MOST_CHARACTERS = 100_000
@@ -25,6 +25,14 @@ def line_of(step: str, lines: Mapping[StepName, int]) -> int:
         return lines[StepName(step)]
     # The steps of a fan-out over a result were unknown when the cell was parsed.
     return lines.get(StepName(step.rpartition("[")[0]), 0)
+
+
+def say_if_cached(run: Run, printing: Iterable[StepName]) -> None:
+    """Name the lines whose prints are missing because their step did not run."""
+    record = run.record
+    for name in printing:
+        if cached := [step for step in record.members(name) if record.steps[step].status is StepStatus.CACHED]:
+            terminal.say(f"line {line_of(cached[0], run.cell[1])}: its step is cached, so it has not printed again")
 
 
 class StepOutput:

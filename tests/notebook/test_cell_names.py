@@ -138,3 +138,9 @@ def test_an_error_in_a_block_points_at_its_line(shell):
     text = said(shell, "%%mpreg\nfor x in load():\n    y = x - 1\n    z = 1 / y")
 
     assert "line 4: z = 1 / y" in text
+
+
+def test_a_name_that_only_a_branch_assigns_reaches_the_lines_that_are_joined_with_it(shell):
+    run(shell, "%%mpreg --assign\nrows = load()\nif rows:\n    same = rows\nsame.append(4)")
+
+    assert run(shell, "rows") == [3, 1, 2, 4]

@@ -94,3 +94,10 @@ def test_a_kernel_shows_warnings_and_figures_between_the_prints(start):
 def test_a_last_value_that_needs_no_step_is_shown(printed):
     assert printed("%%mpreg\nk = 4\nearly(k)\nk / 2") == "early 4\n2.0\n"
     assert printed("%%mpreg\nk = 4\nearly(k)\nk / 2;") == "early 4\n"
+
+
+def test_a_cached_loop_says_that_it_has_not_printed(printed):
+    cell = "%%mpreg --cache\ntotal = 0\nfor x in range(2):\n    total += x\n    print(x)\nprint('sum', total)"
+
+    assert printed(cell) == "0\n1\nsum 1\n"
+    assert re.fullmatch("sum 1\nline 3: .*cached.*\n", printed(cell))

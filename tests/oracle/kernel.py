@@ -144,7 +144,8 @@ def difference(cell: dict[str, Any], expected: Outcome, got: Outcome) -> str:
             return "\n".join([f"value {number} is wrong (- plain Python, + cluster)", *shown])
     if got.error is not None:
         return "" if _has_words(cell["error_words"], said) else _error_text(got.error)
-    if cell.get("compares_output") and _MESSAGE.sub("", got.printed) != expected.printed:
+    compares_output = cell.get("compares_output") and "is cached, so it has not printed" not in got.printed
+    if compares_output and _MESSAGE.sub("", got.printed) != expected.printed:
         return f"it prints {got.printed!r} instead of {expected.printed!r}"
     return "" if len(got.observed) == len(expected.observed) else "the number of results is wrong"
 

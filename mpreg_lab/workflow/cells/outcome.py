@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any
 
+from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import Ref, follow, substitute
 from mpreg_lab.workflow.steps.blocks import Missing, set_generators
 
@@ -24,6 +25,7 @@ class Outcome:
         results: For the others, the places to look in order. Variables that share objects are parts of one result.
         changed: The variables of the notebook that it changes in place.
         deleted: The variables that the cell may delete.
+        printing: The steps whose own lines print, although the cache can skip them.
         ran_here: Whether statements have run in the notebook, so that the cell needs no steps.
         has_value: Whether the last statement is an expression without a semicolon.
         last: Its value, with references in place of results.
@@ -35,6 +37,7 @@ class Outcome:
     results: dict[str, list[Ref]] = field(default_factory=dict)
     changed: set[str] = field(default_factory=set)
     deleted: set[str] = field(default_factory=set)
+    printing: list[StepName] = field(default_factory=list)
     ran_here: bool = False
     has_value: bool = False
     last: Any = None

@@ -316,6 +316,8 @@ class _Translation:
         for name in self._ends[group[0]]:
             self.cell.lines[name].after = after
             self.cell.lines[name].always_runs = _is_for_output(group)
+        if any(Act.PRINTS in each.effects.own_acts for each in group) and not _is_for_output(group):
+            self.cell.outcome.printing += self._ends[group[0]]
 
     # --- lines of the notation ---
 
@@ -518,7 +520,7 @@ class _Translation:
                     or self._namespace[name] is not vars(builtins).get(name)
                 ):
                     keywords.append(ast.keyword(name, self._argument(name, body)))
-            elif not hasattr(builtins, name):
+            elif not hasattr(builtins, name) and not _may_assign_first(group, name):
                 # Its evaluation in the notebook reports it, before anything runs.
                 uses = [each.effects.reads.get(name) for each in group if _is_straight(each.node)]
                 keywords += [ast.keyword(name, at(use, _name(name))) for use in uses if isinstance(use, ast.Name)][:1]
@@ -578,6 +580,11 @@ def _is_for_output(group: Sequence[Statement]) -> bool:
     if any(Act.PLOTS in each.effects.own_acts for each in group):
         return True
     return any(Act.PRINTS in each.effects.own_acts for each in group) and not any(each.outputs for each in group)
+
+
+def _may_assign_first(group: Sequence[Statement], name: str) -> bool:
+    """Whether a statement such as `if` can give a name its value before others need it."""
+    return any(name in each.effects.assigns and not _is_straight(each.node) for each in group)
 
 
 def _is_straight(node: ast.stmt) -> bool:
