@@ -26,6 +26,8 @@ settings.register_profile("thorough", _QUICK, max_examples=100)
 settings.register_profile("new", _QUICK, max_examples=1000, derandomize=False)
 settings.load_profile("quick")
 
+# Progress, and the advice after a slow run, would make tests depend on the load. Kernels inherit this.
+os.environ["MPREG_PROGRESS"] = "off"
 # For the workers that tests start without this package: Dask's profiler can freeze Python 3.11.
 os.environ["DASK_DISTRIBUTED__WORKER__PROFILE__ENABLED"] = "False"
 

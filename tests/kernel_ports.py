@@ -1,4 +1,4 @@
-"""Pytest plugin: start kernels on ports that no other process is using, and without outputs that depend on the clock.
+"""Pytest plugin: start kernels on ports that no other process is using.
 
 Jupyter chooses five free ports for a kernel, which binds them a second later. If the system assigns one of them to
 another process in the meantime, the kernel exits.
@@ -8,7 +8,6 @@ JupyterLab imports this module in its configuration.
 
 from __future__ import annotations
 
-import os
 from typing import Any
 
 from jupyter_client.connect import LocalPortCache
@@ -16,10 +15,6 @@ from jupyter_client.connect import LocalPortCache
 from tests.ports import free_port
 
 __all__ = ["Ports"]
-
-# Progress, and the advice after a slow run, would make tests depend on the load. Kernels inherit this. Standard error
-# is still compared, because all else that appears there is a fault of the notebook or of the package.
-os.environ["MPREG_PROGRESS"] = "off"
 
 
 class Ports(LocalPortCache):

@@ -35,7 +35,11 @@ EVERY_S = 0.2
 
 def is_wanted() -> bool:
     """Return whether outputs may appear because a wait takes long."""
-    return os.environ.get(SETTING, "").strip().lower() not in ("off", "0", "false", "no")
+    if setting := os.environ.get(SETTING, "").strip().lower():
+        return setting not in ("off", "0", "false", "no")
+    # nbval fails a cell that has one output more than the saved notebook, and its sanitize file cannot remove outputs.
+    # Its kernels inherit the name of the test from pytest.
+    return ".ipynb::Cell " not in os.environ.get("PYTEST_CURRENT_TEST", "")
 
 
 class Progress:
