@@ -75,8 +75,10 @@ def _commands() -> Iterator[str]:
 def _command(command: Command) -> Iterator[str]:
     yield f"{command.summary}\n"
     yield f"```\n{command.usage}\n```\n"
-    arguments = (*command.positionals, *command.options)
-    yield from _table("argument", "meaning", ((f"`{each.written}`", each.described) for each in arguments))
+    # The page says once that each command has --help.
+    arguments = [each for each in (*command.positionals, *command.options) if each.written != "--help"]
+    if arguments:
+        yield from _table("argument", "meaning", ((f"`{each.written}`", each.described) for each in arguments))
     if command.examples:
         yield from _table("example", "", ((f"`{line}`", what) for line, what in command.examples.items()))
 
