@@ -415,7 +415,9 @@ def _slow_steps(record: RunRecord, step_at: Callable[[int], Step | None]) -> lis
     found = []
     for ran_s, row in slowest(record.table, _SLOWEST):
         name = record.table.names[row]
-        value = line(record.label(name), 200) or call_text(step_at(row))
+        value = line(record.label(name), 200)
+        if record.table.has_ranges or not value:  # The label of a long text or of an object is only its type.
+            value = call_text(step_at(row)) or value
         found.append(SlowStep(row, line(name), value, ran_s))
     return found
 

@@ -7,6 +7,8 @@ import time
 import pytest
 
 from mpreg_lab import LocalCluster
+from mpreg_lab.client.runs.stuck import step_at
+from mpreg_lab.view.reports.state import detail
 
 
 @pytest.fixture(scope="module")
@@ -45,3 +47,13 @@ def test_large_items_in_a_batch_report_their_memory(cluster):
     usage = cluster.runs[-1].record.table.usage
     large = {row for row, used in usage.items() if (used.memory_bytes or 0) > 50_000_000}
     assert large == ({10, 25} if sys.platform == "linux" else set())
+
+
+def test_the_slowest_items_are_listed_with_their_values(cluster):
+    items = ["short", "long " * 20 + "text", {"day": 7}]
+    list(cluster.map(lambda item: None, items))
+    run = cluster.runs[-1]
+
+    shown = detail(run.record.copy(), {}, step_at=lambda row: step_at(run, row))
+
+    assert {step["value"] for step in shown["slowest"]} == set(map(repr, items))
