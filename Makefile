@@ -211,11 +211,12 @@ lite: $(READY) $(NODE_READY)
 # Measures mpreg_lab and other projects for about 40 minutes and writes the figures into docs/measurements.md and the README.
 # Nothing else should run on the machine.
 # `make bench LOADS="shuffle pairs"` only measures these loads with large data, and prints their figures.
-# `make bench ONLY=unchanged` only runs one part: everyday, speed, memory, unchanged or limits.
-ONLY ?= $(if $(LOADS),memory,everyday speed memory unchanged limits)
+# `make bench ONLY=unchanged` only runs one part: everyday, loops, speed, memory, unchanged or limits.
+ONLY ?= $(if $(LOADS),memory,everyday loops speed memory unchanged limits)
 bench: $(READY)
-	$(if $(filter-out everyday speed memory unchanged limits,$(ONLY)),$(error ONLY must be everyday, speed, memory, unchanged or limits))
+	$(if $(filter-out everyday loops speed memory unchanged limits,$(ONLY)),$(error ONLY must be everyday, loops, speed, memory, unchanged or limits))
 	$(if $(filter everyday,$(ONLY)),$(RUN) benchmarks.everyday)
+	$(if $(filter loops,$(ONLY)),$(RUN) benchmarks.loops)
 	$(if $(filter speed,$(ONLY)),$(RUN) benchmarks.speed)
 	$(if $(filter memory,$(ONLY)),$(RUN) benchmarks.memory $(LOADS))
 	$(if $(filter unchanged,$(ONLY)),$(RUN) benchmarks.unchanged)
