@@ -26,6 +26,7 @@ from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.types import Fallback, Result
 from mpreg_lab.values.blocks import TableBlocks
 from mpreg_lab.workflow.model import Step, Workflow
+from mpreg_lab.workflow.scheduling.job_limit import JOBS_KEY
 from mpreg_lab.workflow.steps.step_options import RELEASED_IN_CALLS, SKIP, SPELLINGS, VALUES, exceptions_in
 
 from .blocking import checking_arguments, hide_internal_frames
@@ -72,7 +73,7 @@ class CallOptions(Executor, Generic[Result]):
     def __init__(self, client: _Host, options: Mapping[str, Any], check: Callable[[], object]) -> None:
         self._client, self._check = client, check
         self._options, self._settings = _checked(options)
-        self._key = f"n_jobs {runtime.token_hex(4)}"
+        self._key = JOBS_KEY + runtime.token_hex(4)
         """The key of the limit that stands for `n_jobs`."""
         self._positions = itertools.count()
         """With a seed, the calls of `submit` are the items of a loop."""

@@ -13,6 +13,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError
 from copy import deepcopy
 from functools import partial
+from inspect import iscoroutinefunction
 from itertools import chain, islice
 from operator import index
 from typing import Any, Self
@@ -52,7 +53,7 @@ from mpreg_lab.workflow.scheduling.batch_sizes import can_be_batched
 from mpreg_lab.workflow.scheduling.fallbacks import FEWEST_FOR_SHARE, are_too_many
 from mpreg_lab.workflow.steps.limits import MAX_STEPS, length_of_shortest
 from mpreg_lab.workflow.steps.step_options import RAISE, SKIP
-from mpreg_lab.workflow.steps.wrappers import name_of
+from mpreg_lab.workflow.steps.wrappers import name_of, user_function
 
 from .finished import finished_results
 from .loop_runs import LoopRuns, is_own
@@ -192,6 +193,8 @@ class Mapping:
         if self._options.get("seed") is None and (seed := seed_of_inner_loop()) is not None:
             self._options["seed"] = seed
         self._batch_size = min(index(chunksize), _MOST_IN_BATCH) if chunksize > 1 else 0
+        if settings.n_jobs is not None and iscoroutinefunction(user_function(function)):
+            self._batch_size = 1  # The calls of a batch would wait for each other.
         self._returns_exceptions = return_exceptions
         self._waits = waits
         if return_exceptions:

@@ -76,13 +76,15 @@ _NEVER_INTERRUPTED = re.compile(
     r"<frozen importlib\._bootstrap>|"
     r".*mpreg_lab[\\/](client|cluster|engine|node|protocol|transport|values)([\\/]\w+)+\.py"
 )
+_ONLY_CALL = ("_call_sent_function", "call_on_loop")
+"""These functions of the package call that of the user, and have no state."""
 
 
 def _is_in_user_code(thread: int) -> bool:
     """Whether none of the functions that a thread executes is one that must not be interrupted."""
     frame = current_frames().get(thread)
     while frame is not None and frame.f_code is not interruptible_on.__code__:
-        if _NEVER_INTERRUPTED.fullmatch(frame.f_code.co_filename) and frame.f_code.co_name != "_call_sent_function":
+        if _NEVER_INTERRUPTED.fullmatch(frame.f_code.co_filename) and frame.f_code.co_name not in _ONLY_CALL:
             return False
         frame = frame.f_back
     return True

@@ -39,7 +39,12 @@ _HOUSEKEEPING = (
 """Modules that read files or start programs to learn about the installation and the machine."""
 _OF_DATA = ("pandas.io.", "numpy.", "scipy.io.", "PIL.Image.", "joblib.numpy_pickle.", "openpyxl.", "polars.")
 _BOOKKEEPING = tuple(f"{__package__}.{name}" for name in ("digests", "states", "ledger", "memoized", "watch"))
-_CALLERS = ("mpreg_lab.engine.", "mpreg_lab.node.execution.caller", "mpreg_lab.examples")
+_CALLERS = (
+    "mpreg_lab.engine.",
+    "mpreg_lab.node.execution.caller",
+    "mpreg_lab.node.execution.awaiting",
+    "mpreg_lab.examples",
+)
 """The modules of this package that call functions of the user. The files and sockets of the others do not count."""
 _TESTS = frozenset(("exists", "lexists", "isfile", "isdir", "islink", "is_file", "is_dir", "is_symlink", "realpath"))
 _READS_STATUS = frozenset(

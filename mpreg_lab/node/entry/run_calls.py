@@ -342,6 +342,7 @@ class RunCalls:
             _seed_of(step),
             item,
             self._loop_of(key),
+            step.function == SENT_FUNCTION and bool(self._scheduler.attempts.jobs_of(step)),
         )
 
     def _loop_of(self, key: int) -> OfLoop | None:

@@ -59,6 +59,7 @@ from mpreg_lab.workflow.scheduling.retries import asked_delay_s, kinds_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.text import whole
 
+from . import awaiting
 from .cached_call import CachedCall
 from .copy_costs import costs_of, notice_of_copies
 from .hand_over import Captured, capture
@@ -129,6 +130,7 @@ class Caller:
         self._process = os.getpid()  # A function can fork it.
         self._sent: WeakKeyDictionary[Payload, dict[object, SentFunction]] = WeakKeyDictionary()
         self.blocks = LoadedBlocks()
+        self._call_on_loop = partial(awaiting.call_on_loop, asyncio.get_running_loop())
         self.node = node
         self._lock = lock
         self.was_alone = was_alone
@@ -158,7 +160,10 @@ class Caller:
                     return self._cached(job, call, found, began_s, cached, printed)
             is_sent = call.function == SENT_FUNCTION
             attempt = attempt_of(job.run, call) if self.interrupts else None
-            value = invoke(function, self._arguments(job, call, function, printed, cached, how), how, is_sent, attempt)
+            called = function
+            if call.is_job and call.seed is None:  # A seed holds only for this thread.
+                called = self._call_on_loop
+            value = invoke(called, self._arguments(job, call, function, printed, cached, how), how, is_sent, attempt)
             return self.returned(job, call, value, began_s, printed, cached)
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
             return self.raised(job, call, error, began_s, printed, cached, is_ours=not is_of_function(error))
@@ -439,7 +444,7 @@ class Caller:
             error = ClusterError(str(error)).with_traceback(error.__traceback__)
             is_ours = True
         self.explain(error)
-        exception, description = reportable(error, (__file__, *files))
+        exception, description = reportable(error, (__file__, awaiting.__file__, *files))
         return CallFailed(
             call.key,
             call.attempt,

@@ -6,9 +6,10 @@ from collections.abc import Sequence
 
 from mpreg_lab.types import POOL, NodeName
 from mpreg_lab.workflow.columns import are_all, compact, fill, keys_where
+from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.record import StepTable
 
-from .job_limit import JobLimit
+from .job_limit import JOBS_KEY, JobLimit
 from .placer import BatchPlacer, Placer
 from .rows import Rows
 
@@ -64,6 +65,21 @@ class Attempts:
         """Count the steps and batches that are sent from now on."""
         self.jobs = JobLimit(most, self._table)
         self.jobs.add_steps(len(self.is_sent))
+
+    def jobs_of(self, step: Step) -> int | None:
+        """Return the `n_jobs` that holds for a step. None: there is none."""
+        if self.jobs is not None:
+            return self.jobs.most
+        if step.limit_key is not None and step.limit_key.startswith(JOBS_KEY):
+            return step.limit
+        return None
+
+    def nodes_for_jobs(self, step: Step) -> Sequence[NodeName]:
+        """Return the nodes to prefer, so that a loop with `n_jobs=2` loads its data into two processes and not all."""
+        jobs = self.jobs_of(step)
+        if jobs is None or self._batcher is None:
+            return ()
+        return self._batcher.capable(step)[:jobs]
 
     def is_current(self, key: int, attempt: int) -> bool:
         """Return whether the outcome of this attempt is still expected."""

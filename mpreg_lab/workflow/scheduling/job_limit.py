@@ -13,12 +13,15 @@ from mpreg_lab.workflow.columns import fill, read
 from mpreg_lab.workflow.ranges import Column, Same
 from mpreg_lab.workflow.record import StepTable
 
+JOBS_KEY = "n_jobs "
+"""Calls without a run of their own have a limit in place of `n_jobs`. Its key begins like this."""
+
 
 class JobLimit:
     """The jobs that a run has on nodes. No method visits all jobs, because there can be hundreds on threads."""
 
     def __init__(self, most: int, table: StepTable) -> None:
-        self._most = most
+        self.most = most
         self._table = table
         self._latest = 0
         self._job_of: list[int] | Column[int] = table.new_column()  # for each step. 0: it belongs to none
@@ -30,7 +33,7 @@ class JobLimit:
 
     def is_reached(self) -> bool:
         """Return whether no further job may be sent."""
-        return len(self._sizes) >= self._most
+        return len(self._sizes) >= self.most
 
     def begin(self, key: int) -> None:
         """Count a step that is sent."""

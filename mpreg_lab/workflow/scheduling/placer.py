@@ -62,6 +62,9 @@ class BatchPlacer(Protocol):
             given: The size that the user has chosen. 0: none.
         """
 
+    def capable(self, step: Step) -> Sequence[NodeName]:
+        """Return the nodes that can run a step, in the order in which they joined."""
+
     def began_many(self, node: NodeName, step: Step, keys: Sequence[int]) -> None:
         """Same as `Placer.began`, for steps like this one."""
 

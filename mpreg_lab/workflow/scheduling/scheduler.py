@@ -806,6 +806,8 @@ class RunScheduler:
                 near[holder] = 0
         if near and self.results.counts:
             self.results.near(key, near)
+        if not near and (self.attempts.jobs is not None or step.limit is not None):
+            near = dict.fromkeys(self.attempts.nodes_for_jobs(step), 0)
         throttle = None if step.limit is None and step.rate is None else throttle_of(step)
         try:
             if throttle is not None:
