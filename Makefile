@@ -197,6 +197,7 @@ execute: $(READY)
 # Creates the screenshots of the README and the manual again.
 images: $(READY)
 	$(RUN) pytest -q tests/browser/test_first_workflow.py tests/browser/test_loops.py
+	cp build/screenshots/readme_*.png docs/images/
 	for name in loop workflow results timeline latency step; do cp build/screenshots/first_$$name.png docs/images/; done
 
 # The guide, in build/docs: notebooks, pages and API, and the tutorials in JupyterLite.

@@ -1,4 +1,4 @@
-"""The first tutorial in JupyterLab: run with a kernel, and reopened without one."""
+"""The first cell of the README and the first tutorial in JupyterLab: run with a kernel, and reopened without one."""
 
 import re
 
@@ -6,6 +6,7 @@ import nbformat
 from playwright.sync_api import expect
 
 from tests.browser.lab import ROOT, Lab, notebook_of
+from tests.docs.pages import blocks
 
 NOTEBOOK = ROOT / "notebooks" / "01_first_workflow.ipynb"
 WORKFLOW, _, CACHED, FAN_OUT, FAILING, PLACED = (
@@ -13,6 +14,25 @@ WORKFLOW, _, CACHED, FAN_OUT, FAILING, PLACED = (
     for index, cell in enumerate(nbformat.read(NOTEBOOK, 4).cells)
     if cell.cell_type == "code" and cell.source.startswith("%%mpreg_workflow") and "gpu" not in cell.source
 )
+
+
+def test_the_first_cell_of_the_readme_runs_its_loop_as_parallel_steps(lab: Lab):
+    start, cell, *_ = blocks(ROOT / "README.md")
+    lab.open("readme.ipynb", notebook_of([start.text, cell.text]))
+    assert lab.run_all()
+    view = lab.output(1).locator(".mpreg-run")
+
+    for step in ("scores[0]", "scores[1]", "scores[2]", "best"):
+        expect(view.get_by_role("button", name=step).first).to_be_visible()
+    lab.screenshot("readme_graph", view)
+
+    view.get_by_role("tab", name="Results").click()
+    expect(view.get_by_role("tabpanel")).to_contain_text("0.97")
+    lab.screenshot("readme_results", view)
+
+    view.get_by_role("tab", name="Latency").click()
+    expect(view.get_by_role("tabpanel")).to_contain_text("Where the time went")
+    lab.screenshot("readme_latency", view)
 
 
 def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(lab: Lab):
