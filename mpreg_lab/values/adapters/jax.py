@@ -6,18 +6,26 @@ from collections.abc import Mapping
 from functools import cache
 from typing import Any
 
-from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, imported
+from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, changed_options, imported
 
-_OPTIONS = (
-    *("enable_x64", "default_matmul_precision", "default_prng_impl", "threefry_partitionable"),
-    *("numpy_rank_promotion", "numpy_dtype_promotion", "debug_nans", "debug_infs", "disable_jit"),
-)
-"""Those that change results or exceptions."""
+_DEFAULTS = {
+    "enable_x64": False,
+    "default_matmul_precision": None,
+    "default_prng_impl": "threefry2x32",
+    "threefry_partitionable": True,
+    "numpy_rank_promotion": "allow",
+    "numpy_dtype_promotion": "standard",
+    "debug_nans": False,
+    "debug_infs": False,
+    "disable_jit": False,
+}
+"""The options that change results or exceptions."""
+_DEFAULTS_BEFORE_0_5 = _DEFAULTS | {"threefry_partitionable": False}
 
 
 @cache  # A node asks for each item of a loop.
 def _states_in(config: Any) -> dict[str, Any]:
-    return {name: getattr(config, name) for name in _OPTIONS if hasattr(config, name)}
+    return {name: getattr(config, name) for name in _DEFAULTS if hasattr(config, name)}
 
 
 def options() -> dict[str, Any]:
@@ -38,9 +46,17 @@ def use_options(jax: Any, wanted: Mapping[str, Any], before: Mapping[str, Any]) 
 
 
 def settings() -> dict[str, Any]:
-    """Return the settings of the current thread that differ from those of the process."""
+    """Return the settings of the current thread that differ from those of the process.
+
+    The changed options of the process follow under other names, only for cache keys. As settings of a thread, they
+    would outrank a `jax.config.update` in the step.
+    """
     states = _states_in(imported("jax._src.config"))
-    return {name: states[name].value for name, value in options().items() if states[name].value != value}
+    of_process = options()
+    of_thread = {name: states[name].value for name, value in of_process.items() if states[name].value != value}
+    is_old = getattr(imported("jax"), "__version_info__", (0, 5)) < (0, 5)
+    changed = changed_options(of_process, _DEFAULTS_BEFORE_0_5 if is_old else _DEFAULTS)
+    return of_thread | {f"jax_{name}": value for name, value in changed.items()}
 
 
 def use_settings(wanted: Mapping[str, Any], **_: bool) -> None:
