@@ -17,17 +17,19 @@ from typing import Any, NamedTuple
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.copies.class_rules import package_of
-from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.bytecode import mentions, with_inner
 from mpreg_lab.workflow.steps.wrappers import contents_of, layers_of
 
 _SHOW_LEVELS = frozenset(
     (
         *("levels", "levshape", "codes", "set_levels", "set_codes", "to_xarray", "to_coo", "memory_usage", "nbytes"),
         *("info", "to_pickle", "to_hdf", "pickle", "getattr", "attrgetter", "methodcaller", "vars", "getsizeof"),
-        *("RangeIndex", "start", "stop", "step", "type", "__class__", "repr"),
+        *("RangeIndex", "start", "stop", "step", "type", "__class__", "repr", "_levels", "_codes", "dump", "dumps"),
     )
 )
 """With these names, code can reach the unused labels of a MultiIndex, or tell a RangeIndex from its numbers."""
+_SHOW_LEVELS_WITH = {"drop": "level", "unstack": "sort"}
+"""The methods whose outcome depends on unused labels if they get this keyword."""
 _IGNORE_LEVELS = sys.stdlib_module_names | {"mpreg_lab", "numpy", "pandas", "scipy", "sklearn", "statsmodels"}
 _WITHOUT_VALUES = frozenset(("columns", "empty", "index", "shape", "size"))
 """The attributes of a table that do not lead to its values."""
@@ -72,15 +74,24 @@ def sight_of(function: Any) -> Sight:
     if type(function) is not partial or getattr(function.func, "takes_groups", None) is not True:
         return Sight()
     parts = Parts(only_references, for_cache=True).add("the function", function)
-    found = [mentions(part.value) for part in parts.found if type(part.value) is CodeType]
+    codes = [part.value for part in parts.found if type(part.value) is CodeType]
+    found = list(map(mentions, codes))
     *wrappers, inner = layers_of(function)
     if not found or any(each.computes_names for each in found):
         return Sight()
     names = {name for each in found for name in (*each.names, *each.in_texts)}
     sees_levels = not _SHOW_LEVELS.isdisjoint(names) or not parts.libraries <= _IGNORE_LEVELS
+    keywords = names.union(*map(_keywords_in, codes))
+    sees_levels |= any(name in names and keyword in keywords for name, keyword in _SHOW_LEVELS_WITH.items())
     if type(inner) is FunctionType and all(map(_passes_item_first, wrappers)):
         return Sight(sees_levels, _columns_read_by(inner.__code__))
     return Sight(sees_levels)
+
+
+def _keywords_in(code: CodeType) -> set[str]:
+    """The keywords of a call are a tuple among the constants."""
+    tuples = [each for inner in with_inner(code) for each in inner.co_consts if type(each) is tuple]
+    return {name for each in tuples for name in each if type(name) is str}
 
 
 def _with_used_levels(index: Any) -> Any:
