@@ -6,6 +6,7 @@ Each run records them, also without the cache, so this must be quick: it reads c
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
@@ -22,6 +23,7 @@ from mpreg_lab.values.stand_in import StandIn
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, function_name
 from mpreg_lab.workflow.steps.attributes import attribute_of
+from mpreg_lab.workflow.steps.latest import latest_version
 from mpreg_lab.workflow.steps.wrappers import name_of, user_function
 
 Version = dict[tuple[str, bool], tuple[bytes, int]]
@@ -111,6 +113,31 @@ def parts_without_data(function: object) -> Parts:
         return Parts(_read)
     # `_read` does not reach through all wrappers of an `apply`.
     return Parts(_read).add("the function", function).follow(*_read(user_function(function)).references)
+
+
+def irreplaceable(steps: Iterable[Step]) -> list[str]:
+    """Return the redefined functions whose earlier code a rerun calls, because a closure or an object holds it."""
+    sent = {id(step.args[0]): step.args[0] for step in steps if step.function == SENT_FUNCTION and step.args}
+    names = set()
+    for function in sent.values():
+        with suppress(Exception):  # It reads objects of the user.
+            latest = latest_version(function)
+            reached = _functions_in(latest.code[0] if isinstance(latest, StandIn) else latest)
+            names.update([each.__qualname__ for each in reached if _is_redefined(each)])
+    return sorted(names)
+
+
+def _functions_in(value: object) -> list[FunctionType]:
+    return [each for each in parts_without_data(value).references if type(each) is FunctionType]
+
+
+def _is_redefined(function: FunctionType) -> bool:
+    name = function.__qualname__
+    named = getattr(sys.modules.get(function.__module__), "__dict__", {}).get(name.partition(".")[0])
+    codes = [each.__code__ for each in _functions_in(named) if each.__qualname__ == name]
+    # The wrapper of a decorator has the name of the function, but its code has another.
+    is_own_name = function.__code__.co_qualname == name
+    return is_own_name and bool(codes) and _digest_of(function.__code__) not in map(_digest_of, codes)
 
 
 def what_changed(then: Version, now: Version) -> str:

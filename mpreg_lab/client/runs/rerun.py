@@ -16,6 +16,7 @@ from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Plan, kept_steps
 from mpreg_lab.workflow.record import RunRecord
 
+from .code_versions import irreplaceable
 from .reuse import Origins, Reuse
 
 
@@ -78,6 +79,11 @@ class Rerun:
             # These are results of other runs, so this workflow cannot compute them.
             keep = tuple([step.name for step in plan.workflow.steps if step.function == EARLIER_RESULT])
         self.reuse = Reuse(plan, record, origins, keep, owner.function)
+        for name in irreplaceable(plan.workflow.steps):
+            warn_caller(
+                f"the rerun uses an earlier version of `{name}`, because its steps call an object or a function that "
+                "was made from that version. To use the latest one, run the code that made and submitted it again"
+            )
 
     @property
     def earlier(self) -> dict[StepName, tuple[Any, StepName]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from functools import cache, partial
 from types import FunctionType
 from typing import Any
@@ -30,7 +31,7 @@ def latest_version(function: Any, *, is_wrapped: bool = False) -> Any:
     if named is None:
         return _with_latest_helpers(function)
     is_redefined = _layers(named)[-1].__code__ is not _layers(function)[-1].__code__
-    if is_redefined or (is_wrapped and len(_layers(function)) > 1):
+    if is_redefined or (is_wrapped and hasattr(function, "__wrapped__")):
         return named
     if is_wrapped and function.__globals__ is not named.__globals__:
         return _with_variables(function, named.__globals__)  # A `def` in a loop has other defaults each time.
@@ -52,11 +53,14 @@ def _latest_partial(function: partial[Any]) -> partial[Any]:
 
 def _namesake(function: Any) -> Any:
     """Return what the last `def` with the name of a function has defined. None: there is none."""
-    name = getattr(function, "__qualname__", "")
-    named: Any = getattr(sys.modules.get(function.__module__), "__dict__", {}).get(name)
-    if type(named) not in _FUNCTIONS or getattr(named, "__qualname__", None) != name:
+    old = _layers(function)
+    defined = old[-1] if _is_local(function) else function
+    named: Any = getattr(sys.modules.get(defined.__module__), "__dict__", {}).get(_name_of(defined))
+    if type(named) not in _FUNCTIONS or _name_of(named) != _name_of(function):
         return None
-    old, new = _layers(function), _layers(named)
+    new = _layers(named)
+    if _is_local(function) and _name_of(new[-1]) != _name_of(defined):
+        return None
     if type(old[-1]) is not FunctionType or type(new[-1]) is not FunctionType:
         return None
     # `patient = retry(fetch)` has the name of `fetch`, and must not lose its decorator.
@@ -66,9 +70,29 @@ def _namesake(function: Any) -> Any:
 def _layers(function: Any) -> list[Any]:
     """Return a function, and those that it decorates."""
     layers = [function]
-    while type(inner := getattr(layers[-1], "__wrapped__", None)) in _FUNCTIONS and inner not in layers:
+    while type(inner := _decorated_by(layers[-1])) in _FUNCTIONS and inner not in layers:
         layers.append(inner)
     return layers
+
+
+def _decorated_by(function: Any) -> Any:
+    """Without `functools.wraps`, that is the only function in the closure."""
+    if hasattr(function, "__wrapped__") or not _is_local(function):
+        return getattr(function, "__wrapped__", None)
+    values = []
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # It is empty.
+            values.append(cell.cell_contents)
+    functions = [value for value in values if type(value) in _FUNCTIONS and value is not function]
+    return functions[0] if len(functions) == 1 else None
+
+
+def _is_local(function: Any) -> bool:
+    return "<locals>" in _name_of(function)
+
+
+def _name_of(function: Any) -> str:
+    return getattr(function, "__qualname__", "")
 
 
 def _with_latest_helpers(function: Any) -> Any:

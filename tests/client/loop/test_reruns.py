@@ -72,3 +72,47 @@ def test_another_function_with_the_same_name_is_no_later_version(cluster, cell, 
     cell(f"{code}\ncluster.apply(table, chosen)")
 
     assert results_of(cluster.runs[-1].wait().rerun()) == [2, 2]
+
+
+TIMES = "def times(k):\n return lambda function: lambda item: k * function(item)\n"
+
+
+@pytest.mark.parametrize(
+    "loop",
+    ["list(cluster.map(score, [1, 2]))", "cluster.apply(table, score)", "cluster.apply(table, lambda x: score(x))"],
+)
+def test_a_rerun_sees_through_a_decorator_without_wraps(cluster, cell, loop):
+    cell(f"{TIMES}@times(10)\ndef score(item): return 1\n{loop}")
+    run = cluster.runs[-1].wait()
+
+    cell("@times(100)\ndef score(item): return 2")
+
+    with warnings.catch_warnings(action="error"):
+        assert results_of(run.rerun()) == [200, 200]
+
+
+@pytest.mark.parametrize(
+    ("definition", "function", "name"),
+    [
+        ("def score(item): return {}", "times(1)(score)", "score"),
+        ("class Model:\n def score(self, item): return {}", "Model().score", "Model.score"),
+    ],
+    ids=["closure", "object"],
+)
+def test_a_rerun_names_earlier_code_that_it_cannot_replace(cluster, cell, definition, function, name):
+    cell(f"{TIMES}{definition.format(1)}\ncluster.apply(table, {function})")
+    run = cluster.runs[-1].wait()
+    cell(definition.format(1))
+    with warnings.catch_warnings(action="error"):
+        run.rerun().wait()
+
+    cell(definition.format(2))
+
+    with pytest.warns(UserWarning, match=f"earlier version of `{name}`"):
+        assert results_of(run.rerun()) == [1, 1]
+
+
+def test_a_rerun_keeps_the_settings_of_a_closure(cluster, cell):
+    cell(f"{TIMES}def score(item): return 1\ncluster.apply(table, times(2)(score))\nscore = times(3)(score)")
+
+    assert results_of(cluster.runs[-1].wait().rerun()) == [2, 2]
