@@ -1,4 +1,4 @@
-"""Notices when the program lets go of a large variable that a registered function has taken to the nodes.
+"""Notices when the program lets go of a large variable that a named function has taken to the nodes.
 
 Python does not report `del`. A weak reference would not help, because the copy of the function has the value too.
 """

@@ -168,17 +168,7 @@ class FunctionRegistry:
         handles = tuple(self._launcher.handles.values())
         if self._is_busy(name) or any(handle.paused for handle in handles):
             return
-        if self._versions.is_followed(name):
-            await self.remove(name)  # Its next call registers it again.
-        elif any(part.is_deleted for part in self._versions.replaced(name)):
-            # Other clients can call what the user has registered, so it stays.
-            placed = replace(self._placed[name], as_sent=None)
-            parts = parts_to_compare(placed.function)
-            self._versions.drop_variables(name)
-            await self._send(name, placed, parts, handles)
-            self._versions.note(name, placed.function, parts)
-        else:
-            return
+        await self.remove(name)  # Its next call registers it again.
         await collect_garbage(self._launcher)
 
     async def _send(

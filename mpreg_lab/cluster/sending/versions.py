@@ -79,20 +79,12 @@ class FunctionVersions:
         return [FunctionName(name) for name, known in self._known.items() if known.large]
 
     def replaced(self, name: str) -> list[Part]:
-        """Return the large variables of a function that no longer have the objects with which it was sent."""
+        """Return the large variables of a function that no longer have the objects with which it was sent.
+
+        A function that the user has registered has none: other clients can call it as it was sent.
+        """
         known = self._known.get(name)
-        return [] if known is None else known.replaced()
-
-    def drop_variables(self, name: str) -> None:
-        """Keep no data of a function, and let it count as changed."""
-        known = self._known[name]
-        known.state = ()
-        known.large = ()
-        known.snapshots = None
-
-    def is_followed(self, name: str) -> bool:
-        """See `follow`."""
-        return self._known[name].is_followed
+        return known.replaced() if known is not None and known.is_followed else []
 
     def number(self, name: str) -> int | None:
         """Return a number that changes whenever a function is sent. None if the function is unknown."""

@@ -75,12 +75,6 @@ class Part(NamedTuple):
         return (self.owner if type(self.owner) is dict else vars(self.owner)).get(self.attribute, _MISSING)
 
     @property
-    def is_deleted(self) -> bool:
-        """Whether its variable has been deleted, or is None."""
-        current = self.current()
-        return current is _MISSING or current is None
-
-    @property
     def is_variable(self) -> bool:
         """Whether it is a global or free variable, or an attribute of a class."""
         is_named = type(self.owner) in (dict, CellType) or isinstance(self.owner, type)

@@ -8,7 +8,7 @@ from types import ModuleType
 import numpy as np
 import pytest
 
-from mpreg_lab import LocalCluster
+from mpreg_lab import Client, LocalCluster
 from mpreg_lab.cluster.sending import deleted_variables
 from tests.cluster.ledger import until
 
@@ -45,7 +45,7 @@ def notebook(cluster, monkeypatch):
         ("list(cluster.map(scaled, range(50)))", "del big"),
         ("list(cluster.options(cache=True).map(scaled, range(50)))", "del big"),
         ("cluster.submit(scaled, 1).result()", "big = np.ones(3)"),
-        ("cluster.register(scaled); cluster.call('scaled', 1)", "big = None"),
+        ("cluster.call('scaled', 1)", "big = None"),
     ],
 )
 def test_a_variable_of_a_named_function_is_freed_and_the_function_can_be_used_again(cluster, notebook, use, release):
@@ -72,3 +72,14 @@ def test_submitted_calls_keep_a_deleted_variable(cluster, notebook, tmp_path):
 
     assert list(results) == [1] * 9
     until(lambda: array() is None)
+
+
+def test_a_registered_function_keeps_a_deleted_variable_for_other_clients(cluster, notebook):
+    exec("def served(x): return int(big[x])\ncluster.register(served)\ncluster.call('scaled', 1)", notebook)
+
+    del notebook["big"]
+    until(lambda: "scaled" not in cluster._registry.placed)
+
+    with Client(cluster.url) as other:
+        assert other.call("served", 1) == 1
+    cluster.unregister("served")
