@@ -490,6 +490,8 @@ class Mapping:
     def _added(self, run: RowRun, keys: range, calls: FlatArguments | TableBlocks, most_described: int) -> None:
         """Let new steps begin, as members of the fan-out."""
         self._ranges.append((run, keys))
+        if self._settings.threads and is_own(run):
+            run.threads = self._settings.n_jobs
         if self._watched:
             self._watch(run)
         if self._buffered is None:

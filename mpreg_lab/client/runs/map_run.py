@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from mpreg_lab.client.runs.rows import RowOwner, RowRun
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.errors import DebugError, RunCancelledError, StepNotFinishedError
@@ -16,8 +18,8 @@ from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.values.items import SmallResult, payload_of
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.columns import keys_where
-from mpreg_lab.workflow.model import Step
-from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
+from mpreg_lab.workflow.model import Step, Workflow
+from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, map_steps
 from mpreg_lab.workflow.ranges import RangeValues
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.scheduling.results import discarded_result
@@ -37,6 +39,7 @@ class MapRun(RowRun):
     Attributes:
         briefs: The results that have arrived as ranges, by their keys.
         packed_bytes: The size of its items.
+        threads: The `n_jobs` of a loop with `threads=True`.
     """
 
     _has_ranges = True
@@ -47,6 +50,7 @@ class MapRun(RowRun):
         self._context = context
         self.briefs = RangeValues(payload_of)
         self.packed_bytes = 0
+        self.threads: int | None = None
         self._stopped_at: int | None = None
         self._arrived.payloads = _ResultsByName(self.briefs, self.queue.keys, self.table.names)
 
@@ -80,6 +84,16 @@ class MapRun(RowRun):
         if self._stopped_at is None or first < self._stopped_at:
             self._stopped_at = first
             self.queue.drop_from(first)
+
+    def _workflow_to_repeat(self) -> Workflow:
+        """A workflow has no `n_jobs`. Without a limit, each item would get a thread at once."""
+
+        def limited(step: Step) -> Step:
+            if self.threads is None or (step.limit is not None and step.limit <= self.threads):
+                return step
+            return replace(step, limit=self.threads, limit_key=f"n_jobs {self.id[:8]}")
+
+        return map_steps(super()._workflow_to_repeat(), limited)
 
     def _is_cancelled(self, record: RunRecord) -> bool:
         # After `stop_at`, the run can end before its loop cancels it.

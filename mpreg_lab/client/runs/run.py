@@ -588,8 +588,11 @@ class Run(SavedRun):
                 return run
             return await (run if check else run.ended())
 
+    def _workflow_to_repeat(self) -> Workflow:
+        return self.template or self.workflow
+
     def _rerun(self, rerun: Rerun) -> Future[Run]:
-        workflow = with_latest_functions(self.template or self.workflow)
+        workflow = with_latest_functions(self._workflow_to_repeat())
         plan = replace(self.plan, workflow=workflow, earlier=rerun.earlier, fresh=rerun.fresh)
         return self._owner.rerun(plan, rerun.timeout)
 

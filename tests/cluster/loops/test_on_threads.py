@@ -158,3 +158,12 @@ def test_options_that_cannot_hold_are_refused(processes):
             parallel_map(abs, [1], **options)
     with Client(processes.url) as client, pytest.raises(TypeError, match="parallel_map"):
         client.options(threads=True).map(abs, [1])
+
+
+def test_a_rerun_has_no_more_threads_than_its_loop(processes):
+    parallel_map(span, range(40), threads=True, n_jobs=2)
+
+    again = processes.runs[-1].wait().rerun()
+
+    assert most_at_once(list(again["span"])) <= 2
+    assert most_at_once(list(again.rerun()["span"])) <= 2
