@@ -18,7 +18,7 @@ from mpreg_lab import runtime
 from mpreg_lab.patches import Patch, Patches
 from mpreg_lab.system.processes import as_system_status
 
-from .output import Printed, current_output
+from .output import Printed, current_output, file_behind
 
 _REST_S = 1.0
 """How long output can still arrive from a process that has ended. One that it has started may keep the pipe open."""
@@ -35,6 +35,7 @@ def _copy(source: int, descriptor: int, printed: Printed) -> None:
     decoder = codecs.getincrementaldecoder("utf-8")("replace")
     with os.fdopen(source, "rb", buffering=0) as pipe:
         while data := pipe.read(1 << 16):
+            printed.is_logged = True
             printed.write(decoder.decode(data).replace("\r\n", "\n"), is_error=descriptor == 2)
             with suppress(OSError):
                 os.write(descriptor, data)
@@ -51,7 +52,8 @@ def _start_with_pipes(original: Callable[..., None]) -> Callable[..., None]:
         with ExitStack() as own_ends:
             for name in ("stdout", "stderr"):
                 stream = getattr(sys, name) if options.get(name) is None else options[name]
-                if stream is sys.stdout or stream is sys.stderr:
+                options[name] = file_behind(options.get(name))
+                if options[name] is None:
                     source, options[name] = os.pipe()
                     own_ends.callback(os.close, options[name])
                     given = source, 1 if stream is sys.stdout else 2, printed
@@ -83,6 +85,7 @@ def _system_with_pipes(original: Callable[[Any], int]) -> Callable[[Any], int]:
         code = subprocess.call(os.fsdecode(command), shell=True, close_fds=False)
         return as_system_status(code)
 
+    system.__module__ = "os"  # Pickle finds it there. `posix` keeps the original.
     return system
 
 

@@ -14,6 +14,7 @@ import copyreg
 import functools
 import gc
 import operator
+import os
 import pickle
 import sys
 import weakref
@@ -118,7 +119,8 @@ def fingerprint(value: Any, snapshots: Snapshots[Fingerprint] | None = None, *, 
     """
     if type(value) in CONSTANTS and sys.getsizeof(value) < LARGE:
         return Fingerprint(_of_constant(value))
-    if type(value) in (FunctionType, ModuleType):  # A shortcut, because most variables of functions are of these types.
+    # A shortcut, because most variables of functions are of these types.
+    if type(value) in (FunctionType, ModuleType) and value is not os.system:
         name, library = _named(value, type(value))
         digest = _of_name(name, 0 if library else 1)
         return Fingerprint(digest, (), frozenset((library,))) if library else Fingerprint(digest, (value,))
@@ -324,6 +326,9 @@ class _Reader:
         return are_new
 
     def _of_object(self, value: Any, kind: type) -> bytes:
+        if value is os.system:  # Nodes replace it, which must not change cache keys.
+            value = getattr(value, "__wrapped__", value)
+            kind = type(value)
         if kind is FunctionType or issubclass(kind, (type, ModuleType)) or kind is object:
             return self._of_reference(value, kind)
         if kind is NAMED_SENTINEL and not is_library(module_of(value)):

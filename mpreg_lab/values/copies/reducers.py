@@ -165,7 +165,9 @@ def _bound(function: Any, owner: Any) -> MethodType:
 
 def reduce_compiled(function: Any) -> Any:
     """Refer to a compiled function by its name, unless pickle can handle it."""
-    if (name := name_of_compiled(function)) is None:
+    # Nodes replace `os.system` to capture its output. Pickle would name the original, `posix.system`.
+    name = "os:system" if function is os.system else name_of_compiled(function)
+    if name is None:
         return NotImplemented
     from pkgutil import resolve_name  # Few programs need it.
 

@@ -2,6 +2,7 @@
 
 # ruff: noqa: T201
 import builtins
+import contextlib
 import logging
 import os
 import ssl
@@ -14,7 +15,9 @@ import pandas as pd
 import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow
+from mpreg_lab.engine.output import LIMIT
 from mpreg_lab.errors import ClusterSpecError
+from mpreg_lab.values.comparing.fingerprint import fingerprint
 
 GPU = "CUDA_VISIBLE_DEVICES"
 
@@ -214,3 +217,37 @@ def test_a_compiled_function_that_pickle_refuses_travels_by_name_and_is_cached(c
     assert list(cached.map(dnrm2, [[3.0, 4.0]])) == [5]
     assert [step.status for step in cluster.runs[-1].record.steps.values()] == ["cached"]
     assert cluster.submit(lambda: dasum).result() is dasum
+
+
+def test_os_system_prints_with_its_item_also_as_a_value(cluster, capsys):
+    system = os.system
+
+    assert list(cluster.map(system, ["echo one"])) == [0]
+    assert cluster.submit(lambda: system("echo two")).result() == 0
+
+    assert capsys.readouterr().out == "one\ntwo\n"
+
+
+def test_os_system_is_the_same_in_results_and_cache_keys(cluster):
+    assert cluster.submit(lambda: os.system).result() is os.system
+    assert cluster.submit(lambda: fingerprint(os.system).digest).result() == fingerprint(os.system).digest
+
+
+def test_a_subprocess_writes_to_a_file_that_has_replaced_standard_output(cluster, tmp_path):
+    def convert(path):
+        with path.open("w") as file:
+            with contextlib.redirect_stdout(file):
+                subprocess.run("echo redirected", shell=True, check=True, stdout=sys.stdout)
+            before, sys.stdout = sys.stdout, file
+            subprocess.run("echo assigned", shell=True, check=True, stdout=file)
+            sys.stdout = before
+        return path.read_text().split()
+
+    assert cluster.submit(convert, tmp_path / "log").result() == ["redirected", "assigned"]
+
+
+@pytest.mark.parametrize("length", [LIMIT, LIMIT + 1])
+def test_long_output_of_a_subprocess_says_where_its_end_is(cluster, capsys, length):
+    cluster.submit(subprocess.call, [sys.executable, "-Sc", f"print(end='x' * {length})"]).result()
+
+    assert ("cluster.log(node)" in capsys.readouterr().out[LIMIT:]) == (length > LIMIT)
