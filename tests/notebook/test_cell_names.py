@@ -144,3 +144,9 @@ def test_a_name_that_only_a_branch_assigns_reaches_the_lines_that_are_joined_wit
     run(shell, "%%mpreg --assign\nrows = load()\nif rows:\n    same = rows\nsame.append(4)")
 
     assert run(shell, "rows") == [3, 1, 2, 4]
+
+
+def test_a_list_holds_one_object_under_two_names_twice(shell):
+    run(shell, "%%mpreg --assign\na = b = load()\nrows = [a, b]\nrows.append(a)")
+
+    assert run(shell, "rows[0] is rows[1] is rows[2] is a")

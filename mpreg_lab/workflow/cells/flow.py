@@ -185,6 +185,11 @@ class Flow:
             reached[name] = reached.get(name, set()) | reach(self._before(name))
         counts = Counter(each for objects in reached.values() for each in objects & written)
         statement.shared = {each for each, count in counts.items() if count > 1}
+        if self.rules.assigns and len(statement.inputs) > 1 and _only_stores(statement):
+            # In `rows = [a, b]`, both can be one object. From separate results, they would be two.
+            stored = statement.shared & union(map(self._before, statement.inputs))
+            stored = {each for each in stored if Trait.CONSTANT not in each.traits and each.code is None}
+            statement.joined.update(each for each in self.steps if each.shared & stored and _only_stores(each))
         self.steps.append(statement)
 
     def _before(self, name: str) -> Value:
@@ -392,6 +397,15 @@ class Flow:
         if name not in self.made_here or maker is not None:
             return False
         return name not in self._namespace or not isinstance(self.made_here[name].node, ast.Import | ast.ImportFrom)
+
+
+def _only_stores(statement: Statement) -> bool:
+    """Whether a statement puts objects into variables or containers, so that joining it costs little parallelism."""
+    node = statement.node
+    if isinstance(node, ast.Assign) and len(node.targets) > 1:
+        return True
+    methods = [getattr(each.func, "attr", "") for each in ast.walk(node) if isinstance(each, ast.Call)]
+    return all(map(conventions.changes_container, methods))
 
 
 def _names_of(code: Iterable[Object]) -> set[str]:
