@@ -24,7 +24,6 @@ from mpreg_lab.view.reports.files import dot, from_json, mermaid, to_json, trace
 from mpreg_lab.view.reports.html import run_html, run_page
 from mpreg_lab.view.reports.state import time_left
 from mpreg_lab.view.reports.text import run_text
-from mpreg_lab.view.summaries.cell_results import is_worth_showing
 from mpreg_lab.view.summaries.stretches import slowest
 from mpreg_lab.view.summaries.tables import events_frame, fan_out_frame, faults_frame, results_of_steps, sweep_frame
 from mpreg_lab.workflow.model import Group
@@ -32,6 +31,8 @@ from mpreg_lab.workflow.parameters import step_with
 from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 from mpreg_lab.workflow.steps.names import by_name
+
+from .cell_results import is_worth_showing
 
 if TYPE_CHECKING:
     from pandas import DataFrame
