@@ -46,7 +46,6 @@ from mpreg_lab.protocol.messages import (
     Call,
     CallFailed,
     CallReturned,
-    OfLoop,
 )
 from mpreg_lab.step_context import enter_step
 from mpreg_lab.types import ATOMS, SCALARS, NodeName, RunId, StepName
@@ -324,13 +323,17 @@ class Caller:
         self, job: Job, call: Call, function: Function, printed: Printed, cached: CachedCall | None, how: Invocation
     ) -> Arguments:
         results = self._inputs(job, call) if call.refers else None
-        if call.loop is None or results is None or self.shares(call) or _has_only_item(call.loop, results):
+        if call.loop is None or results is None or self.shares(call):
             arguments = call.arguments.arguments(results, self.shares(call))
         else:
             began_s = runtime.monotonic()
             processor_s = runtime.thread_time()
             arguments = call.arguments.arguments(results, False)
-            if costs_of(self.node, job.run).add(began_s, runtime.monotonic(), runtime.thread_time() - processor_s):
+            # By now, they have what the call has used. No option saves the time for loading its own item.
+            has_copies = any(type(each) is not Handed for each in results.values())
+            if has_copies and costs_of(self.node, job.run).add(
+                began_s, runtime.monotonic(), runtime.thread_time() - processor_s
+            ):
                 called, *args = arguments[0] if call.function == SENT_FUNCTION else (function, *arguments[0])
                 printed.add_notice(notice_of_copies(called, args))
         if call.discards:
@@ -463,11 +466,6 @@ class Caller:
     def _usage(self, job: Job, began_s: float, ran_s: float) -> Usage:
         """Return the processor time and the memory of a step that has just ended, if its function is not async."""
         return Usage() if job.meter is None else job.meter.usage(ran_s, alone=self.was_alone(began_s))
-
-
-def _has_only_item(loop: OfLoop, inputs: Mapping[StepName, Payload]) -> bool:
-    """Whether a call needs no copy of anything but its own item."""
-    return loop.are_items and loop.function is not None and type(inputs.get(loop.function)) is Handed
 
 
 def _with_fallbacks(function: Function, call: Call, printed: Printed) -> tuple[Function, Call]:

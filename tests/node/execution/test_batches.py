@@ -283,6 +283,16 @@ def test_costly_copies_are_named_once_and_share_values_saves_them(process, defin
     assert "share_values=True" in notice
 
 
+def test_the_time_for_loading_distinct_items_gets_no_notice(process, define, shown):
+    table = define(SLOW_TO_COPY, time=time).table
+
+    with forced("own_rows"):
+        found = parallel_map(define("work = lambda table: len(table.rows)"), [table() for _ in range(30)])
+
+    assert found == [1000] * 30
+    assert shown() == ""
+
+
 def test_with_share_values_threads_use_the_object_of_the_caller_and_return_copies(process, define, shown):
     source = """
         class Client:
