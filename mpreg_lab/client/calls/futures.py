@@ -96,6 +96,22 @@ class CallFuture(Future[Result]):
             value, self.cluster = _run_of(row).result_of(row), None
         return value  # type: ignore[no-any-return]  # A cast would be a call.
 
+    def _get_snapshot(self) -> tuple[bool, bool, Any, BaseException | None]:
+        """Return whether it is done and cancelled, its result and its exception.
+
+        From Python 3.15, asyncio calls this instead of `result`, and would miss a value that is still in the run.
+        """
+        if not self.done():
+            return False, False, None, None
+        if self.cancelled():
+            return True, True, None, None
+        if (error := self.exception()) is not None:
+            return True, False, None, error
+        try:
+            return True, False, self.result(), None
+        except Exception as unloadable:  # noqa: BLE001  # the caller that awaits it would otherwise wait for ever
+            return True, False, None, unloadable
+
     @hide_internal_frames
     def exception(self, timeout: float | None = None) -> BaseException | None:
         """Wait for the end of the call, and return its exception or None.
