@@ -42,6 +42,7 @@ from mpreg_lab.view.formats.values import encodable
 from mpreg_lab.workflow import chunks
 from mpreg_lab.workflow.model import Ref, Step, follow, substitute
 from mpreg_lab.workflow.plan import SENT_FUNCTION
+from mpreg_lab.workflow.steps.attributes import signature_of
 from mpreg_lab.workflow.steps.blocks import without_waits
 from mpreg_lab.workflow.steps.text import whole
 
@@ -84,7 +85,7 @@ class StepCall:
     def arguments(self) -> dict[str, Any]:
         """All arguments by the names of the parameters."""
         try:
-            return inspect.signature(self.function).bind(*self.args, **self.kwargs).arguments
+            return signature_of(self.function).bind(*self.args, **self.kwargs).arguments
         except (TypeError, ValueError):  # The function does not accept them, or has no signature.
             return {f"argument {i}": value for i, value in enumerate(self.args, 1)} | self.kwargs
 
