@@ -87,6 +87,7 @@ def test_a_failure_file_is_refused(fixture):
 
 def test_what_this_version_saves_is_refused_by_another_python(tmp_path, monkeypatch, caplog):
     """The list is so long that its function is not pickled separately from the workflow."""
+    caplog.set_level("WARNING")
     monkeypatch.setattr(writer, "PYTHON", "3.99")
     monkeypatch.setattr(cache, "_TITLE", cache._TITLE.replace(PYTHON, "3.99"))
     store = Store(tmp_path / "store")

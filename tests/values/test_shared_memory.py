@@ -61,7 +61,6 @@ def test_copies_can_be_modified():
     assert (other == array).all()
 
 
-@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")  # The test forks on purpose.
 def test_memory_is_free_when_neither_the_receiver_nor_its_forks_use_it():
     memory = OutgoingMemory("name")
     frame = passed(b"longer value", memory=memory)

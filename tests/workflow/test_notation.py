@@ -3,6 +3,7 @@ from __future__ import annotations
 import itertools
 import re
 import string
+import sys
 import textwrap
 import unicodedata
 from typing import Any
@@ -36,6 +37,8 @@ report, summary
 
 # No deadline, because the machine may be busy.
 unhurried = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
+
+PARAMETER = "parameter" if sys.version_info >= (3, 15) else "argument"  # in a message of Python
 
 
 def workflow(text: str, **namespace: object) -> model.Workflow:
@@ -368,7 +371,7 @@ REFUSED = [
     ("x = f(«await y»)", "await is not allowed here. Use a separate cell"),
     ("x = f([c async for c in «y»])", "await is not allowed here. Use a separate cell"),
     ("x = f(f'''\n{«await y»}''')", "await is not allowed here. Use a separate cell"),
-    ("«x = f(lambda c, c: 1)»", "not valid Python: duplicate argument 'c' in function definition"),
+    ("«x = f(lambda c, c: 1)»", f"not valid Python: duplicate {PARAMETER} 'c' in function definition"),
     # resources and options
     ('x = f() | «retry(2) @ "gpu"»', '@ binds tighter than |. Write the resources first: @ "gpu" | retry(2)'),
     ('x = f() @ "b" @ «"c"»', 'only one @ is allowed. Combine the resources: @ ("a", "b")'),
