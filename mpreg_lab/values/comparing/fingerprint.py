@@ -43,6 +43,7 @@ from mpreg_lab.values.copies.reducers import (
     loses_attributes,
     lost_attributes,
     reduce_compiled,
+    reduce_count,
     reducer_of,
     registered_reducer,
 )
@@ -489,6 +490,8 @@ _live_classes = weakref.WeakKeyDictionary[type, bool]()
 
 
 def _reducer_of(kind: type) -> Callable[[Any], Any] | None:
+    if kind is count and sys.version_info >= (3, 14):
+        return reduce_count
     return registered_reducer(kind) or (exception_parts if issubclass(kind, BaseException) else None)
 
 

@@ -9,6 +9,7 @@ import builtins
 import copyreg
 import ctypes
 import importlib
+import itertools
 import os
 import pickle
 import sys
@@ -119,6 +120,8 @@ def _find_reducer(kind: type) -> Reducer | None:
         return _reduce_sentinel
     if kind is NAMED_SENTINEL:
         return _reduce_named_sentinel
+    if kind is itertools.count and sys.version_info >= (3, 12):
+        return reduce_count
     if kind is MethodType:
         return _reduce_method
     if (
@@ -172,6 +175,15 @@ def reduce_compiled(function: Any) -> Any:
     from pkgutil import resolve_name  # Few programs need it.
 
     return resolve_name, (name,)
+
+
+def reduce_count(counter: Any) -> Any:
+    """Python 3.14 cannot pickle an `itertools.count`, which each chart of matplotlib with categories has."""
+    numbers = repr(counter).removeprefix("count(").removesuffix(")").split(", ")
+    try:
+        return itertools.count, tuple([int(text) if text.lstrip("-").isdigit() else float(text) for text in numbers])
+    except ValueError:  # It counts other numbers, such as fractions.
+        return counter.__reduce_ex__(5)
 
 
 def _reduce_struct(value: Struct) -> Any:

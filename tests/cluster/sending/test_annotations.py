@@ -99,6 +99,12 @@ CASES = [
         def work(x):
             return Sizes, pydantic.TypeAdapter(Sizes).validate_python([x])
     """),
+    case("counter that newer Pythons cannot pickle", 14, """
+        from itertools import count
+        NUMBERS = count(KIND(-2), 3), count()
+        def work(x):
+            return repr(NUMBERS)
+    """),
     case("recursive and generic aliases", 12, """
         type Nested[T] = T | list[Nested[T]]
         type Sizes = Nested[KIND]
