@@ -55,7 +55,7 @@ _first_runs: dict[str, RunId] = {}
 """The run in which this process has first seen each global variable that is a generator."""
 
 
-def watch_draws(function: Any, known: Known, run: RunId) -> Callable[[], None] | None:
+def watch_draws(function: Any, known: Known, run: RunId, *, is_announced: bool) -> Callable[[], None] | None:
     """Return what to call in the context of a step after each call of a function. None: nothing needs watching."""
     if _needs_no_search(known, function, run):
         return None
@@ -65,7 +65,8 @@ def watch_draws(function: Any, known: Known, run: RunId) -> Callable[[], None] |
     known.generators_run = run
     known.generators_function = _weak(function)
     known.arrivals = arrivals
-    found = [each for each in found if not each.is_global or _first_runs.setdefault(each.name, run) != run]
+    if is_announced:
+        found = [each for each in found if not each.is_global or _first_runs.setdefault(each.name, run) != run]
     if not found:
         return None
     states = [(each, generator_state(each.generator)) for each in found]

@@ -15,8 +15,9 @@ from .generators import begin_seeding, end_seeding, seeding_of
 from .known_functions import known_of
 from .shared_connections import use_connections
 
-Copies = Literal["none", "sent", "all"]
-"""Which variables of a function are copies of the program's. "sent": the node has the modules of the program."""
+Copies = Literal["none", "sent", "all", "announced"]
+"""Which variables of a function are copies of the program's. "sent": the node has the modules of the program.
+"announced": all, and the notebook has warned of the generators among them when it first sent the function."""
 
 
 class Guards:
@@ -42,8 +43,8 @@ class Guards:
         known = known_of(function)
         self.after_each: Callable[[], None] | None = None
         self.after_last: Callable[[], None] | None = None
-        if copies == "all" or (copies == "sent" and _is_copy(user_function(function))):
-            self.after_each = watch_draws(function, known, run)
+        if copies in ("all", "announced") or (copies == "sent" and _is_copy(user_function(function))):
+            self.after_each = watch_draws(function, known, run, is_announced=copies == "announced")
             self.after_last = watch_variables(function, known, run, step, only_sent=copies == "sent")
         self._seeding = None if takes_turns else seeding_of(function, known, run, step)
         # Last, because nothing would release the connections if one of the others raised.

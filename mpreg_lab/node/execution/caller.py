@@ -249,7 +249,7 @@ class Caller:
     def copies(self, job: Job, call: Call) -> Copies:
         """Return which variables of the function of a call are copies of those of the program."""
         if self.process_state is not None:
-            return "all"
+            return "announced" if call.loop is None or call.loop.function is None else "all"
         return "sent" if job.pack and call.function == SENT_FUNCTION else "none"
 
     def enter(self, job: Job, call: Call, printed: Printed) -> Context:
