@@ -16,6 +16,8 @@ shell = test_magics.shell
 @pytest.fixture(autouse=True)
 def _started(shell):
     run(shell, "%mpreg start 2\n%mpreg config view none\ndef load(): return [3, 1, 2]")
+    yield
+    shell.reset(new_session=False)  # Its namespace stays the main module of later tests.
 
 
 def said(shell, cell):
@@ -150,3 +152,7 @@ def test_a_list_holds_one_object_under_two_names_twice(shell):
     run(shell, "%%mpreg --assign\na = b = load()\nrows = [a, b]\nrows.append(a)")
 
     assert run(shell, "rows[0] is rows[1] is rows[2] is a")
+
+
+def test_a_change_does_not_reach_an_earlier_line_through_a_former_alias(shell):
+    assert said(shell, "%%mpreg --assign\nb = a = load()\nprint(b)\nb = []\na += [7]") == "[3, 1, 2]\n"

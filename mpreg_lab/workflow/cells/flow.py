@@ -298,7 +298,11 @@ class Flow:
         self._read(statement, statement.changed)
         names = [name for name in seeing if name in statement.inputs]
         if len(names) > 1 or not self.rules.is_notation:
-            statement.joined.update(each for each in self.steps if not each.shared.isdisjoint(changes))
+            sharing = {each for each in self.steps if not each.shared.isdisjoint(changes)}
+            statement.joined |= sharing
+            # A name that was assigned again gets no new version, but its earlier readers must not see the change.
+            replaced = {old for each in sharing for name, old in each.outputs.items() if self.latest[name] is not old}
+            statement.joined.update(each for each in self.steps if not replaced.isdisjoint(each.inputs.values()))
             values = union(self._before(name) for name in names if name not in self.latest)
             contents = reach(each for each in values if Trait.VIEW not in each.traits)
             if len(names) > 1 and self._existing.share_memory(values | contents):
