@@ -530,7 +530,7 @@ class _Evaluation:
         if not any(line.after for line in lines.values()):
             return None
         used = {step for line in lines.values() for step in line.uses.values()}
-        return tuple([name for name in lines if name not in used])
+        return tuple([name for name in lines if name not in used and not name.startswith(("assert ", "after "))])
 
     def _returns(self, returned: Line) -> tuple[StepName, ...]:
         with self._blaming(returned.statement):
@@ -569,7 +569,11 @@ class _Evaluation:
         if not place:
             return self._source.error(node, message)
         step = None
-        if isinstance(exc, NameError) and exc.name in self._made and self._made[exc.name].line.statement is node:
+        if (
+            isinstance(exc, NameError)
+            and exc.name in self._made
+            and self._made[StepName(str(exc.name))].line.statement is node
+        ):
             step = exc.name
             message = f"step {step!r} refers to itself: neither the notebook nor a line above assigns {step!r}"
         elif isinstance(exc, NameError) and exc.name and not place.tb_next:

@@ -466,7 +466,7 @@ def test_errors_mention_other_running_clusters(shell: InteractiveShell):
     hint = "Several clusters are running: first, second. Select one with -c. The default is the newest"
     assert hint in failed(shell, "%mpreg kill a")
     assert hint in failed(shell, "%%mpreg_workflow\nx = zebra()")
-    assert "Several clusters" not in failed(shell, "%%mpreg_workflow\nx = 3")
+    assert "Several clusters" not in failed(shell, "%%mpreg_workflow\nx = (")
 
 
 def test_faults_with_times_are_injected_in_the_background(shell: InteractiveShell):

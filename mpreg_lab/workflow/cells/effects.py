@@ -58,6 +58,7 @@ class Effects:
         defined: The functions and classes that it defines.
         called: The functions of the user that it calls itself.
         local: Its calls whose results cannot be sent.
+        printing: Its calls that print.
     """
 
     reads: dict[str, ast.AST] = field(default_factory=dict)
@@ -73,6 +74,7 @@ class Effects:
     defined: set[Object] = field(default_factory=set)
     called: set[Code] = field(default_factory=set)
     local: set[ast.AST] = field(default_factory=set)
+    printing: set[ast.AST] = field(default_factory=set)
 
 
 @dataclass
@@ -113,6 +115,7 @@ class Reader:
         self._replaced: dict[str, Value] = {}
         self._unused: ast.AST | None = None
         self._shows_changes = True
+        self._prints = 0
 
     def read(self, statement: ast.stmt, *, is_shown: bool) -> Effects:
         """Return the effects of the next statement.
@@ -277,7 +280,7 @@ class Reader:
                 if isinstance(target.ctx, ast.Del) and not self._frame.is_local:
                     self._effects.deletes.add(target.id)
             case ast.Starred():
-                self._assign(target.value, new(parts=value))
+                self._assign(target.value, new(parts=value | items(value)))
             case ast.Tuple() | ast.List():
                 # The results of a library's `split(X, y)` do not share anything.
                 is_apart = is_new and all(len(each.parts) == 1 and not each.traits for each in value)
@@ -318,6 +321,7 @@ class Reader:
 
     def _act(self, act: Act) -> None:
         self._effects.acts.add(act)
+        self._prints += act is Act.PRINTS
         if not self._calls:
             self._effects.own_acts.add(act)
 
@@ -374,6 +378,9 @@ class Reader:
                 whole = self._value(node.value)
                 self._value(node.slice)
                 self._change(frozenset(each for each in whole if Trait.GROWS in each.traits), is_hidden=True)
+                if isinstance(node.slice, ast.Slice):
+                    views = [each for each in whole if Trait.CONTAINER not in each.traits]
+                    return new(Trait.CONTAINER, parts=items(whole)).union(views)
                 return new() if isinstance(node.slice, ast.List | ast.Compare) else part(whole)
             case ast.Call():
                 return self._call(node)
@@ -395,11 +402,13 @@ class Reader:
             case ast.Starred():
                 return items(inside)
             case ast.List() | ast.Tuple() | ast.Set() | ast.Dict():
-                return new(parts=inside | items(inside) if None in getattr(node, "keys", ()) else inside)
+                return new(
+                    Trait.CONTAINER, parts=inside | items(inside) if None in getattr(node, "keys", ()) else inside
+                )
             case ast.BinOp(op=ast.Add() | ast.Mult() | ast.BitOr()):
                 return new(parts=items(inside))
             case ast.Yield() | ast.YieldFrom():
-                self._frame.result |= new(Trait.ITERATOR, Trait.LOCAL, parts=inside)
+                self._frame.result |= new(Trait.ITERATOR, Trait.LOCAL, parts=inside | items(inside))
             case ast.Compare(ops=[ast.Is() | ast.IsNot()], comparators=[other]):
                 if not self._calls and not isinstance(other, ast.Constant):
                     self._change(inside, is_hidden=True)  # Like a change, it tells an object from its copy.
@@ -445,7 +454,7 @@ class Reader:
             for loop in node.generators:
                 item = part(self._value(loop.iter))
                 if not isinstance(loop.target, ast.Name):
-                    item = part(item)
+                    item = frozenset(reach(item))
                 names.update({each.id: item for each in ast.walk(loop.target) if isinstance(each, ast.Name)})
                 for test in loop.ifs:
                     self._value(test)
@@ -462,6 +471,7 @@ class Reader:
     # --- calls ---
 
     def _call(self, node: ast.Call) -> Value:
+        prints = self._prints
         if self._calls or position_of(node) not in self._skipped:
             value = self._evaluate_call(node)
         else:
@@ -471,6 +481,8 @@ class Reader:
             effects.reads |= found.reads
             effects.texts |= found.texts
             effects.acts |= found.acts
+        if self._prints > prints and not self._calls:
+            self._effects.printing.add(node)
         if has(value, Trait.LOCAL):
             self._effects.local.add(node)
         return value
@@ -521,7 +533,10 @@ class Reader:
 
     def _library_changes(self, call: LibraryCall, *, has_purpose: bool) -> None:
         name, owner = call.name, call.owner
-        stored = call.given | items(call.given) if conventions.stores_arguments(name) else NOTHING
+        # A key or a position comes first.
+        stored = union([*call.args[-1:], *call.keywords.values()]) if conventions.stores_arguments(name) else NOTHING
+        if name.startswith(("extend", "update")):
+            stored = items(stored) | union(call.keywords.values())
         self._change(call.keywords.get("out", NOTHING))
         if call.is_on("inplace") or (conventions.changes_container(name) and call.is_unused and owner):
             self._change(owner, stored)

@@ -47,7 +47,8 @@ class Statement:
         changed: The variables that it changes in place.
         late: The global variables of the functions that it may call.
         detached: The functions that must see the variables of the cell instead of their own global ones.
-        shared: The objects that it makes reachable through several variables.
+        returned: The objects in the variables that it assigns or changes.
+        shared: Those of them that it makes reachable through several variables.
         figures: The statements whose figures it uses through variables.
         joined: The statements that must run in the same step.
         waits: The statements that must end before it starts, although it uses none of their variables.
@@ -63,6 +64,7 @@ class Statement:
     changed: list[str] = field(default_factory=list)
     late: set[str] = field(default_factory=set)
     detached: set[str] = field(default_factory=set)
+    returned: set[Object] = field(default_factory=set)
     shared: set[Object] = field(default_factory=set)
     figures: set[Statement] = field(default_factory=set)
     joined: set[Statement] = field(default_factory=set)
@@ -180,7 +182,7 @@ class Flow:
             statement.outputs[name] = Version(name, statement, is_certain, self.latest.get(name))
         self.latest |= statement.outputs
         reached = {name: reach(self._reader.variable(name)) for name in statement.outputs}
-        written = set[Object]().union(*reached.values())
+        written = statement.returned = set[Object]().union(*reached.values())
         for name in statement.inputs:
             reached[name] = reached.get(name, set()) | reach(self._before(name))
         counts = Counter(each for objects in reached.values() for each in objects & written)
@@ -299,6 +301,8 @@ class Flow:
         names = [name for name in seeing if name in statement.inputs]
         if len(names) > 1 or not self.rules.is_notation:
             sharing = {each for each in self.steps if not each.shared.isdisjoint(changes)}
+            if not self.latest.keys() >= {*names}:  # A step has returned a copy of what the notebook still has.
+                sharing.update(each for each in self.steps if not each.returned.isdisjoint(changes))
             statement.joined |= sharing
             # A name that was assigned again gets no new version, but its earlier readers must not see the change.
             replaced = {old for each in sharing for name, old in each.outputs.items() if self.latest[name] is not old}
@@ -330,6 +334,8 @@ class Flow:
     def _is_used_after(self, name: str, statement: Statement) -> bool:
         if not self.rules.is_notation or self._last_use.get(name, (-1,))[0] > statement.position:
             return True
+        if name in self.latest and name in self.latest[name].maker.changed:
+            return True  # Its result would have only some of the changes.
         later = [other for other, (at, _) in self._last_use.items() if at > statement.position]
         return name in _names_of(self._code_in(union(map(self._before, later))))
 

@@ -96,9 +96,21 @@ def _order(flow: Flow) -> None:
         if acts & _FILES:
             others = with_files if Act.WRITES_FILE in acts else writers
             each.waits.update(other for other in others if _may_share_file(other, each))
+            each.waits -= _sources(each) - {*gates}
             with_files.append(each)
             if Act.WRITES_FILE in acts:
                 writers.append(each)
+
+
+def _sources(statement: Statement) -> set[Statement]:
+    """Return the statements whose results a statement needs, directly or not."""
+    found: set[Statement] = set()
+    todo = [statement] if statement.waits else []
+    for each in todo:
+        makers = {version.maker for version in each.inputs.values() if version}
+        todo += makers - found
+        found |= makers
+    return found
 
 
 def _may_share_file(earlier: Statement, later: Statement) -> bool:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from . import conventions
-from .objects import Trait, Value, constant, has, items, new, part, reach
+from .objects import Trait, Value, constant, has, items, new, part, reach, union
 
 
 class Act(Enum):
@@ -129,25 +129,30 @@ class LibraryCall:
             return constant(origin=self.origin)
         if plots or has(self.owner, Trait.FIGURE):
             return frozenset(each for each in inputs if Trait.FIGURE in each.traits) or new(Trait.FIGURE)
+        yielded = inputs | items(inputs) | new(parts=items(inputs))  # The last is a tuple, as of `zip`.
         is_lazy = self.is_on("chunksize") or (name == "glob" and not self.origin)
         is_lazy |= name == "split" and has(self.owner, Trait.INSTANCE)
         is_lazy |= self.origin.startswith("itertools.") and "__reduce__" not in vars(itertools.chain)  # Python 3.14
         if is_lazy or conventions.of_local(self.origin) or conventions.is_local(name):
             if not self.origin.startswith("PIL."):
-                return new(Trait.ITERATOR, Trait.LOCAL, parts=inputs | items(inputs))
+                return new(Trait.ITERATOR, Trait.LOCAL, parts=yielded)
         elif self.origin.startswith("itertools.") or (conventions.is_iterator(name) and not self.owner):
             traits = [Trait.LOCAL] if has(inputs, Trait.LOCAL) else []
-            return new(Trait.ITERATOR, *traits, parts=inputs | items(inputs))
+            return new(Trait.ITERATOR, *traits, parts=yielded)
         if conventions.returns_part(name) and not (self.owner and name in ("min", "max")):
             is_itself = self.owner and name.endswith("fit")
-            return self.owner if is_itself else part(self.owner or self.given) | new()
+            # As in `max(a, b)` and `get(key, default)`.
+            chosen = (
+                union(self.args[bool(self.owner) :]) if len(self.args) > 1 and name in ("min", "max", "get") else ()
+            )
+            return self.owner if is_itself else part(self.owner or self.given).union(chosen, new())
         parts = {each for each in inputs if each.text}
         if conventions.keeps_items(name):
             parts |= {each for each in items(inputs) if Trait.ITERATOR not in each.traits}
         if conventions.keeps_arguments(name):
             parts |= {each for each in inputs | items(self.owner) if Trait.ITERATOR not in each.traits}
             parts |= items(inputs).union(self.keywords.get("random_state", ()))
-        traits = [Trait.GROWS] if name == "defaultdict" else []
+        traits = [Trait.GROWS, Trait.CONTAINER] if name == "defaultdict" else []
         if name[:1].isupper() or name.startswith("make_p"):
             traits.append(Trait.INSTANCE)
             is_random = conventions.draws_later(name) or self.is_on("shuffle")

@@ -38,6 +38,7 @@ class Trait(Enum):
     """A property of an object."""
 
     CONSTANT = auto()
+    CONTAINER = auto()  # It is known to be a list, dict or the like, which has no views.
     INSTANCE = auto()  # A method of an object that contains it may change it, as a pipeline fits its stages.
     ITERATOR = auto()  # Each use changes it.
     LOCAL = auto()  # A copy of it is of no use, so the statements that use it run together.
@@ -120,7 +121,7 @@ def items(value: Value) -> Value:
 
 def part(value: Value) -> Value:
     """Return what an item or attribute of a value may be. A view of an array counts as the array."""
-    return frozenset(each for each in value | items(value) if each not in value or Trait.ITERATOR not in each.traits)
+    return items(value).union(each for each in value if each.traits.isdisjoint((Trait.ITERATOR, Trait.CONTAINER)))
 
 
 def reach(value: Iterable[Object]) -> set[Object]:
@@ -230,7 +231,7 @@ class Existing:
         parts = [real.func, *real.args] if type(real) is functools.partial else parts_in(real)
         for inner in parts:
             kind = type(inner)
-            if str(kind.__module__).startswith(_OF_THE_KERNEL) or (kind is dict and "__builtins__" in inner):
+            if str(kind.__module__).startswith(_OF_THE_KERNEL) or (type(inner) is dict and "__builtins__" in inner):
                 continue
             if id(inner) in self._named or kind in (FunctionType, MethodType) or defines(kind, "fit"):
                 yield inner

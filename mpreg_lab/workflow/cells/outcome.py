@@ -23,7 +23,6 @@ class Outcome:
         names: The variables that the cell assigns or changes, with their last lines.
         values: Those whose final values were made in the notebook, such as imports, functions and constants.
         results: For the others, the places to look in order. Variables that share objects are parts of one result.
-        changed: The variables of the notebook that it changes in place.
         deleted: The variables that the cell may delete.
         printing: The steps whose own lines print, although the cache can skip them.
         ran_here: Whether statements have run in the notebook, so that the cell needs no steps.
@@ -35,7 +34,6 @@ class Outcome:
     names: dict[str, int] = field(default_factory=dict)
     values: dict[str, Any] = field(default_factory=dict)
     results: dict[str, list[Ref]] = field(default_factory=dict)
-    changed: set[str] = field(default_factory=set)
     deleted: set[str] = field(default_factory=set)
     printing: list[StepName] = field(default_factory=list)
     ran_here: bool = False

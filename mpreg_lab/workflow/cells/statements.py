@@ -167,7 +167,9 @@ class Statements:
         if name in self.assigned:
             raise PlainPython
         for node in ast.walk(value):
-            if isinstance(node, ast.NamedExpr | ast.Await | ast.Yield | ast.YieldFrom) or getattr(node, "is_async", 0):
+            if isinstance(node, ast.NamedExpr | ast.Await | ast.Yield | ast.YieldFrom) or getattr(
+                node, "is_async", False
+            ):
                 raise PlainPython
         if isinstance(value, ast.DictComp) and self._is_fan_out(value):
             value = self._add_values(statement, value)

@@ -20,7 +20,7 @@ from mpreg_lab.errors import NotationError
 from mpreg_lab.parsing import parse_expression
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref
-from mpreg_lab.workflow.steps.blocks import GENERATORS, VALUE, detached, generator_states, run_block, variable
+from mpreg_lab.workflow.steps.blocks import ALIASES, GENERATORS, VALUE, detached, generator_states, run_block, variable
 from mpreg_lab.workflow.steps.step_options import option_name
 
 from .effects import position_of
@@ -29,6 +29,7 @@ from .joining import Groups, link, shows
 from .library_calls import Act
 from .outcome import Outcome
 from .rewriting import (
+    Options,
     Written,
     call_place,
     has_work,
@@ -179,6 +180,8 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
         return True
     if effects.assigns.keys() - effects.certain:
         return True
+    if isinstance(node, ast.Expr) and Act.PRINTS in effects.own_acts and len(effects.printing) > 1:
+        return True  # As in `print(table.info())`, an argument would print before its turn.
 
     def has_result(value: ast.expr) -> bool:
         return any(statement.inputs.get(name.id) for name in free_names(value))
@@ -263,9 +266,6 @@ class _Translation:
         for each in sorted([*flow.here, *flow.steps], key=lambda each: each.position):
             names = filter(str.isidentifier, [*each.effects.assigns, *each.changed])
             outcome.names |= dict.fromkeys(names, each.node.lineno)
-            outcome.changed.update(
-                name for name in each.changed if not each.inputs[name] and name not in flow.made_here
-            )
             outcome.deleted |= each.effects.deletes
             of_cell = each.late if each.is_here else ()
             needed = {*each.effects.reads, *each.inputs, *of_cell} - {*filter(each.inputs.get, each.inputs)}
@@ -313,11 +313,21 @@ class _Translation:
         after = sorted({name for other in awaited for name in self._ends[other]})
         # Others, such as the parts of a result, follow these.
         self._ends[group[0]] = [name for name in added if not {*self.cell.lines[name].uses.values()} & {*added}]
+        if any(self._kinds[name] != "step" for name in added) and any(self._kinds[name] != "step" for name in after):
+            after = [self._add_gate(group[0].node, after)]
         for name in self._ends[group[0]]:
             self.cell.lines[name].after = after
             self.cell.lines[name].always_runs = _is_for_output(group)
         if any(Act.PRINTS in each.effects.own_acts for each in group) and not _is_for_output(group):
             self.cell.outcome.printing += self._ends[group[0]]
+
+    def _add_gate(self, node: ast.stmt, after: list[StepName]) -> StepName:
+        """Add a step between two fan-outs. Otherwise, each step of one would refer to each step of the other."""
+        args = [self._helper(lambda _: variable), ast.Constant(""), ast.Constant(False), ast.Constant(None)]
+        call = at(node, ast.Call(_name(SENT_FUNCTION), args, []))
+        name = self._add(_assignment(VALUE, call), {}, {VALUE: self._free_name(f"after {after[-1]}", ())})
+        self.cell.lines[name].after = after
+        return name
 
     # --- lines of the notation ---
 
@@ -447,9 +457,11 @@ class _Translation:
         is_single = len(keys) <= 1 and GENERATORS not in keys and all(each.is_certain for each in outputs.values())
         title = self._title(group)
         step = names[keys[0]] if is_single and keys else self._free_name(title, names.values())
+        if len(group) == 1 and isinstance(node := group[0].node, ast.Assign | ast.Expr):
+            title = free_name(self._source.segment(node if group[0].changed else node.value), ())
         call = self._block_call(group, title, body, inputs, next(iter(keys), VALUE) if is_single else tuple(keys))
         anchor = next(filter(shows, group), group[0]).node
-        options = [option for each in group for option in each.written.options]
+        options = self._options(group)
         if options and any(each.written.is_fan_out and each.written.options for each in group):
             self._source.doubts.append(f"line {anchor.lineno}: the items depend on each other, so they are one step")
         value = with_options(at(anchor, call), options)
@@ -465,6 +477,19 @@ class _Translation:
                 if isinstance(each.node, ast.Expr) and not is_call(each.node.value):
                     last = at(each.node, ast.Expr(_name(VALUE)))
                     self._add(last, {VALUE: names[key]}, {}, is_last=True)
+
+    def _options(self, group: Sequence[Statement]) -> Options:
+        """Return the options of joined statements. They may repeat an option, but not contradict it."""
+        found: dict[str, tuple[ast.operator, ast.expr]] = {}
+        for operator, operand in (option for each in group for option in each.written.options):
+            kind = "@" if isinstance(operator, ast.MatMult) else ast.unparse(getattr(operand, "func", operand))
+            first = found.setdefault(kind, (operator, operand))[1]
+            if ast.dump(first) != ast.dump(operand):
+                shared = ", ".join(sorted({repr(name) for each in group for name in each.changed}))
+                reason = f"they may change {shared} in place" if shared else "they share a figure, a seed or an object"
+                message = f"lines {first.lineno} and {operand.lineno} are one step, because {reason}"
+                raise self._source.error(operand, f"{message}. Give them the same {kind}, or split the cell")
+        return list(found.values())
 
     def _add_part(self, block: StepName, key: str, step: StepName, source: Version | Statement) -> None:
         """Add the step for one variable of a block, or for the value of one of its expressions."""
@@ -524,6 +549,12 @@ class _Translation:
                 # Its evaluation in the notebook reports it, before anything runs.
                 uses = [each.effects.reads.get(name) for each in group if _is_straight(each.node)]
                 keywords += [ast.keyword(name, at(use, _name(name))) for use in uses if isinstance(use, ast.Name)][:1]
+        given = [each for each in keywords if isinstance(each.value, ast.Name) and not inputs.get(each.value.id, True)]
+        given = [each for each in given if type(self._namespace.get(each.arg or "")) not in (FunctionType, type)]
+        if len(given) > 1 and any(each.arg in statement.changed for each in given for statement in group):
+            keywords = [each for each in keywords if each not in given]
+            together = ast.Dict([ast.Constant(each.arg) for each in given], [each.value for each in given])
+            keywords.append(ast.keyword(ALIASES, together))
         for seeded in filter(None, (each.seeded for each in group)):
             keywords.append(ast.keyword(GENERATORS, self._helper(partial(_states, seeded))))
         if definitions:  # A function is sent and compared with those of its global variables that it names.
@@ -579,7 +610,11 @@ def _is_for_output(group: Sequence[Statement]) -> bool:
     """Whether statements are there for what they show, which the cache does not keep."""
     if any(Act.PLOTS in each.effects.own_acts for each in group):
         return True
-    return any(Act.PRINTS in each.effects.own_acts for each in group) and not any(each.outputs for each in group)
+    if all(Act.RUNS_ALONE in each.effects.own_acts and not hasattr(each.node, "body") for each in group):
+        return True  # It reads the clock.
+    loops = [node for each in group for node in ast.walk(each.node) if isinstance(node, ast.For)]
+    results = {name for each in group for name in each.outputs}.difference(*[names_in(loop.target) for loop in loops])
+    return any(Act.PRINTS in each.effects.own_acts for each in group) and not results
 
 
 def _may_assign_first(group: Sequence[Statement], name: str) -> bool:

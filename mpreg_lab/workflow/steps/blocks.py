@@ -19,6 +19,8 @@ AFTER = "<after>"
 """A keyword argument with the steps that a step only waits for. Functions and cache keys do not get it."""
 VALUE = "<value>"
 """The variable with the value of an expression."""
+ALIASES = "<aliases>"
+"""A keyword argument with variables that may share objects. Separate arguments can travel separately."""
 GENERATORS = "<generators>"
 """The variable with the states of global random generators, by their modules."""
 
@@ -62,6 +64,7 @@ def run_block(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: A
         body: Has the code of the statements, compiled as a module, and the modules and definitions that they use.
     """
     names: dict[str, Any] = {"__builtins__": builtins}
+    inputs |= inputs.pop(ALIASES, {})
     for name, value in {**body.__globals__, **inputs}.items():
         if is_detached(value):
             names[name] = with_globals(value, names)

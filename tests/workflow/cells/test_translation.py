@@ -140,6 +140,10 @@ CELLS = {
         "from collections import defaultdict\nd = defaultdict(list)\nn = len(d[1])\nx = len(d)",
         "from email.parser import FeedParser\np = FeedParser()\nn = p.feed('a: b')\nx = p.close().items()",
         "x = {}\nx[1] = load()\nx[2] = load()\nx[1].pop()\nold.append(heavy(x[1]))\nx[3] = same",
+        "x = load()\nfor i, (a, b) in enumerate(zip([x], old)):\n    a.append(b)",
+        "x = load()\nb = max(x, [])\nb.pop()\nc = [x, x][1:]\nc[0].pop()",
+        "a = []\nx = [a, old]\na.append(1)\nold.append(2)",
+        "x = {'a': old}\nprint(x)\nold[0] = 5",
         "count_up()\ncount_up()\nx = abs(count)",
     ],
     "definitions": [
@@ -160,6 +164,8 @@ CELLS = {
     ],
     "state": [
         "i = iter(load())\na = next(i)\nx = list(i)",
+        "[Path(f'{k}.txt').write_text('a' * k) for k in (1, 2)]\nx = [Path(f'{k}.txt').read_text() for k in (1, 2)]",
+        "x = load()\nprint(1)\nprint(print(2))",
         "i = numbers()\nx = list(i)",
         "x = sum(k for k in old) + sum(numbers())",
         "k = 1\na = next(stream)\nx = heavy([a, next(stream)])",
@@ -207,6 +213,8 @@ def test_a_cell_gives_the_value_and_the_output_of_python(cluster, notebook, kind
         "t = load()\na = Model()\na.learn(t)\nb = Model()\nb.learn(t)\na, b",
         "t = table()\na = len(t)\nt['m'] = 1\nb = len(t)",
         "for i in load():\n    a = heavy(old, i)\nfor i in load():\n    b = heavy(old, i)",
+        "def f(rows):\n    d = {}\n    for r in rows:\n        d.setdefault(r[0], []).append(r)\n    return d\n"
+        "t = list(zip(old))\na = f(t)\nb = f(t)",
         "def f(k): return k * sum(t)\nt = load()\na = f(1)\nb = f(2)",
         "np.random.seed(0)\nt = np.random.rand(3)\na = heavy(t)\nb = heavy(t, 2)",
         "t = table()\na = t.to_csv('a.csv')\nb = pd.read_csv('b.csv')",
@@ -320,6 +328,14 @@ def test_what_is_not_followed_gets_a_message(notebook, text, words):
     (doubt,) = parse(text, notebook).doubts
 
     assert doubt.startswith(words)
+
+
+def test_joined_lines_must_agree_on_their_options(notebook):
+    text = "random.seed(1) | timeout(5)\nx = random.random() | timeout(%d)"
+
+    assert script_of(text % 5, notebook).workflow.steps[0].timeout_s == 5
+    with pytest.raises(NotationError, match="lines 1 and 2 are one step"):
+        parse(text % 6, notebook)
 
 
 def test_a_dry_run_does_no_work_in_the_notebook(notebook):
