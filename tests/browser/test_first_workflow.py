@@ -42,13 +42,14 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
 
     expect(view).to_be_visible()
     expect(lab.output(WORKFLOW).locator(".mpreg-run-static")).to_be_hidden()
-    expect(view.locator(".mpreg-headline")).to_contain_text("6 steps: 6 done")
+    expect(view.locator(".mpreg-headline")).to_contain_text("7 steps: 7 done")
     for step in ("rows", "clean", "species", "islands", "report", "places"):
         expect(view.get_by_role("button", name=step).first).to_be_visible()
     lab.screenshot("first_workflow", lab.cell(WORKFLOW))
 
     view.get_by_role("tab", name="Results").click()
-    expect(view.get_by_role("tabpanel")).to_contain_text("Adelie")
+    expect(view.get_by_role("tabpanel")).to_contain_text("Biscoe")
+    expect(lab.output(WORKFLOW)).to_contain_text("Adelie")  # The cell prints the other report.
     lab.screenshot("first_results", view)
 
     expect(lab.output(CACHED).locator(".mpreg-run")).to_contain_text("format_report changed")
@@ -66,7 +67,7 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
 
     # A click on a step opens it.
     view.get_by_role("tab", name="Graph").click()
-    view.get_by_role("button", name="clean").first.click()
+    view.get_by_role("button", name="birds").first.click()
     panel = view.locator(".mpreg-panel")
     expect(panel).to_contain_text("clean_rows")
     expect(panel).to_contain_text("process")
