@@ -191,7 +191,9 @@ class ReadySteps:
         return found
 
     def rank_dependents(self, key: int) -> bool:
-        """Rank a step that is next, and all that is needed with it. Return False if it has no dependents."""
+        """Rank a step that is next, and all that is needed with it. Return False if it has no dependents, or a rank."""
+        if key in self._ranks:  # An item that was ranked while it waited in a range. Its priority will not change.
+            return False
         dependents, last = self._rows.dependents, key
         while dependents[last] and self._status[dependents[last][0]] not in _ENDED:
             last = dependents[last][0]

@@ -5,8 +5,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mpreg_lab.errors import WorkflowError
+from mpreg_lab.workflow.columns import RepeatedStep
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import Earlier, Reuse
+from mpreg_lab.workflow.ranges import ItemNames
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.scheduling.events import (
     Abort,
@@ -14,6 +16,7 @@ from mpreg_lab.workflow.scheduling.events import (
     Closed,
     Dropped,
     Execute,
+    Freed,
     HandedBack,
     Raised,
     Returned,
@@ -144,3 +147,16 @@ def test_invalid_steps_are_not_added(needs):
         run.add(*needs)
 
     assert (len(run.scheduler.rows), run.status) == (0, [])
+
+
+def test_a_step_can_need_items_that_still_wait_in_their_range():
+    run = Open()
+    run.feed(Added(0.0, RepeatedStep(Step("item", "f"), ItemNames("item", range(5))), (), n_jobs=1))
+    run.add((2, 4))
+
+    while run.sent:
+        run.end(run.sent[0])
+        for demand in list(run.scheduler.demands):
+            run.feed(Freed(1.0, demand))
+
+    assert run.status == ["done"] * 6
