@@ -519,7 +519,7 @@ def _can_change(part: Part) -> bool:
     """Whether a part is data that the function or the program can replace or modify."""
     if part.owner is None:  # Arguments are copies.
         return part.name == "the function" and type(part.value) is not FunctionType
-    return part.attribute == DEFAULTS or part.is_variable
+    return part.attribute == DEFAULTS or (part.is_variable and not part.is_summarised)
 
 
 def _slot(code: bytes, part: Part, function: object) -> _Slot:

@@ -9,7 +9,7 @@ from types import FunctionType
 from typing import Any
 
 from mpreg_lab.values.inspection import bytecode
-from mpreg_lab.values.inspection.annotations import annotations_of, has_only_hints, limits_of
+from mpreg_lab.values.inspection.annotations import annotations_of, hints_of, limits_of, may_read_annotations
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.values.inspection.texts import names_in, texts_in, words_in
@@ -18,12 +18,12 @@ from .fingerprint import Fingerprint, only_references
 from .parts import CODE, NAMES, Parts, named_in
 
 _ENVIRONMENT = ("environ", "getenv", "expandvars")
-_ANNOTATIONS = ("__annotations__", "get_type_hints", "get_annotations", "signature")
+_ANNOTATIONS = ("__annotations__", "get_type_hints", "get_annotations", "signature", "resolve_types")
 _WITHOUT_TYPES = sys.stdlib_module_names | {
     *("mpreg_lab", "numpy", "pandas", "scipy", "sklearn", "statsmodels", "pyarrow", "matplotlib", "seaborn", "PIL"),
-    *("torch", "xgboost", "lightgbm", "joblib", "tqdm", "requests", "httpx", "dateutil", "pytz"),
+    *("torch", "xgboost", "lightgbm", "joblib", "tqdm", "requests", "httpx", "dateutil", "pytz", "attr", "attrs"),
 }
-"""Libraries whose results do not depend on annotations. Any other may evaluate them, as pydantic does."""
+"""Libraries whose results do not depend on annotations, whatever their source mentions."""
 _EXTENSIBLE = {"pandas": ("DataFrame", "Series", "Index"), "polars": ("DataFrame", "LazyFrame", "Series", "Expr")}
 """Classes of libraries that users give accessors and methods."""
 
@@ -46,7 +46,7 @@ def add_indirect(parts: Parts, arguments: Iterable[Any]) -> None:
                 parts.add_part(f"os.environ[{name!r}]", os.environ, name, os.environ.get(name))
         if not names.isdisjoint(_ANNOTATIONS) or parts.libraries - _WITHOUT_TYPES:
             for kind in [each for each in parts.references if isinstance(each, type)]:
-                _add_types(parts, kind)
+                _add_types(parts, kind, names)
         if "__subclasses__" in names:
             for kind in [each for each in parts.references if isinstance(each, type)]:
                 parts.add_part(
@@ -94,14 +94,19 @@ def _add_of_function(parts: Parts, function: FunctionType, texts: list[str], nam
         parts.add_part(f"the annotations of {label}", function, "<annotations>", annotations_of(function))
 
 
-def _add_types(parts: Parts, kind: type) -> None:
-    """Add what only matters to code that evaluates the annotations of a class."""
-    parts.add_quoted(kind)
-    if has_only_hints(kind):
-        parts.add_part(f"the hints of {kind.__qualname__}", kind, "<hints>", annotations_of(kind))
+def _add_types(parts: Parts, kind: type, names: set[str]) -> None:
+    """Add what only matters to code that evaluates the annotations of a class, if the call has such code."""
+    types: dict[str, Any] = {"annotations": parts.quoted(kind), "hints": hints_of(kind)}
     parameters = vars(kind).get("__parameters__")
     if type(parameters) is tuple and any(limits := tuple(map(limits_of, parameters))):
-        parts.add_part(f"the type parameters of {kind.__qualname__}", kind, "<parameters>", limits)
+        types["type parameters"] = limits
+    if not any(types.values()):  # The usual case, for which no library is searched.
+        return
+    if names.isdisjoint(_ANNOTATIONS) and not any(map(may_read_annotations, parts.libraries - _WITHOUT_TYPES)):
+        return
+    for label, value in types.items():
+        if value:
+            parts.add_part(f"the {label} of {kind.__qualname__}", kind, f"<{label}>", value)
 
 
 def _add_extensions(parts: Parts, names: set[str]) -> None:

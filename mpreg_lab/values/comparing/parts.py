@@ -80,6 +80,11 @@ class Part(NamedTuple):
         is_named = type(self.owner) in (dict, CellType) or isinstance(self.owner, type)
         return is_named and not self.attribute.startswith("<")
 
+    @property
+    def is_summarised(self) -> bool:
+        """Whether its fingerprint has only some of its value, so that reading the value again would give another."""
+        return self.attribute in _OF_PYDANTIC
+
 
 State = tuple[Any, ...]
 
@@ -158,8 +163,8 @@ class Parts:
         self.add_part(f"{kind.__qualname__}.{name}", kind, name, value, known)
         return self
 
-    def add_quoted(self, kind: type) -> None:
-        """Add the variables that the annotations of a class name in texts, without following them."""
+    def quoted(self, kind: type) -> dict[str, Any]:
+        """Return the variables that the annotations of a class name in texts, unless the texts say all."""
         variables = {}
         for name, value in quoted_variables(kind).items():
             is_counted = id(value) in self._numbers or (is_library(module_of(value)) and not get_args(value))
@@ -167,8 +172,7 @@ class Parts:
                 continue  # The text says all, and stored keys have nothing else.
             if type(value) is not ModuleType:  # It would bring all its variables.
                 variables[name] = value
-        if variables:
-            self.add_part(f"the annotations of {kind.__qualname__}", kind, "<annotations>", variables)
+        return variables
 
     def add_variable(self, known: dict[str, Any], name: str) -> None:
         """Add a global variable, without following it."""
@@ -302,11 +306,12 @@ class Parts:
 
     def _class(self, kind: type) -> None:
         members = dict(vars(kind))
-        self.add_part(kind.__qualname__, kind, CODE, definition_of(kind))
+        self.add_part(kind.__qualname__, kind, CODE, definition_of(kind, as_stored=self._for_cache))
         for name in [name for name in members_of(kind) if name in members]:
             self.add_member(kind, name, members[name])
-        if not self._for_cache and is_always_code(module_of(kind)):  # They are sent. For keys, see `add_indirect`.
-            self.add_quoted(kind)
+        # They are sent. For keys, see `add_indirect`.
+        if not self._for_cache and is_always_code(module_of(kind)) and (variables := self.quoted(kind)):
+            self.add_part(f"the annotations of {kind.__qualname__}", kind, "<annotations>", variables)
 
 
 _MISSING: Any = object()
@@ -350,12 +355,12 @@ def members_of(kind: type) -> list[str]:
     return sorted(vars(kind).keys() - _DERIVED)
 
 
-def definition_of(kind: type) -> tuple[Any, ...]:
+def definition_of(kind: type, *, as_stored: bool = False) -> tuple[Any, ...]:
     """Return what a class consists of apart from its attributes."""
     # The docstring that is generated for a dataclass can contain addresses.
     text = vars(kind).get("__doc__")
     text = None if type(text) is str and text.startswith(f"{kind.__name__}(") else text
-    definition = type(kind), kind.__bases__, comparable_annotations(kind), text
+    definition = type(kind), kind.__bases__, comparable_annotations(kind, as_stored=as_stored), text
     if issubclass(kind, Struct):
         fields, options = struct_fields(kind), struct_options(kind)
         if options or any(fields.values()):

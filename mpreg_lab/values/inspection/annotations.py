@@ -7,7 +7,9 @@ import sys
 from abc import ABCMeta
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
+from importlib.util import find_spec
+from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Annotated, Any, ForwardRef, Literal, get_args, get_origin
 
@@ -18,6 +20,10 @@ ARE_DEFERRED = sys.version_info >= (3, 14)
 _VARIABLE = re.compile(r"(?<![.\w])[^\W\d]\w*")
 _LAST_NAME = re.compile(r"\b[^\W\d]\w*\b(?!\.)")
 _OF_TYPES = ("typing", "typing_extensions", "types")
+_OF_READERS = (
+    *(b"__annotations__", b"get_type_hints", b"get_annotations", b"annotationlib", b"ForwardRef", b"eval_str"),
+    *(b"pydantic", b"msgspec", b"cattr", b"dacite", b"typeguard", b"beartype"),
+)
 
 
 def annotations_of(owner: type | FunctionType) -> dict[str, Any]:
@@ -33,34 +39,69 @@ def annotations_of(owner: type | FunctionType) -> dict[str, Any]:
     return found if isinstance(found, dict) else {}
 
 
-def comparable_annotations(kind: type) -> Any:
-    """Return what counts of the annotations of a class. Stored cache keys have deferred ones as texts, so a value only
-    replaces a text that says too little.
+def comparable_annotations(kind: type, *, as_stored: bool = False) -> Any:
+    """Return what counts of the annotations of a class. A deferred one is its text, unless that says too little.
+
+    Args:
+        as_stored: Return only what all stored cache keys have. `hints_of` has the rest.
     """
     if not ARE_DEFERRED:
         return vars(kind).get("__annotations__") or {}
-    if has_only_hints(kind):
+    if as_stored and _has_only_hints(kind):
         return {}
     found = annotations_of(kind)
     texts = _texts_of(kind) if found else {}
-    fields = vars(kind).get("__dataclass_fields__", {})
+    fields = _fields_of(kind)
     for name in texts.keys() & found.keys():
         text, value = texts[name], found[name]
         if " at 0x" in text:  # A node has no source, and prints the value.
             continue
         is_in_member = vars(kind).get("__pydantic_complete__") or (name in fields and fields[name].type == value)
-        if is_in_member or _is_spelled_out(value, text):
+        if (as_stored and not _was_received(kind)) or is_in_member or _is_spelled_out(value, text):
             found[name] = text
     return found
 
 
-def has_only_hints(kind: type) -> bool:
-    """Whether a class was received with deferred annotations on which it does not depend itself.
+def hints_of(kind: type) -> dict[str, Any]:
+    """Return the deferred annotations that stored cache keys lack. They only count for a call that may read them."""
+    if not ARE_DEFERRED:
+        return {}
+    stored = comparable_annotations(kind, as_stored=True)
+    return {
+        name: value
+        for name, value in comparable_annotations(kind).items()
+        if name not in stored or type(stored[name]) is not type(value) or (type(value) is str and stored[name] != value)
+    }
 
-    Stored cache keys lack these, so they only count for a call that may read them.
-    """
-    was_received = type(vars(kind).get("__annotate_func__")) is partial
-    return was_received and type(kind) in (type, ABCMeta) and "__dataclass_fields__" not in vars(kind)
+
+def _fields_of(kind: type) -> dict[str, Any]:
+    """Return the fields of a dataclass, or of a class of attrs. Each has its annotation as `type`."""
+    of_attrs = {field.name: field for field in vars(kind).get("__attrs_attrs__", ())}
+    return vars(kind).get("__dataclass_fields__") or of_attrs
+
+
+def _was_received(kind: type) -> bool:
+    return type(vars(kind).get("__annotate_func__")) is partial
+
+
+def _has_only_hints(kind: type) -> bool:
+    """Whether a class was received with deferred annotations on which it does not depend itself."""
+    is_plain = type(kind) in (type, ABCMeta) or module_of(type(kind)) in _OF_TYPES  # such as a TypedDict
+    return _was_received(kind) and is_plain and not _fields_of(kind)
+
+
+@cache
+def may_read_annotations(package: str) -> bool:
+    """Whether the source of a library names a way to evaluate annotations, or cannot be read."""
+    try:
+        spec = find_spec(package)
+        if spec is None:
+            return True
+        folders = spec.submodule_search_locations or ()
+        files = [file for folder in folders for file in Path(folder).rglob("*.py")] or [Path(spec.origin or "")]
+        return any(word in text for text in map(Path.read_bytes, files) for word in _OF_READERS)
+    except (OSError, ImportError, ValueError):
+        return True
 
 
 def has_scope(reference: Any) -> bool:

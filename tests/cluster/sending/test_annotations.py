@@ -252,3 +252,27 @@ def test_nothing_is_taken_from_the_cache_on_a_python_with_unknown_instructions(c
     work = cell("def work(x):\n    return x + 316").work
     with LocalCluster(1) as cluster:
         assert [cached_call(cluster, work) for _ in range(2)] == [(317, False)] * 2
+
+
+@pytest.mark.parametrize("base", ["object", "TypedDict"])
+@pytest.mark.parametrize("hint", ["Amount", "'Amount'"])
+def test_an_alias_is_not_in_the_key_of_a_call_that_cannot_read_it(cluster, cell, base, hint):
+    """Stored keys lack it, and would no longer be found."""
+    source = f"""
+import psutil
+class Line({base}):
+    amount: {hint}
+def work(x):
+    return callable(Line()), psutil.STATUS_IDLE, {base + hint!r}
+"""
+    calls = [cached_call(cluster, cell(f"Amount = {kind}{source}").work) for kind in ("int", "float")]
+
+    is_text = hint != "Amount" or sys.version_info >= (3, 14)
+    assert calls == [((False, "idle", base + hint), is_cached) for is_cached in (False, is_text)]
+
+
+def test_a_call_with_a_model_is_cached_while_the_program_goes_on(cluster, cell):
+    work = cell("class Order(pydantic.BaseModel):\n    size: int\ndef work(x):\n    return Order(size=x).size").work
+    for status in "done", "cached":
+        assert list(cluster.options(cache=True).map(work, ["7"])) == [7]
+        assert [step.status.value for step in cluster.runs[-1].record.steps.values()] == [status]
