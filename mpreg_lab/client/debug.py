@@ -166,7 +166,7 @@ class StepCall:
 _Buffers = tuple[memoryview, tuple[memoryview, ...]]
 
 
-_FORMAT = 2
+_FORMAT = 3
 
 
 class _Title(msgspec.Struct, frozen=True, tag="mpreg_lab failure"):

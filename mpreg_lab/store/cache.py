@@ -26,9 +26,9 @@ from .files import LARGE_BYTES, check_private, content_of, make_private, split, 
 from .foreign_code import PYTHON, without_foreign_code
 from .shared import BLOCK_BYTES, LargeValue, SharedFiles, identity, length_of, size_once, space_of
 
-_TITLE = f"mpreg_lab cache, format 3, Python {PYTHON}"
+_TITLE = f"mpreg_lab cache, format 4, Python {PYTHON}"
 _KNOWN_TITLES = re.compile(
-    rb"mpreg_lab cache, format [23], Python (?P<python>[\w. ]+)(, value (?P<digest>[0-9a-f]{32}))?\n|(?=\0)"
+    rb"mpreg_lab cache, format [234], Python (?P<python>[\w. ]+)(, value (?P<digest>[0-9a-f]{32}))?\n|(?=\0)"
 )
 
 

@@ -68,6 +68,8 @@ MIGRATIONS = {
     );
     CREATE INDEX by_run ON step_range (run);
     """,
+    # The tables are the same, but pickles name modules that earlier versions do not have.
+    5: "",
 }
 """The statements that lead to each format from the previous one. A new one needs a fixture in tests/stored."""
 FORMAT = max(MIGRATIONS)

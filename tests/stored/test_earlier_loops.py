@@ -185,7 +185,7 @@ def test_the_cached_items_of_a_map_are_used_after_an_upgrade(tmp_path):
         assert statuses == ["cached"] * 18
 
 
-@pytest.mark.parametrize("fixture", ["format-4-ranges", "66c23634-loops"])
+@pytest.mark.parametrize("fixture", ["format-4-ranges", "format-5-ranges", "66c23634-loops"])
 def test_the_ranges_of_store_4_can_be_read_and_run_again(fixture, tmp_path):
     with LocalCluster(1, store=copy_of_store(fixture, tmp_path)) as cluster:
         cluster.register(lambda x: x * x, name="square")

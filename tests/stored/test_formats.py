@@ -87,8 +87,8 @@ def test_a_cached_result_of_a_newer_format_counts_as_missing(tmp_path):
     cache = Store(tmp_path / "store").cache
     cache.put("key", Payload(5).pack())
     file = cache.folder / "key"
-    assert file.read_bytes().startswith(f"mpreg_lab cache, format 3, Python {PYTHON}\n".encode())
-    file.write_bytes(file.read_bytes().replace(b"format 3", b"format 4"))
+    assert file.read_bytes().startswith(f"mpreg_lab cache, format 4, Python {PYTHON}\n".encode())
+    file.write_bytes(file.read_bytes().replace(b"format 4", b"format 5"))
     assert cache.get("key", None) is None
 
 
@@ -104,10 +104,10 @@ def test_a_failure_file_names_its_format_and_a_newer_one_is_refused(tmp_path):
         cluster.register(lambda: 1 / 0, name="divide")
         cluster.run(Workflow([Step("step", "divide")]), check=False).save_failure("step", path)
     file = msgspec.msgpack.decode(path.read_bytes())
-    assert (file["format"], file["versions"]["python"].rpartition(".")[0]) == (2, PYTHON)
+    assert (file["format"], file["versions"]["python"].rpartition(".")[0]) == (3, PYTHON)
 
-    path.write_bytes(msgspec.msgpack.encode(file | {"format": 3, "call": "of another kind"}))
-    with pytest.raises(DebugError, match=r"has format 3.*Upgrade mpreg_lab"):
+    path.write_bytes(msgspec.msgpack.encode(file | {"format": 4, "call": "of another kind"}))
+    with pytest.raises(DebugError, match=r"has format 4.*Upgrade mpreg_lab"):
         Run.load_failure(path)
 
 
