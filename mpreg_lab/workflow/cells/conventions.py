@@ -32,7 +32,7 @@ changes_first_argument = _names(
 only_reads = _names(
     """to_.* save.* write_.* dump.* export.* plot.* hist boxplot show.* info head tail describe summary sample
     value_counts n?unique count sum mean median std var min max corr any all is.* not(na|null) keys values items get
-    index predict.* score transform groupby agg query copy astype reshape tolist format join split strip lower upper
+    index predict.* score transform groupby agg query copy astype reshape tolist join split strip lower upper
     mkdir unlink touch exists debug warning error pivot.* crosstab sort_(values|index) drop.* fillna rename replace
     reset_index apply map merge nlargest nsmallest quantile duplicated most_common get_.* evaluate encode decode"""
 )
@@ -40,8 +40,16 @@ only_reads = _names(
 returns_part = _names(
     """get pop.* setdefault next getattr vars min max choice as(any|contiguous)?array atleast_.d reshape ravel view
     squeeze transpose swapaxes moveaxis expand_dims flip.* diagonal [hv]split array_split to_numpy numpy from_numpy
-    detach to cpu cuda train eval (partial_)?fit set_(params|output) .*parameters memoryview"""
+    detach to cpu cuda train eval (partial_)?fit set_(params|output) .*parameters memoryview find(_?all)?
+    getroot select_one cell create_sheet add_(paragraph|table|row|heading)"""
 )
+makes_table = _names(
+    """DataFrame Series read_(csv|parquet|feather|table) concat merge get_dummies array (zeros|ones|empty|full)(_like)?
+    arange linspace copy dropna fillna drop(_duplicates)? sort_(values|index) (re)?set_index assign query astype sample
+    rename"""
+)
+"""Functions of NumPy and pandas, and methods of their tables and arrays."""
+makes_mask = _names("(is|not)(na|null) isnan isfinite isin between duplicated contains argsort")
 keeps_items = _names("list tuple set sorted copy deque dict sample")
 keeps_arguments = _names(
     "(?!.*CV$)[A-Z].* make_(pipeline|union) partial dict defaultdict groupby rolling keys values items"
@@ -54,7 +62,7 @@ is_iterator = _names(
 is_local = _names(
     """open urlopen connect cursor execute create_engine iter(rows|tuples|items|dir) [ri]glob walk scandir finditer
     reader writer Dict(Reader|Writer) Excel(Writer|File) ZipFile PdfPages .*Temporary.* .*Executor Pool Thread R?Lock
-    tqdm trange"""
+    tqdm trange .*connected_components all_(simple|shortest)_paths topological_sort find_cliques"""
 )
 """The result cannot be sent to another step."""
 plain_attribute = _names("shape size ndim dtypes? name")
@@ -71,17 +79,22 @@ writes_file = _names(
     """to_(csv|parquet|excel|json|pickle|feather|hdf|sql|file|netcdf|zarr) save.* (im)?write.* sink_.* dump tofile
     mkdir makedirs unlink rmdir touch extractall urlretrieve download.* commit"""
 )
+writes_given_file = _names("to_(html|latex|markdown|string|xml|stata|orc)")
 reads_file = _names("(im)?read.* scan_.* load(txt|mat|_model|_weights)? genfromtxt fromfile open.* connect .*File")
 lists_files = _names("[ri]?glob listdir iterdir scandir walk exists is_?(file|dir) stat getsize")
 seeds = _names("seed manual_seed set_(random_)?seed seed_everything")
 draws = _names(
-    "sample rvs shuffle resample .*rand.* train_test_split make_(?!pipeline|union|column|scorer).* permutation.*"
+    """sample rvs shuffle resample .*rand.* train_test_split make_(?!pipeline|union|column|scorer).* permutation.*
+    bootstrap k_?means2? differential_evolution basinhopping dual_annealing mutual_info_(classif|regression)"""
 )
 draws_later = _names(
-    """.*(Random|Forest|Tree|Boost|Bagging|KMeans|MLP|SGD|TSNE|MDS|Mixture|PCA|SVD|NMF|ICA|Shuffle|SMOTE|LinearSV|Spectral
-    Dirichlet|UMAP|DataLoader).*"""
+    """.*(Random|Forest|Tree|Boost|Bagging|KMeans|MLP|SGD|TSNE|MDS|Mixture|PCA|SVD|NMF|ICA|Shuffle|SMOTE|LinearSV).*
+    .*(Spectral|Dirichlet|UMAP|DataLoader|RANSAC|TheilSen|RBM|Nystroem|Sampler).*"""
 )
 """Classes whose objects use the global random generator, unless they have a seed."""
+
+random_option = _names("saga? liblinear random")
+"""The values of arguments with which other classes do."""
 
 # --- by the full name ---
 
@@ -97,7 +110,10 @@ is_familiar = _names(
     "builtins collections datetime decimal fractions numpy pandas pathlib polars re scipy sklearn statsmodels"
 )
 """The packages whose methods follow the conventions above."""
-of_local = _names(r"re\.(match|search|fullmatch) hashlib\..*")
+of_tables = _names(r"(numpy|pandas)\..*")
+returns_views = _names(r"numpy\.split")
+draws_on_image = _names(r"PIL\.ImageDraw\.Draw")
+of_local = _names(r"re\.(Pattern\.)?(match|search|fullmatch) hashlib\..*")
 of_file_system = _names(r"(shutil|subprocess)\..* (os|posix|nt)\.(remove|rename|replace|system|symlink)")
 of_clock = _names(r"time\.(time|perf_counter|monotonic)(_ns)? timeit\.default_timer datetime\.datetime\.now")
 of_frontend = _names(r"(ipywidgets|plotly|bokeh|getpass)\..* (builtins|ipykernel.*)\.(raw_)?input .*\.get_ipython")

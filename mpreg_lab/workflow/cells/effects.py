@@ -25,6 +25,8 @@ from .objects import (
     Value,
     constant,
     has,
+    inherit,
+    is_table,
     items,
     may_change,
     new,
@@ -36,6 +38,8 @@ from .objects import (
 _IN_QUERY = re.compile(r"(?<![\w.])@([^\W\d]\w*)")
 _IS_CODE = re.compile(r"\w.*~|\bselect\b.*\bfrom\b", re.I | re.S)
 _WORD = re.compile(r"[^\W\d]\w*")
+_ANY = "*"
+"""The keyword for arguments that may go to any parameter."""
 _MOST_VISITS = 4
 """How often the calls of one function inside other functions are followed for a statement."""
 _DEEPEST = 8
@@ -85,12 +89,14 @@ class _Frame:
         names: The local variables. In the cell, those of comprehensions and classes.
         is_local: Whether assignments go to `names`.
         shared: The names in `global` statements.
+        first: The first argument, which `super()` means.
     """
 
     names: MutableMapping[str, Value] = field(default_factory=dict)
     is_local: bool = False
     module: Mapping[str, Any] | None = None
     shared: set[str] = field(default_factory=set)
+    first: Value = NOTHING
     result: Value = NOTHING
     is_conditional: bool = False
 
@@ -164,9 +170,7 @@ class Reader:
                 if node.value is not None:
                     self._assign_all([node.target], node.value)
             case ast.AugAssign():
-                old = self._value(node.target)
-                self._change(frozenset(each for each in old if not each.origin), items(self._value(node.value)))
-                self._assign(node.target, old | new())
+                self._augment(node)
             case ast.Delete():
                 for target in node.targets:
                     self._value(target)
@@ -263,6 +267,15 @@ class Reader:
 
     # --- assignments ---
 
+    def _augment(self, node: ast.AugAssign) -> None:
+        old = self._value(node.target)
+        added = items(self._value(node.value))
+        if isinstance(node.target, ast.Subscript) and is_table(self._value(node.target.value)):
+            self._assign(node.target, NOTHING)
+            return
+        self._change(frozenset(each for each in old if not each.origin), added)
+        self._assign(node.target, old if is_table(old) else old | new())
+
     def _assign_all(self, targets: Sequence[ast.expr], node: ast.expr) -> None:
         match targets, node:
             case [ast.Tuple(elts=names)], ast.Tuple(elts=values) if len(names) == len(values):
@@ -333,8 +346,10 @@ class Reader:
             methods: dict[str, Value] = {}
             with self._scope(methods, is_local=True):
                 self._run(node.body)
-            inherited = ChainMap(methods, *[each.code.methods or {} for each in bases if each.code])
-            value = new(parts=bases | union(methods.values()), code=Code(frozenset(), methods=dict(inherited)))
+            inherited: dict[str, Value] = {}
+            for own in (*[each.code.methods or {} for each in bases if each.code], methods):
+                inherit(inherited, own)
+            value = new(parts=bases | union(methods.values()), code=Code(frozenset(), methods=inherited))
             self._effects.defined |= value
         else:
             value = self._function(node)
@@ -381,6 +396,8 @@ class Reader:
                 if isinstance(node.slice, ast.Slice):
                     views = [each for each in whole if Trait.CONTAINER not in each.traits]
                     return new(Trait.CONTAINER, parts=items(whole)).union(views)
+                if is_table(whole) and _is_selection(node.slice):
+                    return new(Trait.TABLE)
                 return new() if isinstance(node.slice, ast.List | ast.Compare) else part(whole)
             case ast.Call():
                 return self._call(node)
@@ -405,6 +422,8 @@ class Reader:
                 return new(
                     Trait.CONTAINER, parts=inside | items(inside) if None in getattr(node, "keys", ()) else inside
                 )
+            case ast.BinOp() if is_table(inside):
+                return new(Trait.TABLE)
             case ast.BinOp(op=ast.Add() | ast.Mult() | ast.BitOr()):
                 return new(parts=items(inside))
             case ast.Yield() | ast.YieldFrom():
@@ -443,7 +462,8 @@ class Reader:
             return NOTHING
         if conventions.plain_attribute(name):
             return new()
-        if conventions.changes_container(name):  # As in `add = rows.append`.
+        is_own = any(name in each.code.methods for each in items(owner) if each.code and each.code.methods)
+        if is_own or conventions.changes_container(name):  # As in `add = rows.append`.
             return part(owner) | {Object(parts=set(owner), method=name)}
         return owner if conventions.indexer(name) else part(owner)
 
@@ -499,20 +519,29 @@ class Reader:
             for each in function:
                 if each.method:
                     owner, name = frozenset(each.parts), each.method
-        args = [self._value(each) for each in node.args]
-        keywords = {each.arg or "": self._value(each.value) for each in node.keywords}
+        args, keywords = self._arguments(node)
 
         results = [self._follow(each, args, keywords) for each in function if each.code]
         results += self._own_method(owner, name, args, keywords)
+        match node.func:
+            case ast.Attribute(ast.Call(ast.Name("super"))):
+                instance = self._frame.first
+                hidden = self._own_method(instance, f"super.{name}", args, keywords)
+                results += hidden or self._own_method(instance, name, args, keywords)
+                if not hidden and name != "__init__":  # The base may be a class of a library.
+                    self._change(
+                        instance if conventions.changes_container(name) or conventions.changes_object(name) else NOTHING
+                    )
         for special in ("__call__", "forward"):
             results += self._own_method(frozenset(each for each in function if not each.code), special, args, keywords)
         if results:
             return union(results) or new()
 
         given = union([*args, *keywords.values()])
-        for each in given | items(function):  # A library may call the functions that it receives.
-            if each.code is not None and each.code.methods is None:
-                self._follow(each, list(map(part, args[1:])) if name == "map" else [], {})
+        self._call_back(given, list(map(part, args[1:])) if name == "map" else [], {})
+        # A wrapper such as `partial` passes on its own arguments and these.
+        wrapped = items(function) - function
+        self._call_back(wrapped, [], keywords | {_ANY: given.union(each for each in wrapped if not each.code)})
         origin = min((each.origin for each in function if each.origin), default="")
         if not (owner or function or name == "display"):
             return new()  # Only the cluster knows this function.
@@ -531,6 +560,40 @@ class Reader:
         self._library_changes(call, has_purpose=bool(acts - {Act.DRAWS}))
         return call.result(plots=Act.PLOTS in acts)
 
+    def _arguments(self, node: ast.Call) -> tuple[list[Value], dict[str, Value]]:
+        args: list[Value] = []
+        keywords: dict[str, Value] = {}
+        written: list[ast.expr | ast.keyword] = [*node.args, *node.keywords]
+        for each in written:
+            value = self._value(each.value if isinstance(each, ast.Starred | ast.keyword) else each)
+            if isinstance(each, ast.keyword) and each.arg:
+                keywords[each.arg] = value
+            elif not isinstance(each, ast.Starred | ast.keyword):
+                args.append(value)
+                if _ANY in keywords:  # Its position is unknown.
+                    keywords[_ANY] |= value
+            elif len(value) == 1 and (passed := next(iter(value)).arguments):
+                args += passed[0]
+                keywords |= passed[1]
+            else:
+                args += [items(value)] if isinstance(each, ast.Starred) else []
+                keywords[_ANY] = keywords.get(_ANY, NOTHING) | items(value)
+        return args, keywords
+
+    def _call_back(self, value: Value, args: list[Value], keywords: dict[str, Value]) -> None:
+        """A library may call the functions and methods that it receives."""
+        for each in value:
+            if each.code is not None and each.code.methods is None:
+                self._follow(each, args, keywords)
+            elif conventions.stores_arguments(each.method):
+                self._change(frozenset(each.parts))
+            elif conventions.of_pyplot(each.origin):
+                self._act(Act.PLOTS)
+            elif "random." in each.origin and conventions.of_generator(each.origin):
+                self._act(Act.DRAWS)
+            elif each.method:
+                self._own_method(frozenset(each.parts), each.method, args, keywords)
+
     def _library_changes(self, call: LibraryCall, *, has_purpose: bool) -> None:
         name, owner = call.name, call.owner
         # A key or a position comes first.
@@ -538,6 +601,8 @@ class Reader:
         if name.startswith(("extend", "update")):
             stored = items(stored) | union(call.keywords.values())
         self._change(call.keywords.get("out", NOTHING))
+        if name == "nan_to_num" and "copy" in call.keywords and not call.is_on("copy"):
+            self._change(call.given)
         if call.is_on("inplace") or (conventions.changes_container(name) and call.is_unused and owner):
             self._change(owner, stored)
         elif conventions.changes_object(name) or (call.is_unused and not conventions.only_reads(name)):
@@ -624,8 +689,15 @@ class Reader:
         for name in (*positional, *(each.arg for each in parameters.kwonlyargs)):
             is_shared = name in optional and not isinstance(optional[name], ast.Constant)
             self._frame.names[name] = given.get(name, defaults if is_shared else new())
+            if name not in given:
+                self._frame.names[name] |= keywords.get(_ANY, NOTHING)
+        self._frame.first = union(args[:1])
+        more = args[len(positional) :]
+        named = {name: value for name, value in keywords.items() if name not in positional}
         for rest in filter(None, (parameters.vararg, parameters.kwarg)):
-            self._frame.names[rest.arg] = new(parts=union([*args[len(positional) :], *keywords.values()]))
+            passed = more if rest is parameters.vararg else [], named
+            parts = {Object(), *union([*more, *named.values()])}
+            self._frame.names[rest.arg] = frozenset([Object(parts=parts, arguments=passed)])
 
     def _guess(self, code: Code, given: Value) -> None:
         """Judge a function without source code by its instructions."""
@@ -639,6 +711,18 @@ class Reader:
             for act, matches in ACTS_BY_NAME.items():
                 if matches(name):
                     self._act(act)
+
+
+def _is_selection(index: ast.expr) -> bool:
+    """Whether an index copies the rows or columns of a table."""
+    match index:
+        case ast.BinOp(left, ast.BitAnd() | ast.BitOr(), right):
+            return _is_selection(left) or _is_selection(right)
+        case ast.UnaryOp(ast.Invert(), operand):
+            return _is_selection(operand)
+        case ast.Call(ast.Attribute(attr=name)):
+            return bool(conventions.makes_mask(name))
+    return isinstance(index, ast.List | ast.Compare)
 
 
 def position_of(node: ast.expr) -> object:

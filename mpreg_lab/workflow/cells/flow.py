@@ -342,11 +342,10 @@ class Flow:
     def _doubt_hidden_changes(self, statement: Statement) -> None:
         effects = statement.effects
         hidden = {each for each in effects.hidden - effects.changes if Trait.FIGURE not in each.traits}
-        for name in (
-            self._seeing(hidden, effects.reads) if effects.called or isinstance(statement.node, ast.Expr) else ()
-        ):
+        named = effects.reads.keys() | statement.late
+        for name in self._seeing(hidden, named) if effects.called or isinstance(statement.node, ast.Expr) else ():
             position, user = self._last_use.get(name, (-1, statement.written))
-            if position > statement.position and name in effects.reads:
+            if position > statement.position and name in named:
                 self.doubts.append(
                     f"line {statement.node.lineno} may change {name!r} in a function, which has a copy, so line "
                     f"{user.node.lineno} does not see that. Return the changed value, or add --assign"

@@ -10,7 +10,7 @@ from graphlib import CycleError, TopologicalSorter
 from .flow import Flow, Statement, Version
 from .library_calls import Act
 
-_SEEDING = re.compile(r"^([\w.]*seed(?:_everything|_all)?)\([^)]", re.M)
+_SEEDING = re.compile(r"^(?:\w.*; *)?([\w.]*seed(?:_everything|_all)?)\([^)]", re.M)
 _SEEDED = {"random.seed": "random", "np.random.seed": "numpy.random", "torch.manual_seed": "torch"}
 _PATH = re.compile(r"\S*\.[A-Za-z]\w*")
 _FILES = frozenset((Act.READS_FILE, Act.LISTS_FILES, Act.WRITES_FILE))
@@ -18,12 +18,12 @@ _FILES = frozenset((Act.READS_FILE, Act.LISTS_FILES, Act.WRITES_FILE))
 
 def link(flow: Flow, namespace: Mapping[str, object]) -> None:
     """Join and order the statements that share something other than variables."""
-    _join_figures(flow.steps)
+    _join_figures(flow.steps, is_notation=flow.rules.is_notation)
     _join_draws(flow, namespace)
     _order(flow)
 
 
-def _join_figures(statements: Sequence[Statement]) -> None:
+def _join_figures(statements: Sequence[Statement], *, is_notation: bool) -> None:
     plotting = [each for each in statements if Act.PLOTS in each.effects.acts]
     is_one = any(Act.SELECTS_FIGURE in each.effects.own_acts for each in plotting)
     last_edit = max((each.position for each in plotting if Act.OPENS_FIGURE not in each.effects.acts), default=-1)
@@ -37,7 +37,8 @@ def _join_figures(statements: Sequence[Statement]) -> None:
             if previous is not None and (is_one or Act.CLOSES_FIGURE not in previous.effects.acts):
                 each.joined.add(previous)
             # All items draw in one figure.
-            each.is_block |= each.written.is_fan_out and Act.PLOTS in each.effects.own_acts
+            is_open = not is_notation and Act.CLOSES_FIGURE not in acts
+            each.is_block |= each.written.is_fan_out and (is_open or Act.PLOTS in each.effects.own_acts)
         previous = each
 
 
@@ -81,6 +82,7 @@ def _seeded_before(namespace: Mapping[str, object]) -> tuple[str, ...]:
 
 def _order(flow: Flow) -> None:
     gates: list[Statement] = []
+    checks: list[Statement] = []
     with_files: list[Statement] = []
     writers: list[Statement] = []
     # One reading of the clock is a date. Several measure the lines between them.
@@ -93,6 +95,10 @@ def _order(flow: Flow) -> None:
             gates.append(each)
         elif Act.ASSERTS in each.effects.own_acts:
             gates.append(each)
+        if Act.WRITES_FILE in acts:
+            each.waits.update(checks)
+        elif Act.ASSERTS in acts and isinstance(each.node, ast.Expr) and not flow.rules.is_notation:
+            checks.append(each)  # As `validate(table)`, it is there to keep bad data from being saved.
         if acts & _FILES:
             others = with_files if Act.WRITES_FILE in acts else writers
             each.waits.update(other for other in others if _may_share_file(other, each))
@@ -125,7 +131,7 @@ def _may_share_file(earlier: Statement, later: Statement) -> bool:
         if first.called == second.called or not is_read:
             return False
         if Act.WRITES_FILE in second.acts:
-            return is_named
+            return is_named or not paths or not others
     return is_named or not paths or not others or Act.LISTS_FILES in first.acts | second.acts
 
 

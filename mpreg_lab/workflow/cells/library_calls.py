@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from . import conventions
-from .objects import Trait, Value, constant, has, items, new, part, reach, union
+from .objects import Trait, Value, constant, has, is_table, items, new, part, reach, union
 
 
 class Act(Enum):
@@ -104,6 +104,10 @@ class LibraryCall:
         has_mode = any(re.fullmatch("[wax][bt+]*", each.text) for each in self.given)
         if conventions.of_file_system(origin) or (has_mode and conventions.reads_file(name)):
             yield Act.WRITES_FILE
+        if self.args and (
+            conventions.writes_given_file(name) or (name == "rename" and self.is_unused and not self.keywords)
+        ):
+            yield Act.WRITES_FILE
         if conventions.of_clock(origin) or conventions.sets_context(origin):
             yield Act.RUNS_ALONE
         if conventions.of_frontend(origin):
@@ -127,6 +131,12 @@ class LibraryCall:
         inputs = self.owner | self.given
         if conventions.returns_settings(self.origin):
             return constant(origin=self.origin)
+        if self.origin == "re.compile":
+            return constant(origin="re.Pattern")
+        if conventions.draws_on_image(self.origin):
+            return new(Trait.LOCAL, Trait.VIEW, parts=self.given)
+        if conventions.returns_views(self.origin):
+            return new(parts=self.given)
         if plots or has(self.owner, Trait.FIGURE):
             return frozenset(each for each in inputs if Trait.FIGURE in each.traits) or new(Trait.FIGURE)
         yielded = inputs | items(inputs) | new(parts=items(inputs))  # The last is a tuple, as of `zip`.
@@ -153,9 +163,12 @@ class LibraryCall:
             parts |= {each for each in inputs | items(self.owner) if Trait.ITERATOR not in each.traits}
             parts |= items(inputs).union(self.keywords.get("random_state", ()))
         traits = [Trait.GROWS, Trait.CONTAINER] if name == "defaultdict" else []
+        if conventions.makes_table(name) and (is_table(self.owner) or conventions.of_tables(self.origin)):
+            traits.append(Trait.TABLE)
         if name[:1].isupper() or name.startswith("make_p"):
             traits.append(Trait.INSTANCE)
-            is_random = conventions.draws_later(name) or self.is_on("shuffle")
+            is_random = conventions.draws_later(name) or self.is_on("shuffle") or self.is_on("probability")
+            is_random = is_random or any(conventions.random_option(each.text) for each in self.given)
             if (is_random and not self._has_seed()) or has(reach(inputs), Trait.RANDOM):
                 traits.append(Trait.RANDOM)
             if self.origin and not conventions.is_familiar(self.origin.partition(".")[0]):

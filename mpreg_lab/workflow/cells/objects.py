@@ -6,6 +6,7 @@ import ast
 import dis
 import functools
 import inspect
+import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -43,6 +44,7 @@ class Trait(Enum):
     ITERATOR = auto()  # Each use changes it.
     LOCAL = auto()  # A copy of it is of no use, so the statements that use it run together.
     FIGURE = auto()
+    TABLE = auto()  # It is known to be a table or an array, whose arithmetic changes no item in place.
     GROWS = auto()  # Reading an item may add it.
     UNFAMILIAR = auto()  # It is from a library whose methods may all change it.
     RANDOM = auto()  # It uses a global random generator.
@@ -81,6 +83,7 @@ class Object:
         origin: The full name of a module, or of something in a library.
         text: Its value, if it is a string or a path.
         method: Its name, if it may be a method of its parts.
+        arguments: Its items by position or keyword, if it is the `*args` or `**kwargs` of a call.
     """
 
     traits: set[Trait] = field(default_factory=set)
@@ -89,6 +92,7 @@ class Object:
     origin: str = ""
     text: str = ""
     method: str = ""
+    arguments: tuple[list[Value], dict[str, Value]] | None = None
 
 
 Value = frozenset[Object]
@@ -137,6 +141,19 @@ def reach(value: Iterable[Object]) -> set[Object]:
 def has(value: Iterable[Object], trait: Trait) -> bool:
     """Whether one of the objects has a trait."""
     return any(trait in each.traits for each in value)
+
+
+def is_table(value: Value) -> bool:
+    """Whether a value is certain to be a table or an array."""
+    return bool(value) and all(Trait.TABLE in each.traits for each in value)
+
+
+def inherit(methods: dict[str, Value], own: Mapping[str, Value]) -> None:
+    """Add the attributes of a class to those of its bases. Those that it hides stay as `super.name`."""
+    for name, value in own.items():
+        if name in methods:
+            methods[f"super.{name}"] = methods.get(f"super.{name}", NOTHING) | methods[name]
+        methods[name] = value
 
 
 class Existing:
@@ -190,6 +207,8 @@ class Existing:
             return str(attribute_of(real, "__name__"))
         if kind.__name__ in ("RcParams", "_Environ", "Logger") or str(kind.__module__).startswith(_OF_THE_KERNEL):
             return f"{kind.__module__}.{kind.__name__}"
+        if kind is re.Pattern:
+            return "re.Pattern"
         name, owner = attribute_of(real, "__name__"), attribute_of(real, "__self__")
         is_method = owner is not None and not issubclass(type(owner), ModuleType) and id(owner) in self._named
         if not callable(real) or type(name) is not str or is_method or _is_own(real):
@@ -202,7 +221,7 @@ class Existing:
         made.parts.add(Object())
         if _is_own(kind):
             made.parts |= self.value(kind)
-        if _is_own(kind) or defines(kind, "fit") or package == "torch":
+        if _is_own(kind) or defines(kind, "fit") or defines(kind, "get_n_splits") or package == "torch":
             made.traits.add(Trait.INSTANCE)
         if defines(kind, "__next__") or conventions.is_iterator(kind.__name__):
             made.traits.add(Trait.ITERATOR)
@@ -213,6 +232,8 @@ class Existing:
             return
         if not conventions.is_familiar(package) and not _is_own(kind):
             made.traits.add(Trait.UNFAMILIAR)
+        if package in ("numpy", "pandas") and kind.__name__ in ("ndarray", "DataFrame", "Series"):
+            made.traits.add(Trait.TABLE)
         if defines(kind, "default_factory"):
             made.traits.add(Trait.GROWS)
         if conventions.draws_later(kind.__name__) and attribute_of(real, "random_state") is None:
@@ -251,12 +272,12 @@ class Existing:
         return Code(global_names(code), node, code, outer, is_plain=True)
 
     def _class(self, kind: type) -> Code:
-        methods = {}
+        methods: dict[str, Value] = {}
         for base in filter(_is_own, reversed(kind.__mro__)):
             for name, member in vars(base).copy().items():
                 function = attribute_of(member, "fget") or attribute_of(member, "__func__") or member
                 if type(function) is FunctionType:
-                    methods[name] = self.value(function)
+                    inherit(methods, {name: self.value(function)})
         return Code(frozenset(), methods=methods)
 
 

@@ -27,6 +27,7 @@ from .effects import position_of
 from .flow import Flow, Rules, Statement, Version, flow_of
 from .joining import Groups, link, shows
 from .library_calls import Act
+from .objects import Trait, has
 from .outcome import Outcome
 from .rewriting import (
     Options,
@@ -180,8 +181,10 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
         return True
     if effects.assigns.keys() - effects.certain:
         return True
-    if isinstance(node, ast.Expr) and Act.PRINTS in effects.own_acts and len(effects.printing) > 1:
-        return True  # As in `print(table.info())`, an argument would print before its turn.
+    prints_twice = isinstance(node, ast.Expr) and Act.PRINTS in effects.own_acts and len(effects.printing) > 1
+    if prints_twice and not (flow.rules.is_notation and effects.called):
+        # As in `print(table.info())`, an argument would print before its turn. `print(train(a))` keeps its steps.
+        return True
 
     def has_result(value: ast.expr) -> bool:
         return any(statement.inputs.get(name.id) for name in free_names(value))
@@ -462,8 +465,9 @@ class _Translation:
         call = self._block_call(group, title, body, inputs, next(iter(keys), VALUE) if is_single else tuple(keys))
         anchor = next(filter(shows, group), group[0]).node
         options = self._options(group)
-        if options and any(each.written.is_fan_out and each.written.options for each in group):
-            self._source.doubts.append(f"line {anchor.lineno}: the items depend on each other, so they are one step")
+        for each in group:
+            if reason := _why_not_apart(each, group):
+                self._source.doubts.append(f"line {each.node.lineno}: the items {reason}, so they are one step")
         value = with_options(at(anchor, call), options)
         self._add(at(anchor, _assignment(VALUE, value)), self._seen(group, inputs), {VALUE: step})
         if not is_single:
@@ -604,6 +608,20 @@ class _Translation:
     def _free_name(self, text: str, others: Iterable[str]) -> StepName:
         taken = ChainMap[str, Any](dict.fromkeys(others), self._kinds)
         return free_name(f"({text})" if text.isidentifier() else text, taken)
+
+
+def _why_not_apart(statement: Statement, group: Sequence[Statement]) -> str:
+    """Return why a comprehension is no fan-out, if its author would expect one."""
+    written, effects = statement.written, statement.effects
+    if not written.is_fan_out:
+        return ""
+    if written.options:
+        return "depend on each other"
+    if statement.changed and (effects.called or has(effects.changes, Trait.INSTANCE)):
+        return f"may change {statement.changed[0]!r}"
+    if effects.called and Act.DRAWS in effects.acts and any(each.seeded is not None for each in group):
+        return "draw from one seeded generator"
+    return ""
 
 
 def _is_for_output(group: Sequence[Statement]) -> bool:

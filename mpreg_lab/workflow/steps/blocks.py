@@ -7,10 +7,11 @@ import importlib
 import io
 import sys
 from collections.abc import Collection, Mapping
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from types import FunctionType, MethodType, MethodWrapperType
-from typing import Any, NamedTuple
+from typing import Any, NoReturn
 
 from .attributes import attribute_of
 from .wrappers import wrapper
@@ -46,7 +47,8 @@ _LOCAL_PACKAGES = (
 _MOST_PARTS = 100
 
 
-class Missing(NamedTuple):
+@dataclass(frozen=True)
+class Missing:
     """Takes the place of a variable that statements have not assigned, or whose value cannot leave their node.
 
     Attributes:
@@ -54,6 +56,15 @@ class Missing(NamedTuple):
     """
 
     kind: str = ""
+
+    def refuse(self, what: str = "this variable") -> NoReturn:
+        """Raise the error for a step that needs the value."""
+        raise TypeError(
+            f"{what} is a {self.kind}, which cannot be sent to another step. Use it in a function"
+        ) from None
+
+    def __getitem__(self, _: object) -> NoReturn:  # Loops call it too.
+        self.refuse()
 
 
 @wrapper
@@ -72,7 +83,12 @@ def run_block(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: A
             names[name] = value
     set_generators(names.pop(GENERATORS, {}))
     before = generator_states() if GENERATORS in outputs else {}
-    FunctionType(body.__code__, names)()
+    try:
+        FunctionType(body.__code__, names)()
+    except NameError as error:
+        if type(value := inputs.get(error.name or "")) is Missing and value.kind:
+            value.refuse(repr(error.name))
+        raise
     if isinstance(outputs, str):
         return _output(names, outputs)
     found = {name: _output(names, name) for name in outputs}
@@ -95,7 +111,7 @@ def variable(name: str, is_needed: bool, *versions: Any) -> Any:
     value = next((each for each in versions if type(each) is not Missing or each.kind), Missing())
     if type(value) is Missing and is_needed:
         if value.kind:
-            raise TypeError(f"{name!r} is a {value.kind}, which cannot be sent to another step. Use it in a function")
+            value.refuse(repr(name))
         raise NameError(f"name {name!r} is not defined")
     return value
 
@@ -142,6 +158,8 @@ def is_local(value: Any, depth: int = 3) -> bool:
     kind = type(value)
     package = str(kind.__module__).partition(".")[0]
     if package in _LOCAL_PACKAGES or (package in ("builtins", "re", "posix", "nt") and kind.__name__ in _LOCAL_TYPES):
+        return True
+    if kind.__module__ == "PIL.ImageDraw":
         return True
     if issubclass(kind, io.IOBase):
         return not issubclass(kind, io.StringIO | io.BytesIO) or value.closed

@@ -34,6 +34,7 @@ def through(k): return of_global(k) + 1
 def count_up():
     global count
     count += 1
+def remember(k): old.append(k)
 def numbers(): yield from (1, 2, 3)
 class Model:
     def __init__(self): self.seen = []
@@ -146,6 +147,28 @@ CELLS = {
         "x = {'a': old}\nprint(x)\nold[0] = 5",
         "count_up()\ncount_up()\nx = abs(count)",
     ],
+    "indirect calls": [
+        "def f(k, to): to.append(k)\nx = load()\na = 1, x\nf(*a)",
+        "def f(k, to): to.append(k)\nx = load()\na = dict(k=1, to=x)\nf(**a)",
+        "def d(f): return lambda *a, **k: f(*a, **k)\ndef f(k, to): to.append(k)\ng = d(f)\nx = load()\ng(1, x)",
+        "from functools import partial\nx = load()\nf = partial(grow, x)\nf()",
+        "x = []\nn = table().city.map(x.append)",
+        "k = 1\nx = Model()\nn = sorted([old], key=x.learn)",
+        "class M(Model):\n    def learn(self, v): return super().learn(v)\nx = M()\nn = x.learn(old)",
+        "class L(list):\n    def append(self, v): super().append(v)\nx = L()\nx.append(1)",
+        "np.random.seed(1)\nx = list(map(np.random.normal, old))",
+    ],
+    "libraries": [
+        "import xml.etree.ElementTree as T\na = T.XML('<a><b/></a>')\nb = a.find('b')\nb.text = 'c'\nx = T.tostring(a)",
+        "from PIL import Image, ImageDraw\na = Image.new('L', (1, 1))\nb = ImageDraw.Draw(a)\nb.point((0, 0), 7)\n"
+        "x = a.tobytes()",
+        "x = np.zeros(4)\na, b = np.split(x, 2)\nb[0] = 1",
+        "x = np.zeros(4)\na = x[1:]\na[0] += 1\nx[x > 0] *= 2",
+        "x = dict(a=np.zeros(1))\nb = x.copy()\nb['a'] += 1",
+        "a = np.full(1, np.nan)\nb = np.nan_to_num(a, copy=False)\nx = a.sum()",
+        "import re\np = re.compile('a.')\nm = p.search('cab')\nx = m.group()",
+        "table().to_html('t.html')\nPath('t.html').rename('u.html')\nx = Path('u.html').read_text()",
+    ],
     "definitions": [
         "import xml.dom.minidom\nx = xml.dom.minidom.parseString('<a/>').firstChild.tagName",
         "from math import *\nx = floor(heavy(old) + pi)",
@@ -217,6 +240,10 @@ def test_a_cell_gives_the_value_and_the_output_of_python(cluster, notebook, kind
         "t = list(zip(old))\na = f(t)\nb = f(t)",
         "def f(k): return k * sum(t)\nt = load()\na = f(1)\nb = f(2)",
         "np.random.seed(0)\nt = np.random.rand(3)\na = heavy(t)\nb = heavy(t, 2)",
+        "def f(t):\n    t = t.copy()\n    t['km'] += 1\nt = table()\na = f(t)\nb = f(t)",
+        "def f(t):\n    t = t[~t.km.isna() & (t.km > 1)]\n    t['m'] = 1\nt = table()\na = f(t)\nb = f(t)",
+        "def f(t):\n    t = t * 2\n    t[0][0] = 1\na = f(matrix)\nb = f(matrix)",
+        "def f(*a): return g(*a)\ndef g(to, t): to.append(len(t))\na = f([], old)\nb = f([], old)",
         "t = table()\na = t.to_csv('a.csv')\nb = pd.read_csv('b.csv')",
         "import matplotlib.pyplot as plt\nplt.figure()\na = heavy(old)\nplt.plot(a)\nb = heavy(old, 2)\nplt.plot(b)",
     ],
@@ -264,6 +291,33 @@ def test_single_assignments_without_changes_are_one_step_each(notebook, text):
     assert [step.name for step in script_of(text, notebook).workflow.steps] == list("tabc")
 
 
+def test_a_printed_call_that_prints_itself_stays_a_step(notebook):
+    script = script_of("a = load()\nprint(loud(a))", execute("def loud(a): print(a)", notebook))
+
+    assert [step.name for step in script.workflow.steps] == ["a", "loud(a)", "print(loud(a))"]
+
+
+@pytest.mark.parametrize(("end", "names"), [("pass", ["x"]), ("plt.close()", ["x[0]", "x[1]"])])
+def test_items_that_draw_in_an_open_figure_are_one_step(notebook, end, names):
+    text = f"import matplotlib.pyplot as plt\ndef f(k): plt.plot(k); {end}\nx = [f(k) for k in (1, 2)]"
+
+    assert [step.name for step in script_of(text, notebook).workflow.steps] == names
+
+
+@pytest.mark.parametrize(
+    ("call", "draws"),
+    [
+        ("Ridge(solver='saga').fit(matrix, [1, 2])", True),
+        ("SGDRegressor().fit(matrix, [1, 2])", True),
+        ("Ridge().fit(matrix, [1, 2])", False),
+    ],
+)
+def test_a_model_with_a_random_solver_runs_with_the_seed(notebook, call, draws):
+    script = script_of(f"from sklearn.linear_model import Ridge, SGDRegressor\nnp.random.seed(0)\nx = {call}", notebook)
+
+    assert bool(before(script, "x")) is draws
+
+
 def test_lines_after_a_false_assertion_do_not_run(cluster, notebook):
     run = cluster.submit(script_of("a = load()\nassert len(a) > 5\nPath('made').touch()", notebook).workflow)
     run.join()
@@ -271,6 +325,25 @@ def test_lines_after_a_false_assertion_do_not_run(cluster, notebook):
     assert type(run.exception) is AssertionError
     assert "line 2" in run.record.failed[0].failure.traceback
     assert not Path("made").exists()
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "def f(): assert not old\nf()\nx = Path('made').touch()",
+        "def f(): Path('a').touch()\ndef g(): Path('b').write_text(Path('a').read_text())\nf()\nx = g()",
+    ],
+)
+def test_a_file_is_written_after_the_checks_and_files_above_it(notebook, text):
+    assert before(script_of(text, notebook), "x") == {"f()"}
+
+
+@pytest.mark.parametrize("use", ["x = list(a)", "for k in a:\n    x = k"])
+def test_a_generator_that_has_stayed_on_its_node_is_named(cluster, notebook, use):
+    script = script_of(f"import difflib\na = difflib.ndiff('a', 'b')\n{use}", notebook)
+
+    with pytest.raises(TypeError, match="is a generator, which cannot be sent"):
+        cluster.run(script.workflow)
 
 
 def test_only_edited_lines_and_their_dependents_run_again(cluster, notebook):
@@ -295,8 +368,9 @@ def test_lines_that_draw_one_figure_save_that_figure(cluster, notebook):
     assert Path("a.png").read_bytes() == Path("b.png").read_bytes()
 
 
-def test_draws_continue_from_the_seed_of_an_earlier_cell(cluster, notebook):
-    notebook["In"] = ["np.random.seed(3)"]
+@pytest.mark.parametrize("first", ["", "import numpy as np; "])
+def test_draws_continue_from_the_seed_of_an_earlier_cell(cluster, notebook, first):
+    notebook["In"] = [f"{first}np.random.seed(3)"]
     np.random.seed(3)
 
     script = script_of("x = np.random.rand()", notebook, assigns=True)
@@ -319,6 +393,10 @@ def test_a_setting_holds_from_its_line_on(cluster, notebook):
     ("text", "words"),
     [
         ("a = load()\nn = grow(a)\nx = len(a)", "line 2 may change 'a'"),
+        ("a = load()\nb = table().km.map(lambda k: a.append(k))\nx = len(a)", "line 2 may change 'a'"),
+        ("a = [[1], [2]]\nx = [grow(v) for v in a]", "line 2: the items may change 'a', so they are one step"),
+        ("def f(): return random.random()\nrandom.seed(1)\nx = [f() for _ in old]", "line 3: the items draw"),
+        ("n = remember(2)\nx = len(old)", "line 1 may change 'old'"),
         ("old.append(1)", "line 1 works on a copy of 'old'"),
         ("x = len(old)\nold = load()", "line 1: 'old' is the step further down"),
         ("k = 1\nx = next(stream)", "line 2 uses 'stream'"),
