@@ -282,6 +282,12 @@ class Flow:
         if self.rules.assigns and isinstance(statement.node, ast.Assign) and isinstance(statement.node.value, ast.Name):
             # Later cells may change it, so both names must come from one result.
             effects.hidden.update(each for each in self._before(statement.node.value.id) if each.code is None)
+        if self.rules.assigns and isinstance(getattr(statement.node, "value", None), ast.List | ast.Tuple | ast.Dict):
+            # Two names of one object would put two copies into the container.
+            inside = ast.iter_child_nodes(statement.node.value) if isinstance(statement.node, ast.Assign) else ()
+            held = {each.id for each in inside if isinstance(each, ast.Name)}
+            counts = Counter(each for name in held for each in self._before(name) if Trait.CONSTANT not in each.traits)
+            effects.hidden.update(each for each, count in counts.items() if count > 1 and each.code is None)
         changes = effects.changes if self.rules.is_notation else effects.changes | effects.hidden
         if self.rules.is_notation:
             self._doubt_hidden_changes(statement)

@@ -20,7 +20,16 @@ from mpreg_lab.errors import NotationError
 from mpreg_lab.parsing import parse_expression
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref
-from mpreg_lab.workflow.steps.blocks import ALIASES, GENERATORS, VALUE, detached, generator_states, run_block, variable
+from mpreg_lab.workflow.steps.blocks import (
+    ALIASES,
+    GENERATORS,
+    VALUE,
+    Missing,
+    detached,
+    generator_states,
+    run_block,
+    variable,
+)
 from mpreg_lab.workflow.steps.step_options import option_name
 
 from .effects import position_of
@@ -510,7 +519,7 @@ class _Translation:
                     or key in self._flow.made_here
                     or (key in self._namespace and self._is_read(source))
                 ):
-                    args.append(_name(key))
+                    args.append(_name(key) if previous else self._argument(key, []))
             if self._flow.latest[key] is source and key.isidentifier():
                 self.cell.outcome.results[key].insert(0, Ref(block)[key])
         call = at(statement.node, ast.Call(_name(SENT_FUNCTION), args, []))
@@ -571,6 +580,8 @@ class _Translation:
 
     def _argument(self, name: str, body: list[ast.stmt]) -> ast.expr:
         """Return the expression for a variable of the notebook. Of an earlier run, only the results are sent."""
+        if name in self._flow.made_here and name not in self._flow.made_here[name].effects.certain:
+            return self._helper(lambda scope: scope.get(name, Missing()))  # Its branch may not have run.
         if not type(self._namespace.get(name)).__module__.startswith("mpreg_lab.") or name in self._flow.made_here:
             return _name(name)
         items = [each for node in body for each in ast.walk(node) if isinstance(each, ast.Subscript)]

@@ -113,6 +113,8 @@ CELLS = {
         "a = table()\nleast = heavy(old)\nx = a.query('km > @least')",
     ],
     "compound": [
+        "k = 0\nif k:\n    x = 1\nif load():\n    x = 2",
+        "k = 0\nif k:\n    a = 1\nx = load()\nif k:\n    x.append(a)",
         "x = load()\nif len(x) > 5:\n    x = 0",
         "if len(load()) > 5:\n    old = 0\nx = heavy(old)",
         "x = 0\nfor i in load():\n    x += i\nwhile x < 50:\n    x *= i",
@@ -316,6 +318,14 @@ def test_a_model_with_a_random_solver_runs_with_the_seed(notebook, call, draws):
     script = script_of(f"from sklearn.linear_model import Ridge, SGDRegressor\nnp.random.seed(0)\nx = {call}", notebook)
 
     assert bool(before(script, "x")) is draws
+
+
+def test_an_assigned_container_has_one_object_for_two_of_its_names(cluster, notebook):
+    run = cluster.run(script_of("a = load()\nb = a or []\nx = [a, b]", notebook, assigns=True).workflow)
+
+    first, second = run["x"]
+
+    assert first is second
 
 
 def test_lines_after_a_false_assertion_do_not_run(cluster, notebook):
