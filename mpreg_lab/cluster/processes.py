@@ -515,6 +515,7 @@ class ProcessLauncher(Launcher):
         self._prepared: dict[NodeName, ProcessHandle] = {}
         self._spare: ProcessHandle | None = None
         self._spare_libraries: tuple[str, ...] = ()
+        self._starting_spare = asyncio.Lock()
         self._ahead: asyncio.Future[None] | None = None
         """Completes when the node that uses the spare process is ready. Others start later: they would delay it."""
         self._closed = False
@@ -603,12 +604,13 @@ class ProcessLauncher(Launcher):
         with contextlib.suppress(ClusterError):
             libraries = await like.libraries()  # Ask now, because its steps may hold the GIL.
             await asyncio.sleep(_SPARE_AFTER_S)
-            has_spare = self._spare is not None and self._spare.alive
-            if self._closed or (has_spare and {*libraries} <= {*self._spare_libraries}):
-                return
-            spare = self._start_process(msgspec.structs.replace(like.spec, name=NodeName("spare")))
-            await spare.prepare(libraries)
-            old, self._spare, self._spare_libraries = self._spare, spare, libraries
+            async with self._starting_spare:  # All nodes ask at about the same time, and one process is enough.
+                has_spare = self._spare is not None and self._spare.alive
+                if self._closed or (has_spare and {*libraries} <= {*self._spare_libraries}):
+                    return
+                spare = self._start_process(msgspec.structs.replace(like.spec, name=NodeName("spare")))
+                await spare.prepare(libraries)
+                old, self._spare, self._spare_libraries = self._spare, spare, libraries
             if old is not None:
                 await old.kill()
 

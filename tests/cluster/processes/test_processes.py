@@ -772,6 +772,29 @@ def test_the_next_node_that_is_replaced_has_already_imported_the_libraries(monke
         until(lambda: launcher._spare not in (None, spare))
 
 
+def test_equal_requests_at_the_same_moment_prepare_one_process(monkeypatch):
+    monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.0)
+    with LocalCluster(1, processes=True) as cluster:
+        launcher = cluster._launcher
+        assert isinstance(launcher, ProcessLauncher)
+        node, start, started = launcher.handles["node-1"], launcher._start_process, []
+        assert isinstance(node, ProcessHandle)
+
+        def start_process(spec):
+            started.append(start(spec))
+            return started[-1]
+
+        async def request_together():
+            answer = asyncio.ensure_future(node.libraries())
+            monkeypatch.setattr(node, "libraries", lambda: answer)
+            await asyncio.gather(launcher._start_spare(node), launcher._start_spare(node))
+
+        monkeypatch.setattr(launcher, "_start_process", start_process)
+        asyncio.run_coroutine_threadsafe(request_together(), node._loop).result(60)
+
+        assert started == [launcher._spare]
+
+
 def test_a_node_with_a_prepared_process_is_ready_before_others_are_started(tmp_path, monkeypatch):
     monkeypatch.setattr(processes, "_SLOW_S", 0.0)
     monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.2)
