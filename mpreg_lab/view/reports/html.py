@@ -347,7 +347,7 @@ def _times(record: RunRecord) -> str:
 def _hiding(static: str) -> str:
     rule = (
         ".jp-OutputArea-child:not(:has(.jp-OutputArea-output *))"
-        f":has(+.jp-OutputArea-child :is({static})){{display:none}}"
+        f":has(~.jp-OutputArea-child :is({static})){{display:none}}"
     )
     return f'<link rel="stylesheet" href="data:text/css,{quote(rule)}">'
 
