@@ -1063,10 +1063,10 @@ class RunScheduler:
             return  # The timer is that of an earlier stay in the pool.
         if node not in looked_at and self._deadlines.is_overdue(key, now_s):
             looked_at.add(node)
+            # The step keeps a timer while the events of the journal are handled. It is due again in this tick.
+            self._deadlines.time_out_at(key, attempt, min(now_s, self._deadlines.deadline_s(key)))
             self._look_at(node)
-            if not self.attempts.is_current(key, attempt):
-                return
-        if self._deadlines.is_overdue(key, now_s):
+        elif self._deadlines.is_overdue(key, now_s):
             self._time_out(key, now_s)
         else:
             self._deadlines.time_out_at(key, attempt, self._deadlines.deadline_s(key))
