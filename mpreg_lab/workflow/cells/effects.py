@@ -600,7 +600,7 @@ class Reader:
         stored = union([*call.args[-1:], *call.keywords.values()]) if conventions.stores_arguments(name) else NOTHING
         if name.startswith(("extend", "update")):
             stored = items(stored) | union(call.keywords.values())
-        self._change(call.keywords.get("out", NOTHING))
+        self._change(call.outputs())
         if name == "nan_to_num" and "copy" in call.keywords and not call.is_on("copy"):
             self._change(call.given)
         if call.is_on("inplace") or (conventions.changes_container(name) and call.is_unused and owner):

@@ -12,6 +12,7 @@ from . import conventions
 from .effects import Effects, Reader
 from .library_calls import Act
 from .objects import NOTHING, Existing, Object, Trait, Value, has, reach, union
+from .refitting import forgets_fits, makes_forgetful, only_fits
 from .rewriting import Written, is_definition, names_in
 from .syntax import root_of
 
@@ -123,6 +124,7 @@ class Flow:
 
     def __init__(self, written: Sequence[Written], namespace: Mapping[str, object], rules: Rules) -> None:
         self.rules, self._namespace = rules, namespace
+        self._written = written
         self.here: list[Statement] = []
         self.steps: list[Statement] = []
         self.latest: dict[str, Version] = {}
@@ -294,6 +296,9 @@ class Flow:
         seeing = self._seeing(changes, effects.reads.keys() | late)
         seeing = [name for name in seeing if name in effects.reads or name not in effects.certain]
         statement.changed = [name for name in seeing if self._is_used_after(name, statement)]
+        if statement.changed and self.rules.is_notation and all(self._is_refitted(name, statement) for name in seeing):
+            statement.changed = []
+            return
         if not statement.changed:
             for name in seeing:
                 if name not in self.latest and isinstance(statement.node, ast.Expr):
@@ -342,6 +347,24 @@ class Flow:
             return True
         if name in self.latest and name in self.latest[name].maker.changed:
             return True  # Its result would have only some of the changes.
+        return self._is_in_later_code(name, statement)
+
+    def _is_refitted(self, name: str, statement: Statement) -> bool:
+        """Whether a variable is a model that is only fitted anew from here on, so that no line sees this fit."""
+        if not only_fits(statement.node, name, may_keep=False):
+            return False
+        if name in self.latest:
+            maker = self.latest[name].maker
+            known = {each: self._namespace[each] for each in maker.inputs.keys() & self._namespace.keys()}
+            if maker.changed or any(maker.inputs.values()) or not makes_forgetful(maker.node, known):
+                return False
+        elif not forgets_fits(self._namespace.get(name)):
+            return False
+        if name in statement.late or self._is_in_later_code(name, statement):
+            return False
+        return all(only_fits(each.node, name, may_keep=True) for each in self._written[statement.position + 1 :])
+
+    def _is_in_later_code(self, name: str, statement: Statement) -> bool:
         later = [other for other, (at, _) in self._last_use.items() if at > statement.position]
         return name in _names_of(self._code_in(union(map(self._before, later))))
 

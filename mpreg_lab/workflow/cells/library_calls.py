@@ -5,9 +5,12 @@ from __future__ import annotations
 import ast
 import itertools
 import re
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
+
+from mpreg_lab.workflow.steps.attributes import attribute_of
 
 from . import conventions
 from .objects import Trait, Value, constant, has, is_table, items, new, part, reach, union
@@ -69,6 +72,13 @@ class LibraryCall:
         """Whether a keyword argument is given, and may be something else than False or None."""
         values = [each.value for each in self.node.keywords if each.arg == keyword]
         return any(not isinstance(each, ast.Constant) or repr(each.value) not in ("False", "None") for each in values)
+
+    def outputs(self) -> Value:
+        """Return the arrays that it writes its result to. A ufunc also takes them by position, after its inputs."""
+        module = sys.modules.get(self.origin.rpartition(".")[0])
+        function = attribute_of(module, self.name)
+        inputs = attribute_of(function, "nin") if type(function).__name__ == "ufunc" else len(self.args)
+        return union(self.args[inputs:]).union(self.keywords.get("out", ()))
 
     def is_setting(self) -> bool:
         """Whether it changes a setting of the process."""

@@ -15,7 +15,8 @@ from mpreg_lab import LocalCluster
 from mpreg_lab.errors import NotationError, WorkflowError
 from mpreg_lab.workflow.cache_options import with_cache
 from mpreg_lab.workflow.cells.export import python_script
-from mpreg_lab.workflow.cells.syntax import WITH_ITEMS
+from mpreg_lab.workflow.cells.syntax import WITH_ITEMS, Source
+from mpreg_lab.workflow.cells.translation import translate
 from mpreg_lab.workflow.notation import parse, to_notation
 from mpreg_lab.workflow.plan import validate
 
@@ -446,3 +447,43 @@ def test_exports_give_the_same_result(cluster, notebook, text):
 def test_a_script_names_the_variable_that_it_cannot_contain(notebook):
     with pytest.raises(WorkflowError, match="'large'"):
         python_script(script_of("large[0] = 1", notebook).workflow)
+
+
+MODELS = """
+from sklearn.linear_model import Lasso
+from sklearn.pipeline import make_pipeline
+def peek(): return m.coef_
+"""
+REFIT = "b = m.fit(matrix, [3, 9]).score(matrix, [1, 2])"
+
+
+@pytest.mark.parametrize("in_cell", [False, True])
+@pytest.mark.parametrize(
+    ("model", "later", "is_apart"),
+    [
+        ("Lasso(0.1)", REFIT, True),
+        ("make_pipeline(Lasso(random_state=0))", REFIT, True),
+        ("Lasso()", "b = [m.fit(matrix, [k, 9]).score(matrix, [1, 2]) for k in (1, 2)]", True),
+        ("make_pipeline(Lasso(warm_start=True))", REFIT, False),
+        ("Lasso(random_state=np.random.RandomState(0))", REFIT, False),
+        ("make_pipeline(Model())", REFIT, False),
+        ("Lasso()", "b = m.partial_fit(matrix, [3, 9])", False),
+        ("Lasso()", f"c = m.predict(matrix)\n{REFIT}", False),
+        ("Lasso()", f"c = peek()\n{REFIT}", False),
+    ],
+)
+def test_a_refit_stays_a_line_of_the_notation_unless_the_first_fit_matters(notebook, model, later, is_apart, in_cell):
+    made = f"m = {model}\n"
+    execute(MODELS if in_cell else MODELS + made, notebook)
+    text = f"{made if in_cell else ''}a = m.fit(matrix, [1, 2]).score(matrix, [1, 2])\n{later}"
+
+    cell = translate(Source(text), notebook, assigns=False, earlier=())
+
+    assert (cell.flow is None) == is_apart
+
+
+@pytest.mark.parametrize(("call", "total"), [("np.add(a, 5, b)", 12), ("np.negative(a, b)", -2), ("np.add(a, b)", 0)])
+def test_a_ufunc_changes_its_positional_output(cluster, notebook, call, total):
+    run = cluster.run(script_of(f"a = np.ones(2)\nb = np.zeros(2)\n{call}\nx = b.sum()", notebook).workflow)
+
+    assert run["x"] == total

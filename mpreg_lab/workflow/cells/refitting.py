@@ -1,0 +1,78 @@
+"""Recognizes the fits of a model that do not depend on its earlier fits, so that each can work on a copy."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Mapping
+from types import FunctionType, ModuleType
+
+from .syntax import root_of
+
+
+def only_fits(statement: ast.stmt, name: str, *, may_keep: bool) -> bool:
+    """Whether each use of a variable fits it anew.
+
+    Args:
+        may_keep: Whether the statement may keep the model that `fit` returns, which a later fit would change.
+    """
+    fitted = set()
+    for node in ast.walk(statement):
+        match node:
+            case ast.Call(ast.Attribute(model, method)):
+                if method in ("fit_transform", "fit_predict") or (method == "fit" and may_keep):
+                    fitted.add(model)
+            case ast.Attribute(ast.Call(ast.Attribute(model, "fit")), used):
+                if used.startswith(("score", "predict", "transform", "decision_function")) or used.endswith("_"):
+                    fitted.add(model)
+    return all(node in fitted for node in ast.walk(statement) if isinstance(node, ast.Name) and node.id == name)
+
+
+def forgets_fits(model: object) -> bool:
+    """Whether a value is from scikit-learn, and none of its parameters carries anything from one fit to the next."""
+    todo, seen = [model], set()
+    for each in todo:
+        if id(each) in seen:
+            continue
+        seen.add(id(each))
+        if type(each) is list or type(each) is tuple:
+            todo += each
+        elif type(each) is dict:
+            if each.get("warm_start", False) is not False:
+                return False
+            todo += each.values()
+        elif _is_of_sklearn(type(each)):
+            attributes = getattr(each, "__dict__", {})
+            todo.append({key: value for key, value in attributes.items() if key == key.strip("_")})
+        elif not _is_plain(each):
+            return False
+    return _is_of_sklearn(type(model))
+
+
+def makes_forgetful(statement: ast.stmt, known: Mapping[str, object]) -> bool:
+    """Whether a statement assigns such a model, made of nothing but scikit-learn and constants."""
+    if not isinstance(statement, ast.Assign) or not isinstance(statement.value, ast.Call):
+        return False
+    for node in ast.walk(statement.value):
+        match node:
+            case ast.keyword("warm_start", ast.Constant(False)):
+                pass
+            case ast.keyword(keyword) if keyword is None or keyword.endswith("warm_start"):
+                return False
+            case ast.keyword("random_state", ast.Call()):
+                return False
+            case ast.Name(name) if name not in known or not _is_plain(known[name]):
+                return False
+    return _is_of_sklearn(known.get(getattr(root_of(statement.value.func), "id", "")))
+
+
+def _is_plain(value: object) -> bool:
+    if value is None or issubclass(type(value), int | float | str):
+        return True
+    kind = value if type(value) is type else type(value)
+    return kind.__module__ == "numpy" or _is_of_sklearn(value)
+
+
+def _is_of_sklearn(definition: object) -> bool:
+    if type(definition) is ModuleType:
+        return definition.__name__.partition(".")[0] == "sklearn"
+    return issubclass(type(definition), type | FunctionType) and str(definition.__module__).startswith("sklearn.")
