@@ -110,6 +110,8 @@ is_familiar = _names(
     "builtins collections datetime decimal fractions numpy pandas pathlib polars re scipy sklearn statsmodels"
 )
 """The packages whose methods follow the conventions above."""
+of_estimators = _names(r"sklearn(\..*)?")
+of_numbers = _names("numpy")
 of_tables = _names(r"(numpy|pandas)\..*")
 returns_views = _names(r"numpy\.split")
 draws_on_image = _names(r"PIL\.ImageDraw\.Draw")

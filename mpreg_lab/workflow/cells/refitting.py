@@ -6,6 +6,7 @@ import ast
 from collections.abc import Mapping
 from types import FunctionType, ModuleType
 
+from . import conventions
 from .syntax import root_of
 
 
@@ -69,10 +70,12 @@ def _is_plain(value: object) -> bool:
     if value is None or issubclass(type(value), int | float | str):
         return True
     kind = value if type(value) is type else type(value)
-    return kind.__module__ == "numpy" or _is_of_sklearn(value)
+    return bool(conventions.of_numbers(str(kind.__module__))) or _is_of_sklearn(value)
 
 
 def _is_of_sklearn(definition: object) -> bool:
     if type(definition) is ModuleType:
-        return definition.__name__.partition(".")[0] == "sklearn"
-    return issubclass(type(definition), type | FunctionType) and str(definition.__module__).startswith("sklearn.")
+        return bool(conventions.of_estimators(definition.__name__))
+    return issubclass(type(definition), type | FunctionType) and bool(
+        conventions.of_estimators(str(definition.__module__))
+    )
