@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import builtins
 import copy
+import math
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -346,12 +347,40 @@ def has_work(item: ast.expr) -> bool:
 
 def is_too_long(items: ast.ListComp | ast.DictComp, namespace: Mapping[str, object]) -> bool:
     """Whether a comprehension is known to have more items than a workflow has steps."""
-    count = 1
-    for level in items.generators:
-        match level.iter:
-            case ast.Call(ast.Name(id="range"), [*_, ast.Constant(value=int(length))]):
-                count *= length
-            case ast.Call(ast.Name(id="range"), [ast.Name(id=name)]) | ast.Name(id=name):
-                known = namespace.get(name)
-                count *= known if type(known) is int else len(known) if isinstance(known, list | tuple | range) else 1
-    return count >= MAX_STEPS
+    return math.prod(_length(level.iter, namespace) for level in items.generators) >= MAX_STEPS
+
+
+def _length(node: ast.expr, namespace: Mapping[str, object]) -> int:
+    """Return the length of an iterable, or 1 if it takes code of the user to tell."""
+    match node:
+        case ast.Call(ast.Name("range"), [_, *_] as bounds):
+            numbers = [_number(each, namespace) for each in bounds]
+            start, stop, step, *_ = [*numbers, 1] if len(numbers) > 1 else [0, *numbers, 1]
+            if start is not None and stop is not None and step:
+                return max(0, -((start - stop) // step))
+        case ast.Call(ast.Name("enumerate" | "sorted" | "reversed" | "list" | "zip"), [_, *_] as given):
+            return min(_length(each, namespace) for each in given)
+        case ast.Name(name):
+            known = namespace.get(name)
+            if isinstance(known, list | tuple | range | set | dict | str):
+                return len(known)
+            if type(known).__name__ in ("ndarray", "Series"):
+                return int(next(iter(getattr(known, "shape", ())), 1))
+    return 1
+
+
+def _number(node: ast.expr, namespace: Mapping[str, object]) -> int | None:
+    match node:
+        case ast.Constant(int(number)):
+            return number
+        case ast.Name(name) if isinstance(known := namespace.get(name), int):
+            return known
+        case ast.Call(ast.Name("len"), [sized]):
+            return _length(sized, namespace)
+        case ast.BinOp(op=ast.Pow(), left=ast.Constant(int(base)), right=ast.Constant(int(power))):
+            return int(base**power)
+        case ast.BinOp(op=ast.Add() | ast.Mult()):
+            left, right = _number(node.left, namespace), _number(node.right, namespace)
+            if left is not None and right is not None:
+                return left + right if isinstance(node.op, ast.Add) else left * right
+    return None

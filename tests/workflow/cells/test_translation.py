@@ -487,3 +487,15 @@ def test_a_ufunc_changes_its_positional_output(cluster, notebook, call, total):
     run = cluster.run(script_of(f"a = np.ones(2)\nb = np.zeros(2)\n{call}\nx = b.sum()", notebook).workflow)
 
     assert run["x"] == total
+
+
+@pytest.mark.parametrize(
+    "items", ["large", "range(len(large))", "range(1, 2 * 10**5 + 1)", "zip(large)", "range(0, 10**6, 200_000)"]
+)
+def test_an_appending_loop_is_a_fan_out_unless_it_has_too_many_items(cluster, notebook, items):
+    execute("def keep(k): return k", notebook)
+    expected = list(eval(items, notebook))
+    workflow = script_of(f"x = []\nfor k in {items}:\n    x.append(keep(str(k)))", notebook).workflow
+
+    assert cluster.run(workflow)["x"] == list(map(str, expected))
+    assert bool(workflow.groups) == (len(expected) == 5)
