@@ -32,7 +32,7 @@ from joblib.parallel import (
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.client.blocking import hide_internal_frames, wait
-from mpreg_lab.client.calls.futures import CallFuture
+from mpreg_lab.client.calls.futures import CallFuture, take_whole_output
 from mpreg_lab.client.calls.open_run import OpenRun, open_run_of
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.loop.pushed import PushedLoop, PushedRange
@@ -458,7 +458,7 @@ class _Tasks:
         items, self.items = self.items, None
         calls, self.calls = self.calls, []
         if items is None:
-            self.output = [call.output.pop() for call in calls if call.output]
+            self.output = [take_whole_output(call) for call in calls if call.output]
         else:
             self.output = items.output()
         if self.error is not None:

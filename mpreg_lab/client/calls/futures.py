@@ -358,6 +358,13 @@ _notes: WeakKeyDictionary[RowRun, set[str]] = WeakKeyDictionary()
 """The notes that the calls of each run have printed."""
 
 
+def take_whole_output(future: CallFuture) -> str:
+    """Return the output of a call that has some, for a loop that prints it. It has the notes of earlier loops too."""
+    printed = future.output.pop()
+    row = future.row
+    return printed if row is None else _run_of(row).table.printed.get(row.key, printed)
+
+
 def print_output(output: list[str]) -> None:
     """Print the output of a call, unless this has been done."""
     with suppress(IndexError):
