@@ -62,6 +62,9 @@ def test_the_timeout_error_names_the_running_steps(cluster, client, tmp_path, mo
     cluster.register(first_hangs(ledger), name="work")
     wait_for_entry_nodes(monkeypatch)
 
-    with pytest.raises(RunTimeoutError, match=r"took longer than 0\.2 s\. In progress: s$"):
+    with pytest.raises(RunTimeoutError) as raised:
         client.run(Workflow([Step("s", "work")]), timeout=0.2)
     ledger.gate.touch()
+
+    # `match` would read the note with the stack too.
+    assert str(raised.value) == "the run took longer than 0.2 s. In progress: s"

@@ -32,6 +32,7 @@ def shell() -> Iterator[InteractiveShell]:
     reset()
     assert shell.history_manager is not None
     shell.history_manager.end_session()
+    shell.restore_sys_module_state()  # Clusters of later tests would find its functions in `__main__`.
     InteractiveShell.clear_instance()
 
 

@@ -14,7 +14,7 @@ def is_worth_showing(record: RunRecord, name: str, value: object) -> bool:
     if value is None:
         # A line such as `print(x)` is named after its code. A notebook does not show its None either.
         return "(" not in name
-    if not is_picture(value):
+    if not is_picture(value) or name not in record.steps:
         return type(value) is not Missing
     # The lines that draw have shown their figure. `fig` and `ax`, which are taken from their step, would repeat it.
     table = record.table
