@@ -93,39 +93,13 @@ CELLS: dict[str, tuple[str, str]] = {
         "a = echo(1",
         unreadable(2, "a = echo(1", "        ^", "not valid Python: '(' was never closed"),
     ),
-    "a statement that is no step": (
-        "a = echo(1)\nimport os",
-        unreadable(3, "import os", "^^^^^^^^^", "imports are not allowed here. Use a separate cell"),
-    ),
-    "a loop": (
-        "for x in [1]:\n    a = echo(x)",
-        unreadable(
-            2,
-            "for x in [1]:",
-            "^^^^^^^^^^^^^",
-            "loops are not allowed here. To call a function repeatedly, write name = [function(x) for x in xs]",
-        ),
-    ),
-    "a value that is no call": (
-        "a = 1 + 2",
-        unreadable(
-            2,
-            "a = 1 + 2",
-            "    ^^^^^",
-            "expected a call, such as function(...). Assign other values in a separate cell",
-        ),
-    ),
-    "a step twice": (
-        "a = echo(1)\na = echo(2)",
-        unreadable(3, "a = echo(2)", "^", "the step 'a' is already defined on line 2. Rename one of them"),
-    ),
     "a step that refers to itself": (
         "a = echo(a)",
         unreadable(
             2,
             "a = echo(a)",
             "         ^",
-            "step 'a' refers to itself: here 'a' is this step, not a variable of the notebook. Rename one of them",
+            "step 'a' refers to itself: neither the notebook nor a line above assigns 'a'",
         ),
     ),
     "an unknown name": (
@@ -190,7 +164,10 @@ CELLS: dict[str, tuple[str, str]] = {
             "step 'a': timeout(s) takes a number of seconds greater than 0, not 0",
         ),
     ),
-    "an unknown result": ("a = echo(1)\nb, a", unreadable(3, "b, a", "^", "'b' is not a step. Steps: a")),
+    "an unknown result": (
+        "a = echo(1)\nb, a",
+        unreadable(3, "b, a", "^", "this raised NameError: name 'b' is not defined"),
+    ),
     "no steps": (
         "# to do",
         "EmptyWorkflowError: the cell has no steps. Write at least one, such as: hello = echo('hi')",
@@ -374,6 +351,9 @@ CELLS: dict[str, tuple[str, str]] = {
         StepTimeoutError in step a on node work
           line 2: a = hang() | timeout(0.5)
 
+        Traceback (most recent call last):
+          File "notebook cell", line 44, in hang
+            await __import__("asyncio").get_running_loop().create_future()
         StepTimeoutError: step 'a' (hang) on node 'work' took longer than 0.5 s; it was running
 
         No step has succeeded.
@@ -387,6 +367,9 @@ LINES: dict[str, tuple[str, str]] = {
         """
         Run(2 steps: 1 done, 1 cancelled)
         RunTimeoutError: the run took longer than 0.5 s. In progress: b
+        step 'b' was here:
+          File "notebook cell", line 44, in hang
+            await __import__("asyncio").get_running_loop().create_future()
 
         Available results: a
         """,
@@ -548,6 +531,7 @@ def shell(bare_shell: InteractiveShell) -> Iterator[InteractiveShell]:
     known = set(bare_shell.user_ns)
     yield bare_shell
     for cluster in running_clusters():
+        cluster.runs.clear()  # Otherwise, the cells of later tests could use their steps.
         cluster.stop()
     for name in set(bare_shell.user_ns) - known:
         if not name.startswith("_"):

@@ -19,6 +19,7 @@ from mpreg_lab.workflow.cells.effects import Reader
 from mpreg_lab.workflow.cells.objects import Existing
 from mpreg_lab.workflow.cells.rewriting import statements_of
 from mpreg_lab.workflow.cells.syntax import Source, free_names
+from mpreg_lab.workflow.cells.translation import own_steps
 from mpreg_lab.workflow.record import RunRecord, RunStatus
 
 
@@ -51,6 +52,8 @@ def names_of_cell(text: str, variables: Mapping[str, object]) -> Mentioned:
             functions = [node.func for node in ast.walk(statement.node) if isinstance(node, ast.Call)]
             found.called.update(function.id for function in functions if isinstance(function, ast.Name))
         found.read.update(in_functions - certain)
+        if early := (found.read & found.assigned) - found.called:
+            found.read.difference_update(early & own_steps(Source(text, variables), variables))
     return found
 
 

@@ -132,6 +132,11 @@ class WorkflowCell:
                 workflow = self._build(draft, name, keep, is_dry=check, assign=assign and not check)
             except NotationError as error:
                 raise self._advised(error, draft, target) from error.__cause__
+            for function in sorted(draft.undefined and draft.undefined & _functions(target)):
+                notebook.say(
+                    f"{function!r} is a function of the cluster, but statements such as for and if call functions of "
+                    f"the notebook. Call it in a separate step, or write name = [{function}(x) for x in xs]"
+                )
             workflow = with_cache(workflow) if cache else workflow
             if check:
                 found = target.check_cache(workflow, sample=sample, timeout=timeout or settings.current.timeout)

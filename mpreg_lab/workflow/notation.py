@@ -115,12 +115,14 @@ class Draft:
     Attributes:
         names: The steps and fan-outs in the order of the text, with their lines, from 1.
         free_names: All other names except functions. They must exist in the notebook or be built-in.
+        undefined: The names that its plain Python uses and the notebook does not have.
         doubts: Messages about lines that can be read in two ways.
     """
 
     def __init__(self, source: Source, cell: Cell) -> None:
         self.names = {name: line.statement.lineno for name, line in cell.lines.items()}
         self.free_names, self.doubts = frozenset(cell.free_names - {ZIP}), tuple(dict.fromkeys(source.doubts))
+        self.undefined = frozenset(cell.undefined)
         self._source, self._cell, self._lines = source, cell, cell.lines
         self._order = _evaluation_order(source, cell.lines)
 

@@ -6,7 +6,7 @@ import weakref
 import pytest
 from IPython.utils.capture import capture_output
 
-from mpreg_lab.errors import MagicError, RoutingError
+from mpreg_lab.errors import CycleError, MagicError, RoutingError
 from tests.notebook import test_magics
 from tests.notebook.test_magics import run
 
@@ -106,6 +106,27 @@ def test_lines_out_of_order_do_not_use_the_previous_run_of_their_cell(shell):
     for number in (1, 2):
         assert said(shell, f"%%mpreg -o run\nb = abs(a)\na = abs({number})") == ""
         assert run(shell, "run['b']") == number
+
+
+@pytest.mark.parametrize("earlier", ["a = abs(1)", "a = int('x')"])
+def test_an_earlier_step_neither_replaces_one_further_down_nor_hides_a_cycle(shell, earlier):
+    said(shell, f"%%mpreg\n{earlier}")
+
+    with pytest.raises(CycleError):
+        run(shell, "%%mpreg\nb = abs(a)\na = abs(b)")
+    run(shell, "%%mpreg -o run\nb = abs(a)\na = abs(2)")
+    assert run(shell, "run['b']") == 2
+
+
+def test_a_method_continues_from_the_earlier_step_of_the_same_name(shell):
+    run(shell, "%%mpreg\ntext = str('a')")
+    run(shell, "%%mpreg -o run\ntext = text.upper()")
+
+    assert run(shell, "run['text']") == "A"
+
+
+def test_a_loop_that_calls_a_function_of_the_cluster_is_told_what_to_write(shell):
+    assert "name = [echo(x) for x in xs]" in said(shell, "%%mpreg\nfor x in [1]:\n    a = echo(x)")
 
 
 def test_a_step_that_has_failed_is_not_replaced_by_an_older_one(shell):

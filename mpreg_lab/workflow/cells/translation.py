@@ -65,6 +65,7 @@ class Cell:
         lines: The line of each step and fan-out.
         returned: The last line, if it names the results to return.
         free_names: The names that it needs from the notebook.
+        undefined: Those that blocks use and the notebook does not have.
         first: The statements that run in the notebook, with their code.
         helpers: Make the values of the names that the translation has added, from the variables of the notebook.
         flow: None if the text is all notation.
@@ -74,6 +75,7 @@ class Cell:
         self.lines: dict[StepName, Line] = {}
         self.returned: Line | None = None
         self.free_names: set[str] = set()
+        self.undefined: set[str] = set()
         self.first: list[tuple[Statement, CodeType]] = []
         self.helpers: dict[str, Callable[[Scope], object]] = {}
         self.outcome = Outcome()
@@ -128,6 +130,18 @@ def translate(source: Source, namespace: Scope, *, assigns: bool, earlier: Colle
     return _Translation(source, namespace, flow, earlier).cell
 
 
+def own_steps(source: Source, namespace: Scope) -> set[str]:
+    """Return the names that mean a step of a text in all its lines. None do unless it is all single assignments."""
+    written = statements_of(source, namespace)
+    try:
+        cell = _as_notation(source, namespace, written)
+    except (NotationError, PlainPython, SyntaxError):
+        return set()
+    if any(name in line.uses.values() for name, line in cell.lines.items()):
+        return set()  # As `rows = sorted(rows)`, it continues from an older value.
+    return set(cell.lines)
+
+
 def _linked_flow(written: Sequence[Written], namespace: Scope, rules: Rules) -> Flow:
     flow = flow_of(written, namespace, rules)
     link(flow, namespace)
@@ -157,10 +171,11 @@ def _needs_repair(flow: Flow) -> bool:
     joined = {other for each in flow.steps if each.is_block or each.joined for other in (each, *each.joined)}
     for each in flow.steps:
         if each in joined and flow.calls_registered(each):
-            flow.doubts.append(
-                f"line {each.node.lineno} calls a registered function, so it works on copies, and other lines do not "
-                "see what it changes"
-            )
+            if any(other.changed or other.is_block or Act.PLOTS in other.effects.acts for other in joined):
+                flow.doubts.append(
+                    f"line {each.node.lineno} calls a registered function, so it works on copies, and other lines do "
+                    "not see what it changes"
+                )
             return False
     if joined or flow.rules.here or any(each.effects.settings for each in flow.here):
         return True
@@ -216,7 +231,11 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
         return False
 
     top = getattr(*call_place(node))
-    return top in effects.local or any(map(is_misread, top.elts if isinstance(top, ast.Tuple) else [top]))
+    # A step reports a result that cannot be sent, where a block would succeed with a placeholder.
+    is_result = flow.rules.is_notation and isinstance(node, ast.Assign) and bool(effects.called)
+    if top in effects.local and not is_result:
+        return True
+    return any(map(is_misread, top.elts if isinstance(top, ast.Tuple) else [top]))
 
 
 def _is_named_call(call: ast.expr, statement: Statement) -> bool:
@@ -559,6 +578,7 @@ class _Translation:
                 ):
                     keywords.append(ast.keyword(name, self._argument(name, body)))
             elif not hasattr(builtins, name) and not _may_assign_first(group, name):
+                self.cell.undefined.add(name)
                 # Its evaluation in the notebook reports it, before anything runs.
                 uses = [each.effects.reads.get(name) for each in group if _is_straight(each.node)]
                 keywords += [ast.keyword(name, at(use, _name(name))) for use in uses if isinstance(use, ast.Name)][:1]
