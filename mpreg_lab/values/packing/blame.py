@@ -225,6 +225,8 @@ def _children(value: Any) -> Iterator[tuple[str, Any]]:
             yield f"'s variable {name!r}", item
         for item in (*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values()):
             yield "'s default value", item
+        for name, item in vars(value).copy().items():
+            yield f".{name}", item
     elif isinstance(value, (staticmethod, classmethod)):
         yield "", value.__func__
     elif isinstance(value, partial):
