@@ -35,6 +35,9 @@ class Interrupt:
             return
         if code.co_filename == threading.__file__ and code.co_name in _LOCKS:
             return
+        if event == "c_return" and function.__name__ == "__enter__":
+            # Since 3.14, `with lock:` reports this call. Only 3.14 handles signals here, which no code can guard.
+            return
         self.left -= 1
         if not self.left:
             sys.setprofile(None)

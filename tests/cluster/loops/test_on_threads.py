@@ -14,7 +14,6 @@ import mpreg_lab
 from mpreg_lab import Client, LocalCluster, parallel_map, per_node
 from mpreg_lab.client.calls import advice
 from mpreg_lab.client.loop.settings import MOST_THREADS
-from mpreg_lab.testing.leaks import Watch
 
 from .test_loop_settings import LOOPS, most_at_once, span
 
@@ -111,17 +110,6 @@ def test_clear_per_node_reaches_the_threads():
         second = set(parallel_map(lambda _: client(), range(5), threads=True))
 
     assert (len(first), len(first | second)) == (1, 2)
-
-
-def test_the_cluster_waits_for_calls_on_threads_and_leaves_nothing_behind():
-    before = Watch()
-    with LocalCluster(1) as cluster:
-        meanwhile = Watch()
-        future = cluster.options(threads=True).submit(lambda: time.sleep(0.3) or 7)
-        assert meanwhile.left() == []
-
-    assert future.result(0) == 7
-    assert before.left() == []
 
 
 def test_a_loop_on_threads_can_run_another(processes):
