@@ -360,6 +360,7 @@ _notes: WeakKeyDictionary[RowRun, set[str]] = WeakKeyDictionary()
 
 def take_whole_output(future: CallFuture) -> str:
     """Return the output of a call that has some, for a loop that prints it. It has the notes of earlier loops too."""
+    assert future.output
     printed = future.output.pop()
     row = future.row
     return printed if row is None else _run_of(row).table.printed.get(row.key, printed)
