@@ -102,11 +102,6 @@ class Printed:
             self._notices += (notice,)
             self._writes += 1
 
-    @property
-    def is_empty(self) -> bool:
-        """Whether the step has not printed, reported or drawn anything."""
-        return not self._writes
-
     def news(self) -> tuple[str, Progress | None] | None:
         """Return the output so far and the progress, or None if both are unchanged. Can be called on any thread."""
         if self._writes == self._seen:

@@ -6,6 +6,7 @@ microseconds. These containers answer the same questions, and compute a row when
 
 from __future__ import annotations
 
+import struct
 from array import array
 from bisect import bisect, insort
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -119,7 +120,8 @@ class Times(Sequence[float]):
 
 def pack_offsets(times_s: Iterable[float], origin_s: float) -> bytes:
     """Return the offsets of times from an origin, for `Times.unpacked`."""
-    return array("f", [time_s - origin_s for time_s in times_s]).tobytes()
+    offsets = [time_s - origin_s for time_s in times_s]
+    return struct.pack(f"{len(offsets)}f", *offsets)  # Filling an array takes three times as long.
 
 
 class ItemNames(Sequence[StepName]):

@@ -52,6 +52,7 @@ from mpreg_lab.workflow.record import StepStatus
 from mpreg_lab.workflow.scheduling.batch_sizes import can_be_batched
 from mpreg_lab.workflow.scheduling.fallbacks import FEWEST_FOR_SHARE, are_too_many
 from mpreg_lab.workflow.steps.limits import MAX_STEPS, length_of_shortest
+from mpreg_lab.workflow.steps.notices import NOTICE_MARK
 from mpreg_lab.workflow.steps.step_options import RAISE, SKIP
 from mpreg_lab.workflow.steps.wrappers import name_of, user_function
 
@@ -120,6 +121,7 @@ class MapResults(Iterator[Result]):
             go_on: The advice for a failed item, in the words of the caller's entrance.
         """
         self._mapping.go_on = go_on
+        self._mapping.is_read_at_once = True
         found: list[Any] = []
         try:
             while True:
@@ -216,6 +218,8 @@ class Mapping:
         self.left_out: list[int] = []
         self.replaced: list[int] = []
         self.go_on = _GO_ON
+        self.is_read_at_once = False
+        """Whether no code of the user runs between two results."""
         self._all_ranges: list[tuple[RowRun, range]] = []
         """Empty with a buffer, because an endless map would collect them forever."""
         self._finished: Callable[[], dict[int, Any]] | None = None
@@ -295,10 +299,12 @@ class Mapping:
                     if printed := run.table.printed:
                         if key in printed:
                             terminal.write(terminal.without_repeats(warn_again(printed[key], self._notes), self._notes))
-                        # As in a plain loop, the output of a later item follows the results before it.
-                        most = next(filter(printed.__contains__, range(key + 1, key + most)), key + most) - key
+                        most = self._count_before_output(printed, range(key, key + most))
                     self.arrived += reversed(self._runs.take_range(run, range(key, key + most)))
                     if self.arrived:
+                        if printed and self.is_read_at_once:
+                            later = map(printed.get, range(key + 1, key + len(self.arrived)))
+                            terminal.write(terminal.without_repeats("".join(filter(None, later)), self._notes))
                         key += len(self.arrived)
                         yield self.arrived.pop()
                         continue
@@ -319,6 +325,13 @@ class Mapping:
                 run.on_failure.remove(self._on_failure)
             if self._ranges:
                 self.owner.call_soon(self.cancel)  # The garbage collector may be the caller.
+
+    def _count_before_output(self, printed: dict[int, str], keys: range) -> int:
+        """Return how many of these results come before output that must wait for them, as in a plain loop."""
+        for key in filter(printed.__contains__, keys[1:]):
+            if not self.is_read_at_once or NOTICE_MARK in printed[key]:  # A filter can turn a notice into an error.
+                return key - keys.start
+        return len(keys)
 
     def _may_use_threads(self) -> bool:
         is_bound = any(self._options.get(name) for name in ("limit", "rate", "node", "resources"))

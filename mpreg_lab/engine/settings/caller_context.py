@@ -11,9 +11,9 @@ import importlib
 import json
 import sys
 import types
-from collections.abc import Awaitable, Callable, Generator, Mapping
+from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping
 from contextvars import Context, copy_context
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
 from mpreg_lab.engine.program import program
@@ -63,23 +63,45 @@ class CallerContext:
 
     def enter_thread(self) -> None:
         """Give the current thread the settings that libraries keep for each thread."""
+        for apply in self._thread_setters():
+            apply()
+
+    def _thread_setters(self) -> list[Callable[[], object]]:
+        """Return a function for each imported library that has such settings. Call them on the current thread."""
+        owns_process = not program.is_here
+        setters = []
         for name in _PER_THREAD:
             if name in sys.modules:
-                adapter(name).use_settings(self._per_thread.get(name, _NONE), owns_process=not program.is_here)
+                setters.append(adapter(name).setter_of(self._per_thread.get(name, _NONE), owns_process=owns_process))
         if _has_old_numpy():
-            adapter("old_numpy").use_settings(self._old_numpy, owns_process=not program.is_here)
+            setters.append(partial(adapter("old_numpy").use_settings, self._old_numpy, owns_process=owns_process))
+        return setters
 
-    def enter(self, entered: Context | None = None) -> Context:
-        """Prepare the current thread for a step. Return context variables that only this step has.
-
-        Args:
-            entered: Unused variables from an earlier call, with what the node has added to them.
-        """
+    def enter(self) -> Context:
+        """Prepare the current thread for a step. Return context variables that only this step has."""
         self.enter_thread()
-        variables = (self._variables if entered is None else entered).copy()
+        variables = self._variables.copy()
         if self._has_decimal:
             variables.run(_copy_decimal_context)
         return variables
+
+    def enter_each(self, entered: Context) -> Iterator[Context]:
+        """Do the same for each item of a batch. The libraries are only looked up again after an import.
+
+        Args:
+            entered: Unused variables from `enter`, with what the node has added to them.
+        """
+        modules = sys.modules
+        while True:
+            count = len(modules)
+            setters = self._thread_setters()
+            while len(modules) == count:
+                for apply in setters:
+                    apply()
+                variables = entered.copy()
+                if self._has_decimal:
+                    variables.run(_copy_decimal_context)
+                yield variables
 
     @property
     def settings(self) -> str:
@@ -140,7 +162,6 @@ def awaited_in(variables: Context, awaitable: Awaitable[Any]) -> Generator[Any, 
 
 def _has_old_numpy() -> bool:
     """Whether NumPy is imported, in a version whose settings are not all in context variables."""
-    # Each item of a loop asks, so the usual answer takes no further call.
     version: str = getattr(sys.modules.get("numpy"), "__version__", "")
     return version.startswith(("1.", "2.0.")) and imported("numpy") is not None
 

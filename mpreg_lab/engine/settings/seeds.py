@@ -80,11 +80,17 @@ class Seed(NamedTuple):
         """Return 32 bits, which is all that many libraries accept. They differ between the items of a loop."""
         # A hash of the position would give two of 100,000 items the same number. Each of these steps is reversible.
         value = self.position
-        keys: tuple[int, ...] = struct.unpack("<8I", Seed(self.number, -1).wide(purpose))
-        for factor, offset in zip(keys[::2], keys[1::2], strict=True):
-            value = (value * (factor | 1) + offset) % (1 << 32)
+        for factor, offset in _rounds_of(self.number, purpose):
+            value = (value * factor + offset) & 0xFFFFFFFF
             value ^= value >> 16
         return value
+
+
+@lru_cache(64, typed=True)
+def _rounds_of(number: int, purpose: str) -> list[tuple[int, int]]:
+    """Return the odd factors and the offsets with which `narrow` mixes the positions of a loop."""
+    keys = struct.unpack("<8I", Seed(number, -1).wide(purpose))
+    return [(factor | 1, offset) for factor, offset in zip(keys[::2], keys[1::2], strict=True)]
 
 
 def seed_of(number: int, position: int | None, step: str) -> Seed:

@@ -6,7 +6,6 @@ Each call is still a step, with its own name, output and outcome. Successes with
 from __future__ import annotations
 
 import math
-from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from contextvars import Context
@@ -42,11 +41,9 @@ from mpreg_lab.values.copies.differences import check_arguments, received
 from mpreg_lab.values.copies.originals import Originals, repeated_in
 from mpreg_lab.values.items import (
     Item,
-    SmallResult,
     ToCopy,
     arguments_in,
     may_have_objects,
-    payload_of,
     small_result_of,
 )
 from mpreg_lab.values.packing.known_classes import KnownClasses
@@ -73,7 +70,8 @@ class BatchCalls(Sequence[Call]):
     Attributes:
         caching: The cache options of the calls that are items.
         todo: The positions of the calls that have not begun. Threads take from it without a lock.
-        done: The key, start, end and result of each call that has not been reported.
+        done: The key, start, end and result of each call that has not been reported, in one flat list. A tuple for
+            each would keep the garbage collector busy.
         of_cache: The outcomes of those among them that have used the cache, by their keys.
         printed: The output of those among them that have any, by their keys.
         items: The arguments of the calls. None until `load` has succeeded.
@@ -88,7 +86,7 @@ class BatchCalls(Sequence[Call]):
         self.keys = batch.keys
         self.steps = batch.steps
         self.todo = iter(range(len(self.keys)))
-        self.done: deque[tuple[int, float, float, SmallResult]] = deque()
+        self.done: list[Any] = []
         self.of_cache: dict[int, CallReturned] = {}
         self.printed: dict[int, str] = {}
         self.items: Sequence[Item] | None = None
@@ -188,13 +186,14 @@ class BatchCalls(Sequence[Call]):
         """Return the outcome of the calls in `done`, and remove them. Only one thread may do this at a time."""
         if not self.done:
             return None
-        take = self.done.popleft
-        keys, began_s, ended_s, values = zip(*[take() for _ in range(len(self.done))], strict=True)
+        taken = self.done.copy()
+        del self.done[: len(taken)]  # The thread of the batch may have added more.
+        keys, began_s, ended_s, values = (taken[field::4] for field in range(4))
         origin_s = began_s[0]
         began = pack_offsets(began_s, origin_s)
         ended = pack_offsets(ended_s, origin_s)
         total_s = sum(map(sub, ended_s, began_s))
-        done = BatchReturned(spans_of(keys), list(values), origin_s, began, ended, total_s, runtime.monotonic())
+        done = BatchReturned(spans_of(keys), values, origin_s, began, ended, total_s, runtime.monotonic())
         if self.printed:
             done = replace(done, printed={key: self.printed.pop(key) for key in keys if key in self.printed})
         if not self.of_cache:
@@ -314,7 +313,7 @@ def _make_quick_calls(
     result_bytes = 0 if entered.loop is None else entered.loop.result_bytes
     submitted = entered.submitted
     context = None
-    prepared = Context()
+    each_variables: Iterator[Context] = iter(())
     meter, job.meter = job.meter, None  # Reading it takes longer than a brief call. The first call was measured.
     assert meter is not None
     meter.read(now(), alone=caller.was_alone(now()))
@@ -341,7 +340,8 @@ def _make_quick_calls(
                     entered = calls.without_arguments(at)
                     prepared = caller.enter(job, entered, printed)
                     context = context_of(run, job.settings, key)
-                variables = context.enter(prepared)
+                    each_variables = context.enter_each(prepared)
+                variables = next(each_variables)
                 variables.run(set_step, (run, steps[at], 1, node, printed))
                 if guards is None:
                     guards = Guards(called, run, steps[at], caller.copies(job, entered), takes_turns=turn is not None)
@@ -384,23 +384,22 @@ def _make_quick_calls(
                 # Taken now, because a warning needs a step whose outcome has not been stored yet.
                 following = next(todo, None)
                 is_last = following is None or following in others or memory.is_tight
-                has_changes = state is not None and state.has_changes
+                has_changes = state is not None and state.has_changes()
                 if after_last is not None and (is_last or has_changes or job.dropped):
                     variables.run(after_last)
-                is_plain = not (holding and (run, steps[at], 1) in holding)
+                is_plain = not holding or (run, steps[at], 1) not in holding
                 if (ran_s := ended_s - began_s) >= filling_s:
                     grown_bytes = meter.large_growth(ended_s, alone=caller.was_alone(calls.began_s))
                     is_plain = is_plain and grown_bytes is None
                 if is_plain and (small := small_result_of(value, classes, result_bytes)) is not ...:
-                    if not printed.is_empty and (text := printed.take()):
+                    text = printed.take()
+                    if text:
                         calls.printed[key] = text
-                        if journal is not None:
-                            journal.ended(run, CallReturned(key, 1, 0.0, ran_s, 0.0, payload_of(small), text))
-                    elif journal is not None:
-                        journal.returned(tag, key, ran_s, small)
+                    if journal is not None:
+                        journal.returned(tag, key, ran_s, small, text)
                     job.since_s = None
                     job.told = False
-                    calls.done.append((key, began_s, ended_s, small))
+                    calls.done.extend((key, began_s, ended_s, small))
                 else:
                     del args, kwargs, item  # Otherwise, a result that is an argument would be copied.
                     value = copied_result(value)
@@ -410,11 +409,13 @@ def _make_quick_calls(
                     put(job, outcome)
                     del outcome
             except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
+                if is_ours:
+                    context = None  # The exception may have ended `each_variables`.
                 call = calls.without_arguments(at)
                 put(job, caller.raised(job, call, error, began_s, printed, None, __file__, is_ours=is_ours))
                 following = next(todo, None) if following == at else following
                 is_last = False
-                has_changes = state is not None and state.has_changes
+                has_changes = state is not None and state.has_changes()
             if has_changes:
                 # The next call is made like any other, which restores the process before it.
                 caller.leave(job, calls.without_arguments(at))

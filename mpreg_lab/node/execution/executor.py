@@ -568,7 +568,7 @@ class Executor:
         elif self.journal is not None:
             self.journal.returned(tag_of(job.run), outcome.key, outcome.ran_s, small)
         began_s, job.since_s, job.told = job.since_s, None, False
-        calls.done.append((outcome.key, began_s, began_s + outcome.ran_s, small))
+        calls.done.extend((outcome.key, began_s, began_s + outcome.ran_s, small))
         return True
 
     # --- reports. The caller has the lock ---

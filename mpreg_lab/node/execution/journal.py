@@ -28,6 +28,7 @@ from mpreg_lab.protocol.messages import CallFailed, CallReturned, CallsDone, Out
 from mpreg_lab.types import RunId
 from mpreg_lab.values.comparing.hashing import digest_of
 from mpreg_lab.values.items import SmallResult, payload_of
+from mpreg_lab.workflow.steps.text import whole
 
 _MARKER_BYTES = 8
 _START = struct.Struct("<QIId")
@@ -37,6 +38,7 @@ _MESSAGE = -1.0
 _STARTS = 1 << 15
 _OUTCOMES_AT = _MARKER_BYTES + _STARTS * _START.size
 SIZE_BYTES = _OUTCOMES_AT + (8 << 20)
+_LARGEST_BYTES = SIZE_BYTES // 16
 RESULT_BYTES_PER_S = 20e6
 """The entry node adds the time for a result at this speed to that of its step. So a node receives no more steps in
 advance than the journal can hold results of."""
@@ -63,10 +65,14 @@ class Journal:
         self.places = chain.from_iterable(repeat(range(_MARKER_BYTES, _OUTCOMES_AT, _START.size)))
         memory.seek(_OUTCOMES_AT)
 
-    def returned(self, tag: int, key: int, ran_s: float, value: SmallResult) -> None:
-        """Note the result of a call in a batch."""
+    def returned(self, tag: int, key: int, ran_s: float, value: SmallResult, printed: str = "") -> None:
+        """Note the result and the output of a call in a batch."""
+        if printed:
+            if len(printed) >= _LARGEST_BYTES:  # It has figures.
+                return
+            printed = whole(printed)
         checksum = crc32(value) if type(value) is bytes else 0
-        record = _encode((self._marker, tag, key, ran_s, checksum, value, self._marker))
+        record = _encode((self._marker, tag, key, ran_s, checksum, value, printed, self._marker))
         try:
             self._memory.write(record)
         except ValueError:
@@ -79,7 +85,7 @@ class Journal:
             return
         with suppress(MpregError):  # It cannot be sent either, and the step fails with the reason.
             parts = codec.parts(CallsDone(run, (outcome,)))
-            if sum(map(len, parts)) < SIZE_BYTES // 16:
+            if sum(map(len, parts)) < _LARGEST_BYTES:
                 self.returned(tag_of(run), outcome.key, _MESSAGE, b"".join(parts))
 
 
@@ -113,17 +119,17 @@ class Crash:
     def outcomes(self, run: RunId, keys: set[int]) -> Iterator[Outcome]:
         """Yield the outcomes of these steps, as far as they are in the journal."""
         journal, marker, end = self._journal, self._marker, _OUTCOMES_AT
-        prefix = _encode((marker, tag_of(run), *[None] * 5))[:-5]
+        prefix = _encode((marker, tag_of(run), *[None] * 6))[:-6]
         while (start := journal.find(prefix, end)) >= 0:
             end = start + len(prefix)
             try:
                 record = journal[start : journal.index(marker, end) + _MARKER_BYTES]
-                _, _, key, ran_s, checksum, value, _ = msgspec.msgpack.decode(record)
+                _, _, key, ran_s, checksum, value, printed, _ = msgspec.msgpack.decode(record)
             except (ValueError, msgspec.DecodeError):
                 continue  # The process has ended while it was written.
             if key not in keys or (type(value) is bytes and crc32(value) != checksum):
                 continue
             if ran_s != _MESSAGE:
-                yield CallReturned(key, 1, 0.0, ran_s, 0.0, payload_of(value))
+                yield CallReturned(key, 1, 0.0, ran_s, 0.0, payload_of(value), printed)
             elif type(message := codec.decode(value)) is CallsDone:
                 yield from message.outcomes

@@ -121,10 +121,11 @@ class ModuleCopies:
                 with suppress(AttributeError, ImportError):
                     delattr(place.owner(), place.attribute)
 
-    @property
     def has_changes(self) -> bool:
         """Whether `restore` has something to undo."""
-        for variables, name, value, items in tuple(self._settings.values()) if self._settings else ():
+        if not self._settings:  # Each item of a loop asks.
+            return False
+        for variables, name, value, items in tuple(self._settings.values()):
             if variables.get(name, variables) is not value:
                 return True
             try:

@@ -102,10 +102,9 @@ class ProcessState:
         for part, by in changes:
             self._warn(part, by, step)
 
-    @property
     def has_changes(self) -> bool:
         """Whether running steps have changed the process."""
-        if self._changed or modules.has_changes:
+        if self._changed or modules.has_changes():
             return True
         # Comparing the options takes as long as all other work for an item.
         return self._may_have_set_options and adapter("pandas").options() != self._pandas

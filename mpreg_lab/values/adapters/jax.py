@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from functools import cache
+from collections.abc import Callable, Mapping
+from functools import cache, partial
 from typing import Any
 
 from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, changed_options, imported
@@ -59,7 +59,12 @@ def settings() -> dict[str, Any]:
     return of_thread | {f"jax_{name}": value for name, value in changed.items()}
 
 
-def use_settings(wanted: Mapping[str, Any], **_: bool) -> None:
+def setter_of(wanted: Mapping[str, Any], **_: bool) -> Callable[[], object]:
+    """Return a function that applies the result of `settings` to the current thread."""
+    return partial(use_settings, wanted)
+
+
+def use_settings(wanted: Mapping[str, Any]) -> None:
     """Apply the result of `settings` to the current thread."""
     config = imported("jax._src.config")
     if not hasattr(config, "config_ext"):  # Earlier versions do not tell the values of threads apart.

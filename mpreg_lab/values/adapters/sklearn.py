@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from mpreg_lab.values.inspection.libraries import imported
@@ -15,7 +16,15 @@ def settings() -> dict[str, Any]:
     return {name: value for name, value in config.items() if value != module._global_config.get(name)}
 
 
-def use_settings(wanted: Mapping[str, Any], **_: bool) -> None:
+def setter_of(wanted: Mapping[str, Any], **_: bool) -> Callable[[], object]:
+    """Return a function that applies the result of `settings` to the current thread."""
+    if wanted or (module := imported("sklearn._config")) is None:
+        return partial(use_settings, wanted)
+    # A thread without a configuration gets the default one. Comparing it would take longer than a brief item.
+    return vars(module._threadlocal).clear
+
+
+def use_settings(wanted: Mapping[str, Any]) -> None:
     """Apply the result of `settings` to the current thread."""
     if (module := imported("sklearn._config")) is None:
         return

@@ -211,6 +211,11 @@ def settings() -> dict[str, Any]:
     return found
 
 
+def setter_of(wanted: Mapping[str, Any], *, owns_process: bool) -> Callable[[], object]:
+    """Return a function that applies the result of `settings` to the current thread."""
+    return partial(use_settings, wanted, owns_process=owns_process)
+
+
 def use_settings(wanted: Mapping[str, Any], *, owns_process: bool) -> None:
     """Apply the result of `settings` to the current thread. The default dtype is the same for all threads."""
     if (torch := imported("torch")) is None:

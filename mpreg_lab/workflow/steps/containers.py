@@ -10,6 +10,7 @@ import math
 from collections import ChainMap, OrderedDict, UserDict, UserList, deque
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from itertools import chain
 from operator import is_
 from types import MemberDescriptorType
 from typing import Any
@@ -51,18 +52,16 @@ def find(containers: Iterable[Any], kind: type, max_depth: float = math.inf) -> 
     while level:
         if depth > max_depth:
             raise TooDeepError
-        below: list[Any] = []
-        for container in level:
-            if id(container) not in seen:
-                seen.add(id(container))
-                items = _items(container)
-                kinds = set(map(type, items))
-                if kind in kinds:
-                    found += [item for item in items if type(item) is kind]
-                    kinds.discard(kind)
-                if _has_containers(kinds):
-                    below += filter(is_container, items)
-        level, depth = below, depth + 1
+        by_address = {id(container): container for container in level if id(container) not in seen}
+        seen.update(by_address)
+        items = _items_of_all(by_address.values())
+        kinds = set(map(type, items))
+        if kind in kinds:
+            found += [item for item in items if type(item) is kind]
+            kinds.discard(kind)
+        inner = {each for each in kinds - ATOMS if not _BASES.isdisjoint(each.__mro__)}
+        level = [item for item in items if type(item) in inner] if inner else []
+        depth += 1
     return found
 
 
@@ -101,6 +100,20 @@ def _has_containers(kinds: set[type]) -> bool:
 
 def _base(container: Any) -> Any:
     return next(kind for kind in type(container).__mro__ if kind in _BASES)
+
+
+def _items_of_all(containers: Collection[Any]) -> Collection[Any]:
+    """Return what some containers refer to. Thousands of rows need no call for each."""
+    if len(containers) == 1:
+        return _items(*containers)
+    if not all(map(_has_only_items, set(map(type, containers)))):
+        return list(chain.from_iterable(map(_items, containers)))
+    return list(chain.from_iterable(containers))
+
+
+def _has_only_items(kind: Any) -> bool:
+    """Whether iteration yields all that a container refers to, as for a named tuple."""
+    return kind in _SEQUENCES or (kind.__iter__ is tuple.__iter__ and not kind.__dictoffset__)
 
 
 def _items(container: Any, *, values_only: bool = False) -> Collection[Any]:
