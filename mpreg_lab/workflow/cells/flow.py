@@ -256,17 +256,21 @@ class Flow:
                 if is_for_later_cells and has(self._reader.variable(name), Trait.LOCAL):
                     self._run_here(statement, f"makes {name!r}, which a node cannot send back")
         for name, version in statement.inputs.items():
-            if version is not None and has(reach(self._before(name)), Trait.FIGURE):
+            objects = [each for each in reach(self._before(name)) if each.traits]
+            if version is not None and has(objects, Trait.FIGURE):
                 statement.figures.add(version.maker)
-            if has(reach(self._before(name)), Trait.LOCAL):
+            if has(objects, Trait.LOCAL):
                 if version is not None:
                     self._join(statement, version.maker)
                 elif is_free or (has(self._before(name), Trait.FIGURE) and Act.PLOTS in statement.effects.acts):
                     self._run_here(statement, f"uses {name!r}, which cannot be sent to a node")
         if Act.PLOTS in statement.effects.acts and Act.OPENS_FIGURE not in statement.effects.acts:
             plots = [each for each in (*self.here, *self.steps) if Act.PLOTS in each.effects.acts]
-            if plots and plots[-1].is_here and Act.CLOSES_FIGURE not in plots[-1].effects.acts:
-                self._join(statement, plots[-1])
+            if plots and Act.CLOSES_FIGURE not in plots[-1].effects.acts:
+                if plots[-1].position < self.rules.here:  # Also if it has only just moved, which saves a pass.
+                    self._run_here(statement, f"belongs to line {plots[-1].node.lineno}")
+                elif plots[-1].is_here:
+                    self._join(statement, plots[-1])
 
     def _run_here(self, statement: Statement, reason: str) -> None:
         if statement.position >= self.rules.here:
@@ -339,7 +343,7 @@ class Flow:
         names = {*self._values, *self._last_use}
         changes = changes & reach(union(map(self._before, names)))
         if self.rules.assigns and changes:
-            names.update(name for name in list(self._namespace) if name[:1] != "_" and name not in ("In", "Out"))
+            names.update(self._existing.may_hold(changes))
         return sorted(name for name in names if not changes.isdisjoint(reach(self._before(name))))
 
     def _is_used_after(self, name: str, statement: Statement) -> bool:
@@ -392,19 +396,19 @@ class Flow:
 
     def _follow_functions(self, statement: Statement, code: set[Object]) -> None:
         """Let the functions that a statement may call see the current values of their global variables."""
-        names = statement.effects.reads.keys() | _names_of(code)
+        held = {name: reach(self._before(name)) for name in statement.effects.reads.keys() | _names_of(code)}
+        stale_names = self._stale_names(statement, code, held)
         for function in code:
             assert function.code is not None
             maker = self._makers.get(function)
             if maker is statement:
                 self._read(statement, function.code.names - statement.effects.certain)
                 continue
-            used = [(name, each) for each in self._code_in([function]) for name in _names_of([each])]
-            stale = sorted(name for name, user in used if self._is_stale(name, user, statement))
+            stale = sorted(stale_names[function])
             if not stale:
                 continue
             self._read(statement, function.code.names - statement.effects.certain)
-            holders = [name for name in names if function in reach(self._before(name))]
+            holders = [name for name, objects in held.items() if function in objects]
             is_named = all(self._before(name) == {function} and name not in self.latest for name in holders)
             if function.code.is_plain and is_named:
                 statement.detached.update(holders)
@@ -421,6 +425,25 @@ class Flow:
             # The function may be called before the statement assigns one of its variables.
             if not hasattr(statement.node, "body") or function.code.names & self._values.keys():
                 self._read(statement, function.code.names)
+
+    def _stale_names(
+        self, statement: Statement, code: set[Object], held: Mapping[str, set[Object]]
+    ) -> dict[Object, set[str]]:
+        """Return the stale variables of each function, with those of the functions that it may call."""
+        stale = {each: {name for name in _names_of([each]) if self._is_stale(name, each, statement)} for each in code}
+        todo = [each for each in code if stale[each]]
+        if not todo:
+            return stale
+        callers: dict[Object, list[Object]] = {each: [] for each in code}
+        for caller in code:
+            for called in code & reach([caller]).union(*(held[name] for name in _names_of([caller]))):
+                callers[called].append(caller)
+        for called in todo:
+            for caller in callers[called]:
+                if not stale[called] <= stale[caller]:
+                    stale[caller] |= stale[called]
+                    todo.append(caller)
+        return stale
 
     def _is_stale(self, name: str, function: Object, statement: Statement) -> bool:
         """Whether a function would find another value in its own global variables than the cell has."""

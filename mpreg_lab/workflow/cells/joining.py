@@ -121,18 +121,19 @@ def _sources(statement: Statement) -> set[Statement]:
 
 def _may_share_file(earlier: Statement, later: Statement) -> bool:
     first, second = earlier.effects, later.effects
-    paths, others = (
-        [text for text in each.texts if _PATH.fullmatch(text[-200:].replace(" ", ""))] for each in (first, second)
-    )
-    is_named = any(path in other or other in path for path in paths for other in others)
     if not (first.own_acts | second.own_acts) & _FILES:
         # Functions that only write, or calls of one function, usually have a file each or share a log.
         is_read = Act.WRITES_FILE in first.acts and second.acts & {Act.READS_FILE, Act.LISTS_FILES}
         if first.called == second.called or not is_read:
             return False
         if Act.WRITES_FILE in second.acts:
-            return is_named or not paths or not others
-    return is_named or not paths or not others or Act.LISTS_FILES in first.acts | second.acts
+            return _may_name_one_file(first.texts, second.texts)
+    return Act.LISTS_FILES in first.acts | second.acts or _may_name_one_file(first.texts, second.texts)
+
+
+def _may_name_one_file(*texts: set[str]) -> bool:
+    paths, others = ([text for text in each if _PATH.fullmatch(text[-200:].replace(" ", ""))] for each in texts)
+    return not paths or not others or any(path in other or other in path for path in paths for other in others)
 
 
 class Groups:

@@ -163,6 +163,7 @@ class Existing:
         self.namespace = namespace
         self._named = {id(value) for name, value in list(namespace.items()) if not name.startswith("_")}
         self._known: dict[int, tuple[object, Object]] = {}
+        self._kinds: dict[int, tuple[bool, bool, bool]] = {}
 
     def value(self, real: Any) -> Value:
         """Return the description of a value, which is the same each time."""
@@ -171,6 +172,15 @@ class Existing:
             with suppress(Exception):  # A metaclass can raise anything. Sending the value reports that.
                 self._describe(real, self._known[id(real)][1])
         return frozenset([self._known[id(real)][1]])
+
+    def may_hold(self, objects: set[Object]) -> Iterator[str]:
+        """Yield the variables that may contain one of the objects. Describing all others would take long."""
+        if objects.isdisjoint(reach(each for _, each in self._known.values())):
+            return
+        for name, real in list(self.namespace.items()):
+            is_empty = type(real) is FunctionType and not real.__closure__ and id(real) not in self._known
+            if not is_empty and name[:1] != "_" and name not in ("In", "Out"):
+                yield name
 
     def share_memory(self, value: Iterable[Object]) -> bool:
         """Whether two of the objects are different arrays with items in common."""
@@ -252,15 +262,23 @@ class Existing:
         parts = [real.func, *real.args] if type(real) is functools.partial else parts_in(real)
         for inner in parts:
             kind = type(inner)
-            if str(kind.__module__).startswith(_OF_THE_KERNEL) or (type(inner) is dict and "__builtins__" in inner):
+            is_of_kernel, has_code, is_own = self._judged(kind)
+            if is_of_kernel or (kind is dict and "__builtins__" in inner):
                 continue
-            if id(inner) in self._named or kind in (FunctionType, MethodType) or defines(kind, "fit"):
+            if has_code or id(inner) in self._named:
                 yield inner
                 continue
-            if _is_own(kind):
+            if is_own:
                 yield kind
             if depth > 1:
                 yield from self._inside(inner, depth - 1)
+
+    def _judged(self, kind: type) -> tuple[bool, bool, bool]:
+        """Return whether a class is of the kernel, is that of a function or model, and is the user's."""
+        if id(kind) not in self._kinds:
+            has_code = kind in (FunctionType, MethodType) or defines(kind, "fit")
+            self._kinds[id(kind)] = str(kind.__module__).startswith(_OF_THE_KERNEL), has_code, _is_own(kind)
+        return self._kinds[id(kind)]
 
     def _function(self, function: FunctionType) -> Code:
         code, known = function.__code__, function.__globals__

@@ -156,6 +156,8 @@ def is_detached(value: object) -> bool:
 def is_local(value: Any, depth: int = 3) -> bool:
     """Whether a value is known to be of no use in another process, such as a generator or an open file."""
     kind = type(value)
+    if kind is list or kind is dict or kind is tuple:
+        return depth > 0 and any(is_local(part, depth - 1) for part in parts_in(value))
     package = str(kind.__module__).partition(".")[0]
     if package in _LOCAL_PACKAGES or (package in ("builtins", "re", "posix", "nt") and kind.__name__ in _LOCAL_TYPES):
         return True

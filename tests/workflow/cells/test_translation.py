@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import cProfile
 import linecache
 import random
 import sys
@@ -499,3 +500,28 @@ def test_an_appending_loop_is_a_fan_out_unless_it_has_too_many_items(cluster, no
 
     assert cluster.run(workflow)["x"] == list(map(str, expected))
     assert bool(workflow.groups) == (len(expected) == 5)
+
+
+def calls_to_parse(text, names, *, assigns):
+    with cProfile.Profile() as profile:
+        parse(text, names, assigns=assigns)
+    return sum(each.callcount for each in profile.getstats())
+
+
+@pytest.mark.parametrize("first", ["", "k = abs(2)\n"])
+def test_the_work_for_a_cell_is_proportional_to_the_functions_that_it_calls(notebook, first):
+    execute("k = 1\ndef f0(): return k", notebook)
+    for number in range(120):
+        execute(f"def f{number + 1}(): return f{number}()", notebook)
+
+    few, many = (calls_to_parse(f"{first}x = f{last}()", notebook, assigns=False) for last in (30, 120))
+
+    assert many < 5 * few
+
+
+def test_a_change_of_a_new_object_does_not_look_into_other_variables(notebook):
+    text = "a = load()\na.append(1)"
+    alone = calls_to_parse(text, notebook, assigns=True)
+    notebook["records"] = [[[] for _ in range(100)] for _ in range(100)]
+
+    assert calls_to_parse(text, notebook, assigns=True) < 2 * alone
