@@ -109,13 +109,26 @@ def test_lines_out_of_order_do_not_use_the_previous_run_of_their_cell(shell):
 
 
 @pytest.mark.parametrize("earlier", ["a = abs(1)", "a = int('x')"])
-def test_an_earlier_step_neither_replaces_one_further_down_nor_hides_a_cycle(shell, earlier):
+def test_an_earlier_step_does_not_replace_one_further_down(shell, earlier):
     said(shell, f"%%mpreg\n{earlier}")
 
-    with pytest.raises(CycleError):
-        run(shell, "%%mpreg\nb = abs(a)\na = abs(b)")
     run(shell, "%%mpreg -o run\nb = abs(a)\na = abs(2)")
     assert run(shell, "run['b']") == 2
+
+
+@pytest.mark.parametrize("flag", ["", "--assign"])
+def test_lines_that_need_each_other_continue_from_an_earlier_step(shell, flag):
+    cell = f"%%mpreg -o run {flag}\nsize = level.bit_length()\nlevel = pow(size, 2)"
+    with pytest.raises(CycleError):
+        run(shell, cell)
+    said(shell, "%%mpreg\nlevel = int('x')")
+    with pytest.raises(MagicError, match="'level' is a step of an earlier cell, but has no result"):
+        run(shell, cell)
+    run(shell, "%%mpreg\nlevel = abs(5)")
+
+    for expected in (9, 16):
+        run(shell, cell)
+        assert run(shell, "run['level']") == expected
 
 
 def test_a_method_continues_from_the_earlier_step_of_the_same_name(shell):

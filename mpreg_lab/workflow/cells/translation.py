@@ -137,8 +137,9 @@ def own_steps(source: Source, namespace: Scope) -> set[str]:
         cell = _as_notation(source, namespace, written)
     except (NotationError, PlainPython, SyntaxError):
         return set()
-    if any(name in line.uses.values() for name, line in cell.lines.items()):
-        return set()  # As `rows = sorted(rows)`, it continues from an older value.
+    note_functions(written, namespace)
+    if in_order(written, ()) is None or any(name in line.uses.values() for name, line in cell.lines.items()):
+        return set()  # As `rows = sorted(rows)`, in one line or several, it continues from an older value.
     return set(cell.lines)
 
 
