@@ -31,6 +31,7 @@ from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.types import FunctionName, RunId, StepName
+from mpreg_lab.values.items import with_classes_shared
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.record import RunRecord, in_doubt
 
@@ -475,7 +476,7 @@ class Session:
                 active.appends.pop(number, None)
             if is_current:  # Otherwise, the missing changes come with their outcomes.
                 for first, briefs in message.briefs or ():
-                    active.run._take_range(first, briefs)
+                    active.run._take_range(first, with_classes_shared(briefs))
                 active.run.take_outcomes(message.ended)
             if self.releases.deleted_steps:
                 self._send_forgotten()

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from mpreg_lab.values.items import payload_of
+from mpreg_lab.values.items import payload_of, with_classes_once, with_classes_shared
 from mpreg_lab.values.payload import Packed
 
 RESULTS = -(1 << 41)
@@ -18,12 +18,12 @@ ELSEWHERE: list[Any] = []
 
 def pack_results(briefs: Sequence[Any]) -> Packed:
     """Return the value for a SmallResult or ELSEWHERE for each step."""
-    return msgspec.msgpack.encode(briefs), ()
+    return msgspec.msgpack.encode(with_classes_once(list(briefs))), ()
 
 
 def unpack_results(packed: Packed) -> list[Any]:
     """Undo `pack_results`. Nothing is unpickled."""
-    return msgspec.msgpack.decode(packed[0], type=list)
+    return with_classes_shared(msgspec.msgpack.decode(packed[0], type=list))
 
 
 def result_at(briefs: Sequence[Any], position: int) -> Packed | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Iterator, Sequence
+from operator import length_hint
 from sys import getsizeof
 from typing import Any, overload
 
@@ -11,13 +12,13 @@ from mpreg_lab.types import ATOMS, SCALARS
 
 from .comparing.fingerprint import is_plain
 from .copies.copying import copied_arguments
-from .packing.known_classes import KnownClasses
+from .packing.known_classes import KnownClasses, WithClasses, as_one_pickle, load_classes
 from .packing.nans import dump_plain
 from .payload import Payload
 from .unpickling import load_plain, loads
 
-SmallResult = bytes | int | float | str | None
-"""A small result: a value that msgpack keeps as it is, or else its pickle."""
+SmallResult = bytes | WithClasses | int | float | str | None
+"""A small result: a value that msgpack keeps as it is, or else its pickle, with or without classes."""
 
 MOST_BYTES = 16 * 1024
 """Larger results are not small. They can be shared, stay on their node, and move to disk."""
@@ -77,7 +78,12 @@ def _as_tuples(values: Sequence[Any], width: int) -> list[tuple[Any, ...]]:
 
 
 def small_result_of(value: Any, classes: KnownClasses | None = None, most_bytes: int = 0) -> Any:
-    """Return a result as a SmallResult. Ellipsis if it is large. See `small_pickle`."""
+    """Return a result as a SmallResult. Ellipsis if it is large, or is not plain data.
+
+    Args:
+        classes: If given, it may contain other objects too.
+        most_bytes: With `classes`, a higher limit than MOST_BYTES.
+    """
     kind = type(value)
     # A NaN is pickled, because msgpack would lose its identity.
     if (
@@ -89,7 +95,15 @@ def small_result_of(value: Any, classes: KnownClasses | None = None, most_bytes:
         return value
     if kind is str and value.isascii() and len(value) < _PROBED:
         return value
-    return small_pickle(value, classes, most_bytes) or ...
+    if classes is None:
+        return small_pickle(value) or ...
+    most_bytes = max(most_bytes, MOST_BYTES)
+    if kind is not str and kind is not bytes:
+        return classes.pack(value, most_bytes) or ...
+    if len(value) > most_bytes:
+        return ...
+    head = pickle.dumps(value, 5)
+    return head if len(head) <= most_bytes else ...
 
 
 def small_result_in(result: Payload, *, may_repack: bool) -> Any:
@@ -112,7 +126,64 @@ def small_result_in(result: Payload, *, may_repack: bool) -> Any:
 
 def payload_of(small: SmallResult) -> Payload:
     """Return the result that a SmallResult stands for."""
+    if type(small) is tuple:
+        small = as_one_pickle(small)
     return Payload.packed(small) if type(small) is bytes else Payload(small)
+
+
+def load_results(results: Sequence[SmallResult]) -> Iterator[Any]:
+    """Yield new copies of the results."""
+    classes: dict[bytes, list[type]] = {}
+    for result in results:
+        if type(result) is bytes:
+            yield load_plain(result)
+        elif type(result) is tuple:
+            definitions, head = result
+            if definitions not in classes:
+                classes[definitions] = load_classes(definitions)
+            yield load_plain(head)
+        else:
+            yield result
+
+
+def size_of_results(results: Sequence[SmallResult]) -> int:
+    """Return the size of texts and pickles in bytes. Shared classes count once."""
+    size_bytes = sum(map(length_hint, results))  # It is 0 for numbers.
+    if size_bytes and (pairs := [result for result in results if type(result) is tuple]):
+        definitions, heads = zip(*pairs, strict=True)
+        size_bytes += sum(map(len, set(definitions))) + sum(map(len, heads))
+    return size_bytes
+
+
+def with_classes_once(results: list[Any]) -> list[Any]:
+    """Prepare SmallResults for msgpack: replace repeated definitions by the position of the result that has them."""
+    if tuple not in set(map(type, results)):
+        return results
+    written = results.copy()
+    positions: dict[bytes, int] = {}
+    for position, result in enumerate(results):
+        if type(result) is tuple:
+            definitions, head = result
+            first = positions.setdefault(definitions, position)
+            written[position] = [definitions if first == position else first, head]
+    return written
+
+
+def with_classes_shared(written: list[Any]) -> list[Any]:
+    """Undo `with_classes_once`. Lists that it cannot have written remain."""
+    if list not in set(map(type, written)):
+        return written
+    results = written.copy()
+    known: dict[int, bytes] = {}
+    for position, result in enumerate(written):
+        if type(result) is list and len(result) == 2 and type(result[1]) is bytes:
+            definitions, head = result
+            if type(definitions) is bytes:
+                known[position] = definitions
+                results[position] = definitions, head
+            elif type(definitions) is int and definitions in known:
+                results[position] = known[definitions], head
+    return results
 
 
 def are_small_constants(values: Sequence[Any]) -> bool:
@@ -125,23 +196,11 @@ def are_small_constants(values: Sequence[Any]) -> bool:
     return kinds <= ATOMS and max(map(getsizeof, values)) < MOST_BYTES
 
 
-def small_pickle(value: Any, classes: KnownClasses | None = None, most_bytes: int = 0) -> bytes | None:
-    """Return the pickle of a small value. None if it is large, or is not plain data.
-
-    Args:
-        classes: If given, it may contain other objects too.
-        most_bytes: With `classes`, a higher limit than MOST_BYTES.
-    """
+def small_pickle(value: Any) -> bytes | None:
+    """Return the pickle of a small value. None if it is large, or is not plain data."""
     kind = type(value)
     if kind in SCALARS or ((kind is str or kind is bytes) and len(value) < MOST_BYTES // 4):
         return dump_plain(value)
-    if classes is not None:
-        most_bytes = max(most_bytes, MOST_BYTES)
-        try:
-            head, buffers = classes.pack(value, most_bytes)
-        except TypeError:  # The caller names the part that cannot be pickled.
-            return None
-        return None if buffers or len(head) > most_bytes else bytes(head)
     if kind in _CONTAINERS and len(value) < _PROBED and is_plain(value):
         return head if len(head := dump_plain(value)) <= MOST_BYTES else None
     return None

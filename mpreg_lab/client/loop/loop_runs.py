@@ -5,7 +5,7 @@ The items go into an open run of the user, which has other steps too, or else in
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -22,7 +22,7 @@ from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.protocol.messages import OfLoop
 from mpreg_lab.values.blocks import size_of
-from mpreg_lab.values.unpickling import load_plain
+from mpreg_lab.values.items import MOST_BYTES, SmallResult, load_results, size_of_results
 
 _MOST_PACKED_BYTES = 32 << 20
 """A run keeps its items. An endless loop begins the next one when they take this much."""
@@ -86,20 +86,18 @@ class LoopRuns:
         first, results = found
         taken = results[keys.start - first : keys.stop - first]
         kinds = set(map(type, taken))
-        if bytes not in kinds:
+        if kinds.isdisjoint((bytes, tuple)):
             return taken
-        loaded: Iterable[Any] = (load_plain(result) if type(result) is bytes else result for result in taken)
-        if len(kinds) == 1:
-            loaded = map(load_plain, taken)  # It is faster.
+        loaded = load_results(taken)
         if not self.is_listed:  # Nothing else has the run, so its results leave with it.
-            run.packed_bytes += sum([len(result) for result in taken if type(result) is bytes])
+            run.packed_bytes += size_of_results(taken)
             return list(loaded)
         values: list[Any] = []
         with suppress(Exception):  # `take` raises it when its turn has come.
             values += loaded
-        if self.client.aio.runs.stored is None and max(map(length_hint, taken)) > _KEPT_BYTES:
+        if self.client.aio.runs.stored is None and (tuple in kinds or max(map(length_hint, taken)) > _KEPT_BYTES):
             by_key = enumerate(taken[: len(values)], keys.start)
-            large = [key for key, result in by_key if type(result) is bytes and len(result) > _KEPT_BYTES]
+            large = [key for key, result in by_key if _is_large(result)]
             for key in large:
                 results[key - first] = ...
             if large and run.queue.sends_bytes:  # Otherwise, the entry node has the same list.
@@ -121,6 +119,13 @@ class LoopRuns:
             run.discard_value(name)
             self.client.forget(run, name)
         return value
+
+
+def _is_large(result: SmallResult) -> bool:
+    if type(result) is tuple:
+        definitions, head = result
+        return len(head) > _KEPT_BYTES or len(definitions) > MOST_BYTES
+    return type(result) is bytes and len(result) > _KEPT_BYTES
 
 
 def is_own(run: RowRun) -> TypeGuard[MapRun]:

@@ -39,6 +39,7 @@ from mpreg_lab.values.blocks import Block, BlockKind
 from mpreg_lab.values.comparing.hashing import new_hash
 from mpreg_lab.values.copies.copying import Memo, copied, copied_arguments
 from mpreg_lab.values.copies.handles import may_name_files, packing_for
+from mpreg_lab.values.items import payload_of
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload, Separate, is_plain
 from mpreg_lab.view.formats.style import counted
 from mpreg_lab.workflow.cache_notes import CacheNote
@@ -439,9 +440,9 @@ def _packed_range(first: int, briefs: list[Any]) -> Iterator[tuple[int, Packed]]
     if may_name_files(packed[0]):
         briefs = briefs.copy()
         for position, brief in enumerate(briefs):
-            if type(brief) is bytes and may_name_files(brief):
+            if type(brief) in (bytes, tuple) and may_name_files((payload := payload_of(brief)).pack()[0]):
                 briefs[position] = ELSEWHERE
-                yield from _packed(first + position, Payload.packed(brief))
+                yield from _packed(first + position, payload)
         packed = pack_results(briefs)
     yield RESULTS - first, packed
 

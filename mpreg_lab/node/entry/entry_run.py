@@ -38,7 +38,7 @@ from mpreg_lab.protocol.messages import (
     Supply,
 )
 from mpreg_lab.types import POOL, NodeName, RunId, StepName
-from mpreg_lab.values.items import SmallResult, payload_of
+from mpreg_lab.values.items import SmallResult, payload_of, with_classes_once
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.columns import RepeatedStep, keys_where
 from mpreg_lab.workflow.model import Step
@@ -526,9 +526,11 @@ class EntryRun:
         values = self._scheduler.values
         assert isinstance(values, RangeValues)
         _, briefs = values.range_at(keys.start) or (0, [])
-        if self.report.shared or ... not in briefs:
+        if self.report.shared:
             return briefs
-        return [None if brief is ... else brief for brief in briefs]  # The client has had and released these.
+        if ... in briefs:
+            briefs = [None if brief is ... else brief for brief in briefs]  # The client has had and released these.
+        return with_classes_once(briefs)
 
     def _error(self, key: int) -> Payload:
         """Return the exception of a step, in the same payload each time.

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from operator import length_hint
 from typing import Any
 
 from mpreg_lab.node.execution.journal import RESULT_BYTES_PER_S
 from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, Each, keys_in, spans_of
 from mpreg_lab.types import ATOMS, NodeName, StepName
 from mpreg_lab.values.blocks import Blocks, InBlock, size_of
-from mpreg_lab.values.items import Item, item_of, payload_of, plain_pickle
+from mpreg_lab.values.items import Item, item_of, payload_of, plain_pickle, size_of_results, with_classes_shared
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.ranges import Times
@@ -18,6 +17,7 @@ from mpreg_lab.workflow.scheduling.events import ReturnedMany
 
 _BATCH_BYTES = 4 << 20
 """The items of a batch take at most about this much, unless the user has chosen its size."""
+_SMALL_RESULTS = ATOMS | {tuple}
 
 
 class ItemArguments:
@@ -100,13 +100,13 @@ def returned_many(
     Args:
         by_range: Whether each range of consecutive keys has an event of its own.
     """
-    values = outcome.values
-    if not _is_valid(outcome, count):
+    values = with_classes_shared(outcome.values)
+    if not _is_valid(outcome, count) or not _SMALL_RESULTS.issuperset(map(type, values)):
         return []
     origin_s = now_s - outcome.now_s + outcome.origin_s
     started_s = Times.unpacked(origin_s, outcome.began)
     ended_s = Times.unpacked(origin_s, outcome.ended)
-    size_bytes = sum(map(length_hint, values))  # It is 0 for numbers.
+    size_bytes = size_of_results(values)
     size_bytes += sum(map(len, outcome.printed.values()))
     mean_s = (outcome.total_s + size_bytes / RESULT_BYTES_PER_S) / len(values)
     events = []
@@ -131,4 +131,4 @@ def _is_valid(outcome: BatchReturned, count: int) -> bool:
         if first < end:
             return False
         end = first + length
-    return end <= count and ATOMS.issuperset(map(type, outcome.values))
+    return end <= count

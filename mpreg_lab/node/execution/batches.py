@@ -45,6 +45,7 @@ from mpreg_lab.values.items import (
     arguments_in,
     may_have_objects,
     small_result_of,
+    with_classes_once,
 )
 from mpreg_lab.values.packing.known_classes import KnownClasses
 from mpreg_lab.values.payload import Payload
@@ -193,6 +194,7 @@ class BatchCalls(Sequence[Call]):
         began = pack_offsets(began_s, origin_s)
         ended = pack_offsets(ended_s, origin_s)
         total_s = sum(map(sub, ended_s, began_s))
+        values = with_classes_once(values)
         done = BatchReturned(spans_of(keys), values, origin_s, began, ended, total_s, runtime.monotonic())
         if self.printed:
             done = replace(done, printed={key: self.printed.pop(key) for key in keys if key in self.printed})

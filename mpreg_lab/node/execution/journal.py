@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import chain, repeat
-from zlib import crc32
+from typing import Any
 
 import msgspec
 
@@ -35,6 +35,8 @@ _START = struct.Struct("<QIId")
 """The tag of the run, the key, the attempt, and the time."""
 _MESSAGE = -1.0
 """As the duration of an outcome: its value is a CallsDone message. Otherwise, the SmallResult of a first attempt."""
+_CLASSES = -2.0
+"""As the duration: its value is the definitions of classes. Results have the checksum of these in their place."""
 _STARTS = 1 << 15
 _OUTCOMES_AT = _MARKER_BYTES + _STARTS * _START.size
 SIZE_BYTES = _OUTCOMES_AT + (8 << 20)
@@ -63,6 +65,8 @@ class Journal:
         self._marker = memory[:_MARKER_BYTES] = os.urandom(_MARKER_BYTES)
         self.begin = partial(_START.pack_into, memory)
         self.places = chain.from_iterable(repeat(range(_MARKER_BYTES, _OUTCOMES_AT, _START.size)))
+        self._classes: dict[tuple[int, bytes], tuple[int, bytes]] = {}
+        """Where the definitions of a run end in this round of the ring, and their checksum."""
         memory.seek(_OUTCOMES_AT)
 
     def returned(self, tag: int, key: int, ran_s: float, value: SmallResult, printed: str = "") -> None:
@@ -71,13 +75,28 @@ class Journal:
             if len(printed) >= _LARGEST_BYTES:  # It has figures.
                 return
             printed = whole(printed)
-        checksum = crc32(value) if type(value) is bytes else 0
+        checksum = None
+        if type(value) is bytes:
+            checksum = digest_of(value)
+        elif type(value) is tuple:
+            definitions, head = value
+            checksum = digest_of(head)
+            value = self._note_classes(tag, definitions), head
         record = _encode((self._marker, tag, key, ran_s, checksum, value, printed, self._marker))
         try:
             self._memory.write(record)
         except ValueError:
             self._memory.seek(_OUTCOMES_AT)
+            self._classes = {}
             self._memory.write(record)
+
+    def _note_classes(self, tag: int, definitions: bytes) -> bytes:
+        """Return their checksum. They are repeated now and then, so that results are overwritten soon after them."""
+        known = self._classes.get((tag, definitions))
+        if known is None or not 0 <= self._memory.tell() - known[0] < SIZE_BYTES // 4:
+            self.returned(tag, 0, _CLASSES, definitions)
+            known = self._classes[tag, definitions] = self._memory.tell(), digest_of(definitions)
+        return known[1]
 
     def ended(self, run: RunId, outcome: CallReturned | CallFailed) -> None:
         """Note any other outcome, unless its result stays on the node."""
@@ -118,6 +137,21 @@ class Crash:
 
     def outcomes(self, run: RunId, keys: set[int]) -> Iterator[Outcome]:
         """Yield the outcomes of these steps, as far as they are in the journal."""
+        records = list(self._records(run, keys))
+        classes = {digest_of(value): value for _, ran_s, value, _ in records if ran_s == _CLASSES}
+        for key, ran_s, value, printed in records:
+            if ran_s == _MESSAGE:
+                if type(message := codec.decode(value)) is CallsDone:
+                    yield from message.outcomes
+            elif type(value) is list:
+                checksum, head = value
+                if checksum in classes:
+                    yield CallReturned(key, 1, 0.0, ran_s, 0.0, payload_of((classes[checksum], head)), printed)
+            elif ran_s != _CLASSES:
+                yield CallReturned(key, 1, 0.0, ran_s, 0.0, payload_of(value), printed)
+
+    def _records(self, run: RunId, keys: set[int]) -> Iterator[tuple[int, float, Any, str]]:
+        """Yield the key, duration, value and output in the intact records of these steps, and in those of classes."""
         journal, marker, end = self._journal, self._marker, _OUTCOMES_AT
         prefix = _encode((marker, tag_of(run), *[None] * 6))[:-6]
         while (start := journal.find(prefix, end)) >= 0:
@@ -127,9 +161,8 @@ class Crash:
                 _, _, key, ran_s, checksum, value, printed, _ = msgspec.msgpack.decode(record)
             except (ValueError, msgspec.DecodeError):
                 continue  # The process has ended while it was written.
-            if key not in keys or (type(value) is bytes and crc32(value) != checksum):
+            if key not in keys and ran_s != _CLASSES:
                 continue
-            if ran_s != _MESSAGE:
-                yield CallReturned(key, 1, 0.0, ran_s, 0.0, payload_of(value), printed)
-            elif type(message := codec.decode(value)) is CallsDone:
-                yield from message.outcomes
+            head = value[-1] if type(value) is list and value else value
+            if checksum == (digest_of(head) if type(head) is bytes else None):
+                yield key, ran_s, value, printed

@@ -36,7 +36,10 @@ class _Constant:
         self._id = re.compile(b"%b(%b.{8})?%b" % (re.escape(pickled), pickle.FRAME, pickle.BINPERSID), re.DOTALL)
 
     def named_in(self, head: bytes) -> bytes:
-        return self._id.sub(self._name + rb"\g<1>" + pickle.POP, head)
+        return self._id.sub(self._replacement, head)
+
+    def _replacement(self, found: re.Match[bytes]) -> bytes:
+        return self._name + (found[1] or b"") + pickle.POP
 
 
 _OF_MATH = _Constant("math")
@@ -47,8 +50,12 @@ class KeepsNans:
     """Lets a pickler write persistent ids for the constants. Pass its output to `with_names`."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        self._numpy_nan = getattr(sys.modules.get("numpy"), "nan", math.nan)
+        self.find_constants()
         super().__init__(*args, **kwargs)
+
+    def find_constants(self) -> None:
+        """Look for NumPy, which has a NaN of its own."""
+        self._numpy_nan = getattr(sys.modules.get("numpy"), "nan", math.nan)
 
     def persistent_id(self, obj: Any) -> int | None:
         if obj is math.nan:
@@ -62,6 +69,12 @@ class _PlainPickler(KeepsNans, pickle.Pickler):
     pass
 
 
+def has_nan(head: bytes) -> bool:
+    """Whether a pickle may contain a NaN."""
+    # One byte is found much faster than several, and no text has this one.
+    return NAN[2] in head and head.find(NAN) >= 0
+
+
 def with_names(head: bytes) -> bytes:
     """Return the output of `KeepsNans` as an ordinary pickle."""
     return _OF_MATH.named_in(_OF_NUMPY.named_in(head))
@@ -70,7 +83,7 @@ def with_names(head: bytes) -> bytes:
 def dump_plain(value: Any) -> bytes:
     """Pickle numbers, texts and containers of these."""
     head = pickle.dumps(value, 5)
-    if head.find(NAN) < 0:
+    if not has_nan(head):
         return head
     file = io.BytesIO()
     _PlainPickler(file, 5).dump(value)

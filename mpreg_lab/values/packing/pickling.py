@@ -17,7 +17,7 @@ from mpreg_lab.values.unpickling import Packed
 from .blame import LEAVES, blame
 from .code_pickling import code_pickler
 from .error_pickling import reduce_contained_error
-from .nans import NAN, KeepsNans, dump_plain, with_names
+from .nans import KeepsNans, dump_plain, has_nan, with_names
 
 
 def pack_value(value: Any, inline_bytes: int = 0) -> Packed:
@@ -143,10 +143,10 @@ class _ByName(ValuePickler):
 def _dump(value: Any, pickler: Any, inline_bytes: int = 0) -> tuple[bytes, tuple[memoryview, ...]]:
     file = io.BytesIO()
     buffers: list[pickle.PickleBuffer] = []
-    take = functools.partial(_is_inline, buffers, inline_bytes) if inline_bytes else buffers.append
+    take = functools.partial(is_inline, buffers, inline_bytes) if inline_bytes else buffers.append
     pickler(file, 5, buffer_callback=take).dump(value)
     head = file.getvalue()
-    if head.find(NAN) >= 0:
+    if has_nan(head):
         file = io.BytesIO()
         buffers.clear()
         _extended(KeepsNans, pickler)(file, 5, buffer_callback=take).dump(value)
@@ -154,7 +154,8 @@ def _dump(value: Any, pickler: Any, inline_bytes: int = 0) -> tuple[bytes, tuple
     return head, tuple([buffer.raw() for buffer in buffers]) if buffers else ()
 
 
-def _is_inline(buffers: list[pickle.PickleBuffer], inline_bytes: int, buffer: pickle.PickleBuffer) -> bool:
+def is_inline(buffers: list[pickle.PickleBuffer], inline_bytes: int, buffer: pickle.PickleBuffer) -> bool:
+    """Whether a buffer becomes part of the head. Otherwise, add it to the list."""
     if buffer.raw().nbytes <= inline_bytes:
         return True
     buffers.append(buffer)
