@@ -12,6 +12,7 @@ from bisect import bisect
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import StrEnum
+from functools import cache, partial
 from itertools import accumulate, chain, repeat
 from typing import Annotated, Any, NamedTuple
 
@@ -21,6 +22,7 @@ from mpreg_lab.types import ATOMS, StepName
 from mpreg_lab.workflow.model import Ref
 
 from .comparing.fingerprint import is_plain
+from .copies.copying import owns_parts
 from .copies.originals import repeated_in
 from .items import FlatArguments, Item, ToCopy, as_payload
 from .packing.nans import NAN, dump_plain
@@ -128,7 +130,7 @@ class Blocks:
             load: Same as `items_in`. It also receives the position of the first item of the block.
         """
         loaded = list(map(load, self.blocks, self._starts))
-        if any(block.kind is BlockKind.PARTS for block in self.blocks):
+        if any(type(items) is not list for items in loaded):
             return _Reader(loaded, self._starts, positions)
         return list(chain.from_iterable(loaded))[positions.start : positions.stop]
 
@@ -175,6 +177,30 @@ def items_in(block: Block) -> Sequence[Item]:
     # Not the value that the payload would keep: within a process, the run has it until its end.
     items: Sequence[Item] = payload.value() if payload.is_loaded else payload.copy()
     return list(map(ToCopy, items)) if block.kind is BlockKind.OBJECTS else items
+
+
+def items_for_calls(block: Block) -> Sequence[Item]:
+    """Same as `items_in`, for a node that usually reads each item of a packed block once."""
+    if block.kind is not BlockKind.OBJECTS:
+        return items_in(block)
+    items = block.value.copy()
+    return _SeparateItems(block, items) if owns_parts(items) else list(map(ToCopy, items))
+
+
+class _SeparateItems(Sequence[Item]):
+    """Loaded items that have no part in common. Each is given away without a copy, and is then no longer here."""
+
+    def __init__(self, block: Block, items: list[tuple[Any, ...]]) -> None:
+        self._count = block.count
+        self._unused = dict(enumerate(items))
+        self._originals = cache(partial(items_in, block))
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __getitem__(self, position: Any) -> Any:
+        # A call that is repeated, as after the loss of its result, must not see what the first one did to its item.
+        return self._unused.pop(position, None) or self._originals()[position]
 
 
 def item_at(items: Sequence[Item], position: int) -> Item:

@@ -456,7 +456,9 @@ class Submitter:
             return None
         self._capture((sent,), [argument.value for argument in shared])
         if loop is not None:
-            loop = replace(loop, function=shared[0].name if shared else None, are_items=True)
+            loop = replace(
+                loop, function=shared[0].name if shared else None, are_items=True, has_retries=step.retries > 0
+            )
         new = NewSteps(
             steps=(replace(sent, args=()),),
             needs=((),),

@@ -37,7 +37,7 @@ from mpreg_lab.values.copies.copying import (
     copied_arguments,
     copied_result,
 )
-from mpreg_lab.values.copies.differences import check_arguments, received
+from mpreg_lab.values.copies.differences import check_arguments, compares_with_markers, received
 from mpreg_lab.values.copies.originals import Originals, repeated_in
 from mpreg_lab.values.items import (
     Item,
@@ -60,6 +60,7 @@ from .look_ahead import LookAhead
 from .sent_function import SentFunction
 
 _NO_ARGUMENTS = Payload(((), {}))
+_BRIEF_COPY_S = 0.0001
 _forks: list[None] = []
 """It grows in each fork of this process. Asking for the process id would take as long as the rest of a call."""
 after_fork(partial(_forks.append, None))
@@ -155,7 +156,7 @@ class BatchCalls(Sequence[Call]):
 
         def load_block(block: Block, position: int) -> Sequence[Item]:
             if self._is_of_loop:
-                return loaded.items(run, self.keys[0] - start + position, block)
+                return loaded.items(run, self.keys[0] - start + position, block, self._first.loop)
             return items_in(block)
 
         self._thread = runtime.current_thread()
@@ -308,7 +309,7 @@ def _make_quick_calls(
     bound = None if sent is None else sent.originals
     repeated = [] if shares else _repeated_at_end(items)
     copies = None
-    if bound is not None or repeated:
+    if bound is not None or repeated or (not shares and compares_with_markers(called)):
         # Only loops have the option that the notice names.
         copies = _Copies(called, bound, repeated, None if entered.loop is None else costs_of(caller.node, run))
     classes = KnownClasses() if job.pack else None
@@ -352,7 +353,7 @@ def _make_quick_calls(
                     variables.run(guards.begin)
                 item = items[at]
                 if copies is not None:
-                    args, kwargs = copies.arguments(item, first, printed, began_s)
+                    args, kwargs = copies.arguments(item, first, printed)
                     has_objects = True
                 elif type(item) is tuple or (shares and type(item) is ToCopy):
                     args = first + item
@@ -441,13 +442,18 @@ class _Copies:
         self._bound = bound
         self._values = repeated
         self._repeated = Originals(repeated)
-        self._costs = costs
+        self._costs = costs if bound is not None or repeated else None
+        self._are_brief = False
 
-    def arguments(self, item: Item, first: tuple[Any, ...], printed: Printed, began_s: float) -> Arguments:
-        processor_s = runtime.thread_time()
+    def arguments(self, item: Item, first: tuple[Any, ...], printed: Printed) -> Arguments:
+        # Reading the processor time takes as long as a brief copy, which cannot have waited for another thread anyway.
+        before_s = None if self._are_brief else runtime.thread_time()
+        began_s = runtime.monotonic()
         arguments = received(self._copied, item, first)
-        processor_s = runtime.thread_time() - processor_s
-        if self._costs is not None and self._costs.add(began_s, runtime.monotonic(), processor_s):
+        ended_s = runtime.monotonic()
+        self._are_brief = ended_s - began_s < _BRIEF_COPY_S
+        processor_s = min(ended_s - began_s, _BRIEF_COPY_S) if before_s is None else runtime.thread_time() - before_s
+        if self._costs is not None and self._costs.add(began_s, ended_s, processor_s):
             printed.add_notice(notice_of_copies(self._called, self._values))
         return arguments
 

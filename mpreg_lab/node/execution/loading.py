@@ -21,10 +21,11 @@ from mpreg_lab.errors import (
 from mpreg_lab.node.functions import Function, function_name
 from mpreg_lab.protocol.messages import (
     Call,
+    OfLoop,
     Register,
 )
 from mpreg_lab.types import FunctionName, RunId
-from mpreg_lab.values.blocks import Block, arguments_of, item_at, items_in
+from mpreg_lab.values.blocks import Block, arguments_of, item_at, items_for_calls, items_in
 from mpreg_lab.values.items import Item
 
 KEPT_BLOCKS = 16
@@ -113,7 +114,7 @@ class LoadedBlocks:
         self._blocks: dict[tuple[RunId, int], _Loaded] = {}
         """By the run and the key of the first item. The one that was used last comes last."""
 
-    def items(self, run: RunId, first: int, block: Block) -> Sequence[Item]:
+    def items(self, run: RunId, first: int, block: Block, loop: OfLoop | None = None) -> Sequence[Item]:
         """Same as `items_in`, for the block that begins with this key. Can be called on any thread."""
         if block.value.is_loaded or block.count == 1:  # A single item can have any size.
             return items_in(block)
@@ -124,7 +125,7 @@ class LoadedBlocks:
                 del self._blocks[next(iter(self._blocks))]
         with loaded.lock:
             if loaded.items is None:
-                loaded.items = items_in(block)
+                loaded.items = items_in(block) if loop is None or loop.has_retries else items_for_calls(block)
             return loaded.items
 
     def with_item(self, run: RunId, call: Call) -> tuple[Call, float]:
@@ -132,7 +133,7 @@ class LoadedBlocks:
         item = call.item
         assert item is not None
         began_s = runtime.monotonic()
-        items = self.items(run, call.key - item.position, item.block)
+        items = self.items(run, call.key - item.position, item.block, call.loop)
         arguments = arguments_of(item_at(items, item.position), item.shared)
         return replace(call, arguments=arguments, item=None), runtime.monotonic() - began_s
 

@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from enum import Enum
 from itertools import chain, compress, count, repeat
+from pathlib import PurePath
 from types import (
     CellType,
     CodeType,
@@ -35,6 +36,8 @@ from types import (
 )
 from typing import Any, ForwardRef, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
 
+from mpreg_lab.values.copies.class_rules import rules_of
+from mpreg_lab.values.copies.copying import is_plain_class
 from mpreg_lab.values.copies.reducers import (
     NAMED_SENTINEL,
     exception_parts,
@@ -307,6 +310,8 @@ class _Reader:
                 return _joined(b"many " + kind.__name__.encode(), self._of_plain(list(map(len, items))), *flat)
             if kind in (set, frozenset) and set(map(type, chain.from_iterable(items))) in ({str}, {int}):
                 return _joined(b"many sets", self._of(kind), self._of_plain(list(map(sorted, items))))
+            if not self._reads_data and (parts := _parts_with_code(items[1:], kind)) is not None:
+                return _joined(self._of(items[0]), self._of_items(parts))
             if (reduced := _reduced_items(items, kind)) is not None:
                 self._temporary.append(reduced)
                 return _joined(b"many objects", self._of(kind), self._of_group(reduced))
@@ -493,6 +498,16 @@ def _reducer_of(kind: type) -> Callable[[Any], Any] | None:
     if kind is count and sys.version_info >= (3, 14):
         return reduce_count
     return registered_reducer(kind) or (exception_parts if issubclass(kind, BaseException) else None)
+
+
+def _parts_with_code(items: list[Any], kind: type) -> list[Any] | None:
+    """Return the parts of many objects that can lead to code, without pickle's slow protocol. None: it is needed."""
+    if is_library(module_of(kind)):
+        is_data = module_of(kind).startswith("pathlib") and issubclass(kind, PurePath)
+        return [] if is_data or (module_of(kind) == "numpy" and all(map(rules_of(kind).is_flat, items))) else None
+    if not is_plain_class(kind) or _is_live(kind) or _reducer_of(kind) or reducer_of(kind):
+        return None
+    return [part for part in gc.get_referents(*items) if part is not kind]
 
 
 def _reduced_items(items: list[Any], kind: type) -> list[Any] | None:

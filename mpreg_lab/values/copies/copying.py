@@ -39,6 +39,7 @@ from typing import Any
 from uuid import UUID
 from weakref import WeakKeyDictionary, getweakrefcount
 
+from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.model import Ref
 
 from .class_rules import Registration, derived, package_of, rules_of
@@ -524,7 +525,7 @@ def _owns_many_parts(value: Any, depth: int) -> bool:
             level = list(compress(level, map(operator.not_, is_shared)))
         if not kinds <= {list, dict, tuple} and any(map(getweakrefcount, level)):
             return False
-        if special := {kind for kind in kinds - _CONTAINERS if not _is_plain_class(kind)}:
+        if special := {kind for kind in kinds - _CONTAINERS if not is_plain_class(kind)}:
             if not all(owns_parts(part, inner_depth) for part in level if type(part) in special):
                 return False
             level = [part for part in level if type(part) not in special]
@@ -550,7 +551,8 @@ def _is_constant(value: Any) -> bool:
     return _copier_of(type(value)) is share
 
 
-def _is_plain_class(kind: type) -> bool:
+def is_plain_class(kind: type) -> bool:
+    """Whether the objects of a class consist of what the garbage collector finds in them."""
     return _copier_of(kind) is copy_object and rules_of(kind).is_sole_owner is None and _shows_parts(kind)
 
 
@@ -559,7 +561,8 @@ def _shows_parts(kind: Any) -> bool:
     return bool(
         kind.__reduce_ex__ is object.__reduce_ex__
         and kind.__reduce__ is object.__reduce__
-        and kind.__getstate__ is object.__getstate__
+        # That of a model of pydantic returns its slots.
+        and (kind.__getstate__ is object.__getstate__ or module_of(kind.__getstate__) == "pydantic.main")
         and (issubclass(kind, tuple) or not hasattr(kind, "__getnewargs__"))
     )
 

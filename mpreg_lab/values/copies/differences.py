@@ -100,6 +100,15 @@ def check_arguments(function: Callable[..., Any], run: str, step: str) -> None:
                 )
 
 
+def compares_with_markers(function: Callable[..., Any]) -> bool:
+    """Whether `check_arguments` could find that a function has compared a copy with its original."""
+    function = function.__func__ if type(function) is MethodType else function
+    if type(function) is not FunctionType:
+        return False
+    markers = map(function.__globals__.get, _compared_names(function.__code__))
+    return any(_marker_state(marker) is not None for marker in markers)
+
+
 def generators_in_arguments() -> list[Any]:
     """Return the random generators that were copied for the current step alone."""
     watched = _watched.get()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gc
 import sys
+from collections.abc import Callable
+from functools import partial
 from itertools import compress, islice
 from logging import Logger
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
@@ -17,8 +19,6 @@ from .sizes import estimated_bytes
 _CONTAINERS = frozenset((dict, list, set))
 _WITHOUT_PARTS = IMMUTABLE - {FunctionType, BuiltinFunctionType}
 _MOST_PAIRS = 50
-_MANY = 100
-"""Searching a smaller container for mutable items takes no time."""
 _REPEATED_BYTES = 4 << 10
 """A smaller value costs little if each item has its own."""
 
@@ -54,7 +54,8 @@ class Originals:
     def __init__(self, values: list[Any], shared: object = None) -> None:
         self.are_separable = True
         self.have_own_loading = False
-        self._flat: list[Any] = []
+        self._makers: dict[int, Callable[[Memo], Any]] = {}
+        """What copies each container of plain data, by its address. Those of its parts come before it."""
         seen = {id(shared): shared}
         todo = list(values)
         while todo:
@@ -64,16 +65,31 @@ class Originals:
                 parts = self._parts_of(value)
                 kinds = set(map(type, parts)) - _WITHOUT_PARTS
                 todo += compress(parts, map(kinds.__contains__, map(type, parts)))
+        for value in reversed(seen.values()):
+            if (maker := self._maker_of(value)) is not None:
+                self._makers[id(value)] = maker
+
+    def _maker_of(self, value: Any) -> Callable[[Memo], Any] | None:
+        """Return what copies a value whose parts are constants or have makers. None: it has other parts."""
+        kind = type(value)
+        if kind is partial and type(value.func) is FunctionType and not vars(value):
+            parts = [part for part in (*value.args, value.keywords) if type(part) not in IMMUTABLE]
+            return partial(_new_partial, value) if all(id(part) in self._makers for part in parts) else None
+        if kind not in _CONTAINERS or (kind is not list and not _are_constants(value)):
+            return None
+        places = {}
+        if kind is not set and not _are_constants(value.values() if kind is dict else value):
+            pairs = value.items() if kind is dict else enumerate(value)
+            places = {place: id(part) for place, part in pairs if not _are_constants((part,))}
+        if not all(map(self._makers.__contains__, places.values())):
+            return None
+        return partial(_new_container, value, tuple(places.items()))
 
     def _parts_of(self, value: Any) -> list[Any]:
         kind = type(value)
         if kind in _CONTAINERS or kind is tuple:
             parts = gc.get_referents(value)
-            if set(map(type, parts)) == {tuple} and are_immutable(inner := gc.get_referents(*parts)):
-                parts = inner  # Rows of constants need no copies either.
-            if kind is not tuple and len(value) >= _MANY and are_immutable(parts):
-                self._flat.append(value)
-            return parts
+            return gc.get_referents(*parts) if set(map(type, parts)) == {tuple} else parts
         if kind is MethodType:
             return [value.__self__]
         if kind is FunctionType:
@@ -88,9 +104,27 @@ class Originals:
         return []
 
     def begin_copy(self, memo: Memo) -> None:
-        """Copy their large containers of constants into a memo. Searching these again would take ten times as long."""
-        for container in self._flat:
-            memo[id(container)] = container.copy()
+        """Copy their plain data into a memo. Searching it again would take ten times as long."""
+        for address, make in self._makers.items():
+            memo[address] = make(memo)
+
+
+def _are_constants(values: Any) -> bool:
+    """Whether the values are immutable, or all are rows of immutable values."""
+    kinds = set(map(type, values))
+    return kinds <= IMMUTABLE or (kinds == {tuple} and are_immutable(gc.get_referents(*values)))
+
+
+def _new_container(original: Any, places: tuple[tuple[Any, int], ...], memo: Memo) -> Any:
+    made = original.copy()
+    for place, address in places:
+        made[place] = memo[address]
+    return made
+
+
+def _new_partial(original: partial[Any], memo: Memo) -> partial[Any]:
+    args = map(memo.get, map(id, original.args), original.args)
+    return partial(original.func, *args, **memo[id(original.keywords)])
 
 
 def _is_opaque(kind: type) -> bool:
