@@ -138,7 +138,8 @@ class Growth:
             # The notation stops reading items after the first one that is too many.
             many = f"more than {MAX_STEPS:,}" if count == MAX_STEPS + 1 else f"{count:,}"
             raise WorkflowError(
-                f"{template.name!r} would have {many} steps. The maximum is {MAX_STEPS:,}: do more work in each",
+                f"{template.name!r} would have {many} steps. The maximum is {MAX_STEPS:,}: do more work in each. "
+                "In a cell, a loop under `if True:` is one step",
                 step=template.name,
             )
         names = tuple([StepName(f"{template.name}[{i}]") for i in range(count)])

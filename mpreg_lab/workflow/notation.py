@@ -402,6 +402,8 @@ class _Evaluation:
             calls = list(islice(value, MAX_FAN_OUT + 1)) if line.is_group else [((), value)]
         if len(calls) > MAX_FAN_OUT:
             message = f"{line.name!r} would have more than {MAX_FAN_OUT:,} steps. Do more work in each step"
+            if self._cell.flow is not None:
+                message += ", or put the loop under `if True:`, which makes it one step"
             raise self._source.error(line.statement.value, message, step=line.name)
         self._calls += len(calls) if line.items is None else 0
         if self._calls > MAX_STEPS:

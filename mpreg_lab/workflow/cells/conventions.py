@@ -25,6 +25,7 @@ changes_object = _names(
     load_(state_dict|weights) zero_grad add_(?!prefix|suffix).* optimize solve __next__ [a-z_]*[a-z]_"""
 )
 """Methods that change their object even if their result is used."""
+clones_model = _names("clone cross_val(idate|_score|_predict) (learning|validation)_curve (Grid|Randomized)SearchCV")
 changes_first_argument = _names(
     """next shuffle heap(push|pop|ify|replace).* insort.* (set|del)attr fill_diagonal copyto put(mask)? place at
     [a-z_]*[a-z]_"""
@@ -82,7 +83,7 @@ writes_file = _names(
 writes_given_file = _names("to_(html|latex|markdown|string|xml|stata|orc)")
 reads_file = _names("(im)?read.* scan_.* load(txt|mat|_model|_weights)? genfromtxt fromfile open.* connect .*File")
 lists_files = _names("[ri]?glob listdir iterdir scandir walk exists is_?(file|dir) stat getsize")
-seeds = _names("seed manual_seed set_(random_)?seed seed_everything")
+seeds = _names("seed manual_seed(_all)? set_(random_)?seed seed_everything")
 draws = _names(
     """sample rvs shuffle resample .*rand.* train_test_split make_(?!pipeline|union|column|scorer).* permutation.*
     bootstrap k_?means2? differential_evolution basinhopping dual_annealing mutual_info_(classif|regression)"""
@@ -103,8 +104,8 @@ of_pyplot = _names(
     .*\.plotting\..*"""
 )
 of_generator = _names(
-    r"""(numpy\.)?random\.(.*\.)?(?!default_rng)[a-z_]+ (torch|keras|tensorflow)\..*
-    networkx\..*(layout|graph)"""
+    r"""(numpy\.)?random\.(.*\.)?(?!default_rng)[a-z_]+ (keras|tensorflow)\..*
+    torch\.(?!cuda\.|backends\.|use_deterministic).* networkx\..*(layout|graph)"""
 )
 is_familiar = _names(
     "builtins collections datetime decimal fractions numpy pandas pathlib polars re scipy sklearn statsmodels"

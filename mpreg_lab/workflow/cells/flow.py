@@ -12,7 +12,7 @@ from . import conventions
 from .effects import Effects, Reader
 from .library_calls import Act
 from .objects import NOTHING, Existing, Object, Trait, Value, has, reach, union
-from .refitting import forgets_fits, makes_forgetful, only_fits
+from .refitting import forgets_fits, kept_fit, makes_forgetful, only_fits, takes_learned
 from .rewriting import Written, is_definition, names_in
 from .syntax import root_of
 
@@ -300,9 +300,16 @@ class Flow:
         seeing = self._seeing(changes, effects.reads.keys() | late)
         seeing = [name for name in seeing if name in effects.reads or name not in effects.certain]
         statement.changed = [name for name in seeing if self._is_used_after(name, statement)]
-        if statement.changed and self.rules.is_notation and all(self._is_refitted(name, statement) for name in seeing):
-            statement.changed = []
-            return
+        if self.rules.is_notation and self._is_unseen_fit(statement, seeing):
+            for name in seeing:
+                if name in self.latest and kept_fit(self.latest[name].maker.node):
+                    self.doubts.append(
+                        f"{name!r} keeps its own fit, because later lines fit copies. In Python, they would change it "
+                        "too. For that, add --assign"
+                    )
+            if statement.changed:
+                statement.changed = []
+                return
         if not statement.changed:
             for name in seeing:
                 if name not in self.latest and isinstance(statement.node, ast.Expr):
@@ -353,9 +360,17 @@ class Flow:
             return True  # Its result would have only some of the changes.
         return self._is_in_later_code(name, statement)
 
+    def _is_unseen_fit(self, statement: Statement, seeing: Collection[str]) -> bool:
+        """Whether a statement only fits models anew, and no later line would notice if it had copies of them."""
+        models = [name for name in seeing if name in statement.effects.reads or name in statement.late]
+        others = [name for name in statement.changed if name not in models]
+        if not all(name in self.latest and takes_learned(self.latest[name].maker.node) for name in others):
+            return False
+        return bool(models) and all(self._is_refitted(name, statement) for name in models)
+
     def _is_refitted(self, name: str, statement: Statement) -> bool:
         """Whether a variable is a model that is only fitted anew from here on, so that no line sees this fit."""
-        if not only_fits(statement.node, name, may_keep=False):
+        if not only_fits(statement.node, name, self._namespace, may_keep=bool(kept_fit(statement.node))):
             return False
         if name in self.latest:
             maker = self.latest[name].maker
@@ -366,7 +381,8 @@ class Flow:
             return False
         if name in statement.late or self._is_in_later_code(name, statement):
             return False
-        return all(only_fits(each.node, name, may_keep=True) for each in self._written[statement.position + 1 :])
+        later = self._written[statement.position + 1 : self._last_use[name][0] + 1]
+        return all(only_fits(each.node, name, self._namespace, may_keep=True) for each in later)
 
     def _is_in_later_code(self, name: str, statement: Statement) -> bool:
         later = [other for other, (at, _) in self._last_use.items() if at > statement.position]

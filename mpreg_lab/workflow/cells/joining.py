@@ -6,12 +6,12 @@ import ast
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter
+from itertools import pairwise
 
 from .flow import Flow, Statement, Version
 from .library_calls import Act
+from .seeds import SEEDED, seeded_before
 
-_SEEDING = re.compile(r"^(?:\w.*; *)?([\w.]*seed(?:_everything|_all)?)\([^)]", re.M)
-_SEEDED = {"random.seed": "random", "np.random.seed": "numpy.random", "torch.manual_seed": "torch"}
 _PATH = re.compile(r"\S*\.[A-Za-z]\w*")
 _FILES = frozenset((Act.READS_FILE, Act.LISTS_FILES, Act.WRITES_FILE))
 
@@ -51,11 +51,20 @@ def _join_draws(flow: Flow, namespace: Mapping[str, object]) -> None:
     ]
     if not open_ended:
         return
-    seeded = _seeded_before(namespace)
+    seeded = seeded_before(namespace)
     if any(Act.SEEDS in each.effects.acts for each in flow.here):
-        seeded = tuple(_SEEDED.values())
+        seeded = tuple(SEEDED.values())
     if not any(Act.SEEDS in each.effects.acts for each in (open_ended if flow.rules.is_notation else users)):
-        if not seeded or any(each.written.options for each in users):
+        if any(each.written.options for each in users):
+            return
+        for earlier, later in pairwise(users):
+            if Act.SEEDS in earlier.effects.acts and Act.SEEDS not in later.effects.acts:
+                flow.doubts.append(
+                    f"line {later.node.lineno} may draw random numbers, which do not follow the seed that line "
+                    f"{earlier.node.lineno} sets in a function. Set the seed in a line of its own, or add --assign"
+                )
+                return
+        if not seeded:
             return
         if flow.rules.is_notation:
             flow.doubts.append(
@@ -67,17 +76,6 @@ def _join_draws(flow: Flow, namespace: Mapping[str, object]) -> None:
     first.is_block = True
     first.joined.update(users[1:])
     first.seeded = () if Act.SEEDS in first.effects.acts else seeded
-
-
-def _seeded_before(namespace: Mapping[str, object]) -> tuple[str, ...]:
-    """Return the modules whose generators cells have seeded. Only the history of IPython shows this."""
-    cells = namespace.get("In")
-    found: set[str] = set()
-    for cell in cells if type(cells) is list else ():
-        # The history has the text of a cell magic as a literal.
-        for function in _SEEDING.findall(re.sub(r"\\n|', ['\"]", "\n", str(cell))):
-            found.update([_SEEDED[function]] if function in _SEEDED else _SEEDED.values())
-    return tuple(sorted(found))
 
 
 def _order(flow: Flow) -> None:

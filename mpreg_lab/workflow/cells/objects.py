@@ -263,7 +263,7 @@ class Existing:
         for inner in parts:
             kind = type(inner)
             is_of_kernel, has_code, is_own = self._judged(kind)
-            if is_of_kernel or (kind is dict and "__builtins__" in inner):
+            if is_of_kernel or (type(inner) is dict and "__builtins__" in inner):
                 continue
             if has_code or id(inner) in self._named:
                 yield inner

@@ -10,15 +10,19 @@ from . import conventions
 from .syntax import root_of
 
 
-def only_fits(statement: ast.stmt, name: str, *, may_keep: bool) -> bool:
-    """Whether each use of a variable fits it anew.
+def only_fits(statement: ast.stmt, name: str, known: Mapping[str, object], *, may_keep: bool) -> bool:
+    """Whether each use of a variable fits it anew, or fits clones of it.
 
     Args:
+        known: The variables of the notebook.
         may_keep: Whether the statement may keep the model that `fit` returns, which a later fit would change.
     """
-    fitted = set()
+    fitted: set[ast.expr] = set()
     for node in ast.walk(statement):
         match node:
+            case ast.Call(ast.Name(called) | ast.Attribute(attr=called)) if conventions.clones_model(called):
+                if _is_of_sklearn(known.get(getattr(root_of(node.func), "id", ""))):
+                    fitted.update(node.args[:1], (each.value for each in node.keywords if each.arg == "estimator"))
             case ast.Call(ast.Attribute(model, method)):
                 if method in ("fit_transform", "fit_predict") or (method == "fit" and may_keep):
                     fitted.add(model)
@@ -26,6 +30,22 @@ def only_fits(statement: ast.stmt, name: str, *, may_keep: bool) -> bool:
                 if used.startswith(("score", "predict", "transform", "decision_function")) or used.endswith("_"):
                     fitted.add(model)
     return all(node in fitted for node in ast.walk(statement) if isinstance(node, ast.Name) and node.id == name)
+
+
+def kept_fit(statement: ast.stmt) -> str:
+    """Return `a` for `a = model.fit(X)`. Empty for other statements."""
+    match statement:
+        case ast.Assign([ast.Name(name)], ast.Call(ast.Attribute(ast.Name(), "fit"))):
+            return name
+    return ""
+
+
+def takes_learned(statement: ast.stmt) -> bool:
+    """Whether a statement is such as `c = model.coef_`. A new fit replaces that value, and does not change it."""
+    match statement:
+        case ast.Assign(value=ast.Attribute(attr=name) | ast.Subscript(ast.Attribute(attr=name))):
+            return name.endswith("_") and not name.startswith("_")
+    return False
 
 
 def forgets_fits(model: object) -> bool:

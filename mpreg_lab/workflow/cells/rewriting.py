@@ -11,11 +11,13 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import ModuleType
+from typing import Any
 
 from mpreg_lab.parsing import parse_module
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
 from mpreg_lab.workflow.steps.step_options import FIRST_OPTIONS, option_name
 
+from . import conventions
 from .objects import defines
 from .statements import at, is_call
 from .syntax import FILENAME, Source, are_strings, free_names, root_of
@@ -282,9 +284,13 @@ def with_fan_outs(
 ) -> list[Written]:
     """Replace each `for x in xs: out.append(f(x))` with a comprehension, except the loops in `kept`."""
     found: list[Written] = []
+    sizes = dict(namespace)  # For a variable of the cell, it gets the number, or a range of that length.
     for position, each in enumerate(statements):
+        match each.node:
+            case ast.Assign([ast.Name(name)], value):
+                sizes[name] = _number(value, sizes) or range(min(_length(value, sizes), MAX_STEPS))
         loop = each.node
-        if not isinstance(loop, ast.For) or loop in kept or (collected := _collected(loop, namespace)) is None:
+        if not isinstance(loop, ast.For) or loop in kept or (collected := _collected(loop, sizes)) is None:
             found.append(each)
             continue
         name, items = collected
@@ -353,13 +359,25 @@ def is_too_long(items: ast.ListComp | ast.DictComp, namespace: Mapping[str, obje
 def _length(node: ast.expr, namespace: Mapping[str, object]) -> int:
     """Return the length of an iterable, or 1 if it takes code of the user to tell."""
     match node:
-        case ast.Call(ast.Name("range"), [_, *_] as bounds):
+        case ast.Call(ast.Name("range") | ast.Attribute(attr="arange"), [_, *_] as bounds):
             numbers = [_number(each, namespace) for each in bounds]
             start, stop, step, *_ = [*numbers, 1] if len(numbers) > 1 else [0, *numbers, 1]
             if start is not None and stop is not None and step:
                 return max(0, -((start - stop) // step))
-        case ast.Call(ast.Name("enumerate" | "sorted" | "reversed" | "list" | "zip"), [_, *_] as given):
+        case ast.Call(ast.Name("enumerate" | "sorted" | "reversed" | "list" | "tuple" | "tqdm"), [first, *_]):
+            return _length(first, namespace)
+        case ast.Call(ast.Name("zip"), [_, *_] as given):
             return min(_length(each, namespace) for each in given)
+        case ast.Call(ast.Name("product") | ast.Attribute(ast.Name("itertools"), "product"), given):
+            return math.prod(_length(each, namespace) for each in given)
+        case ast.Call(ast.Attribute(whole, "items" | "keys" | "values" | "tolist" | "to_list"), []):
+            return _length(whole, namespace)
+        case (
+            ast.Subscript(whole, ast.Constant(str()))
+            | ast.Attribute(whole, "index" | "values")
+            | ast.Call(ast.Attribute(whole, "iterrows" | "itertuples" | "to_numpy"))
+        ):
+            return _rows(whole, namespace) or (1 if isinstance(node, ast.Subscript) else _length(whole, namespace))
         case ast.Name(name):
             known = namespace.get(name)
             if isinstance(known, list | tuple | range | set | dict | str):
@@ -369,6 +387,13 @@ def _length(node: ast.expr, namespace: Mapping[str, object]) -> int:
     return 1
 
 
+def _rows(node: ast.expr, namespace: Mapping[str, Any]) -> int:
+    """Return the number of rows of a table in a variable, or 0. A loop over the table itself gets its columns."""
+    known: Any = namespace.get(getattr(node, "id", ""))
+    kind = type(known)
+    return len(known) if kind.__name__ == "DataFrame" and conventions.of_tables(f"{kind.__module__}.") else 0
+
+
 def _number(node: ast.expr, namespace: Mapping[str, object]) -> int | None:
     match node:
         case ast.Constant(int(number)):
@@ -376,9 +401,9 @@ def _number(node: ast.expr, namespace: Mapping[str, object]) -> int | None:
         case ast.Name(name) if isinstance(known := namespace.get(name), int):
             return known
         case ast.Call(ast.Name("len"), [sized]):
-            return _length(sized, namespace)
+            return _rows(sized, namespace) or _length(sized, namespace)
         case ast.BinOp(op=ast.Pow(), left=ast.Constant(int(base)), right=ast.Constant(int(power))):
-            return int(base**power)
+            return int(base ** min(power, MAX_STEPS.bit_length()))
         case ast.BinOp(op=ast.Add() | ast.Mult()):
             left, right = _number(node.left, namespace), _number(node.right, namespace)
             if left is not None and right is not None:

@@ -525,3 +525,76 @@ def test_a_change_of_a_new_object_does_not_look_into_other_variables(notebook):
     notebook["records"] = [[[] for _ in range(100)] for _ in range(100)]
 
     assert calls_to_parse(text, notebook, assigns=True) < 2 * alone
+
+
+KEPT = "a = m.fit(matrix, [1, 2])\n"
+
+
+@pytest.mark.parametrize("in_cell", [False, True])
+@pytest.mark.parametrize(
+    ("text", "is_apart", "is_told"),
+    [
+        (KEPT + "p = a.predict(matrix)\nb = m.fit(matrix, [3, 9])\nx = b.predict(matrix) - p", True, True),
+        (KEPT + "x = cross_val_predict(m, matrix, [3, 9], cv=2) + a.coef_", True, False),
+        ("a = m.fit(matrix, [1, 2]).coef_\nb = m.fit(matrix, [3, 9]).coef_\nx = a - b", True, False),
+        (KEPT + "b = m.fit(matrix, [3, 9])\nx = a.predict(matrix)", False, False),
+        (KEPT + "b = m.fit(matrix, [3, 9])\nc = m.fit(matrix, [7, 1])\nx = a.coef_ + b.coef_", False, False),
+        (KEPT + "c = a.set_params(alpha=9)\nx = m.fit(matrix, [3, 9]).coef_", False, False),
+        (KEPT + "x = m.predict(matrix)", False, False),
+    ],
+)
+def test_a_kept_fit_stays_a_line_unless_a_later_one_shows(cluster, notebook, text, is_apart, is_told, in_cell):
+    made = "m = Lasso(0.1)\n"
+    execute(f"{MODELS}from sklearn.model_selection import cross_val_predict\n{'' if in_cell else made}", notebook)
+    expected = execute(made + text, dict(notebook))["x"]
+    source = Source(made + text if in_cell else text)
+
+    assert (translate(source, notebook, assigns=False, earlier=()).flow is None) == is_apart
+    assert ("'a' keeps its own fit" in str(source.doubts)) == is_told
+    assert list(cluster.run(script_of(source.text, notebook).workflow)["x"]) == list(expected)
+
+
+SEEDING = """
+def fix(number=3): np.random.seed(number)
+def prepare():
+    fix()
+    return np.random.rand()
+def apart(seed=3): return np.random.default_rng(seed).random()
+class Study:
+    def __init__(self): fix()
+"""
+
+
+@pytest.mark.parametrize("earlier", ["fix()", "data = prepare()", "study = Study()", "if old:\n    np.random.seed(3)"])
+def test_draws_continue_from_a_seed_in_a_function_or_branch(cluster, notebook, earlier):
+    execute(SEEDING + earlier, notebook)
+    notebook["In"] = [SEEDING, "not Python at all", f"get_ipython().run_cell_magic('time', '', {earlier!r})"]
+    text = "x = np.random.rand()"
+    expected = np.random.rand()
+    execute(earlier, notebook)
+
+    assert "do not follow the seed" in parse(text, notebook).doubts[0]
+    assert cluster.run(script_of(text, notebook, assigns=True).workflow)["x"] == expected
+
+
+def test_a_function_that_seeds_counts_only_if_it_is_called(cluster, notebook):
+    execute(SEEDING, notebook)
+    notebook["In"] = [SEEDING, "apart()"]
+    text = "x = np.random.rand()"
+
+    assert parse(text, notebook).doubts == ()
+    assert "the seed that line 1 sets" in parse(f"data = prepare()\n{text}", notebook).doubts[0]
+    assert cluster.run(script_of(f"fix()\n{text}", notebook).workflow)["x"] == np.random.RandomState(3).rand()
+
+
+@pytest.mark.parametrize("count", [99_999, 100_000])
+@pytest.mark.parametrize(
+    "items", ["range(n)", "xs", "df['a']", "df['a'].values", "enumerate(df.index, 1)", "range(len(df))"]
+)
+def test_a_loop_that_is_too_long_for_a_fan_out_is_one_step(notebook, items, count):
+    execute(f"df = pd.DataFrame({{'a': range({count})}})", notebook)
+    text = f"n = {count}\nxs = np.arange(n)\nout = []\nfor k in {items}:\n    out.append(heavy(old, k))"
+
+    names = parse(text, notebook).names
+
+    assert any(name.startswith("(for k in") for name in names) == (count == 100_000)

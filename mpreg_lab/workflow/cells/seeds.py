@@ -1,0 +1,79 @@
+"""Finds the global random generators that earlier cells have seeded. Only the history of IPython shows this."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Mapping
+from functools import lru_cache, reduce
+from types import FunctionType
+
+from mpreg_lab.parsing import parse_expression, parse_module
+from mpreg_lab.workflow.steps.attributes import attribute_of
+
+from . import conventions
+from .effects import Reader
+from .library_calls import Act
+from .objects import Definition, Existing
+from .syntax import root_of
+
+SEEDED = {"random.seed": "random", "np.random.seed": "numpy.random", "torch.manual_seed": "torch"}
+_SEEDING = re.compile(r"[\w.]*seed(_everything|_all)?")
+
+
+def seeded_before(namespace: Mapping[str, object]) -> tuple[str, ...]:
+    """Return the modules whose generators cells have seeded, themselves or in the functions that they call."""
+    cells = namespace.get("In")
+    if type(cells) is not list:
+        return ()
+    found: set[str] = set()
+    reader = Reader(Existing(namespace), ())
+    for name, is_command in {call for cell in cells for call in _calls(str(cell))}:
+        if is_command and _SEEDING.fullmatch(name):
+            found.update([SEEDED[name]] if name in SEEDED else SEEDED.values())
+        elif _names_a_seed(name, namespace):
+            effects = reader.read(ast.Expr(parse_expression(f"{name}()")), is_shown=False)
+            if effects.called and Act.SEEDS in effects.acts:
+                found.update(SEEDED.values())
+    return tuple(sorted(found))
+
+
+@lru_cache(1024)
+def _calls(cell: str, *, is_workflow: bool = False) -> frozenset[tuple[str, bool]]:
+    """Return the functions that a cell calls, and whether each call has arguments and stands alone."""
+    try:
+        todo: list[ast.AST] = [parse_module(re.sub(r"(?m)^[%!].*", "", cell), "<history>")]
+    except (SyntaxError, ValueError, RecursionError, MemoryError):
+        return frozenset()
+    found: set[tuple[str, bool]] = set()
+    for node in todo:
+        match node:
+            case ast.Call(
+                ast.Attribute(attr="run_cell_magic" | "run_line_magic"),
+                [ast.Constant(str(magic)), *_, ast.Constant(str(text))],
+            ):
+                found |= _calls(text, is_workflow=magic.startswith("mpreg"))
+            case ast.Expr(ast.Call(function, args, keywords)) if isinstance(root_of(function), ast.Name):
+                found.add((ast.unparse(function), bool(args or keywords)))
+            # A step that seeds for its own result leaves the generators of the notebook alone.
+            case ast.Call(function) if isinstance(root_of(function), ast.Name) and not is_workflow:
+                found.add((ast.unparse(function), False))
+        if not isinstance(node, Definition):
+            todo += ast.iter_child_nodes(node)
+    return frozenset(found)
+
+
+def _names_a_seed(name: str, namespace: Mapping[str, object]) -> bool:
+    """Whether a function, or one that it names, may seed. This is much quicker than reading their source code."""
+    first, *attributes = name.split(".")
+    todo = [reduce(attribute_of, attributes, namespace.get(first))]
+    seen = set()
+    for each in todo:
+        function = attribute_of(each, "__init__") if type(each) is type else attribute_of(each, "__func__") or each
+        if type(function) is FunctionType and function not in seen:
+            seen.add(function)
+            if any(map(conventions.seeds, function.__code__.co_names)):
+                return True
+            todo += map(function.__globals__.get, function.__code__.co_names)
+            todo.append(attribute_of(function, "__wrapped__"))
+    return False
