@@ -8,12 +8,15 @@ import io
 import json
 import re
 import sys
+from base64 import b64decode
 from typing import Any, TextIO
 
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.values.copies.step_warnings import issuing
 from mpreg_lab.workflow.steps.notices import NOTICE_MARK, is_repeat, parts_of, without_notices
 from mpreg_lab.workflow.steps.text import (
+    DISPLAY_MARK,
+    DISPLAYED,
     ERROR_MARK,
     FIGURE,
     FIGURE_MARK,
@@ -56,6 +59,11 @@ def write(text: str, stream: TextIO | None = None) -> None:
     Args:
         stream: None: standard output, except for the parts that a step has written to standard error, and its figures.
     """
+    if stream is None and DISPLAY_MARK in text and (display := _notebook_display()) is not None:
+        while found := DISPLAYED.search(text):
+            write(text[: found.start()])
+            display({**json.loads(b64decode(found[1])), "text/plain": found[2]}, raw=True)
+            text = text[found.end() :]
     if stream is None and FIGURE_MARK in text:
         for position, part in enumerate(FIGURE.split(text)):
             if position % 2:
@@ -63,7 +71,7 @@ def write(text: str, stream: TextIO | None = None) -> None:
             else:
                 _replay(part)
         return
-    if stream is None and (ERROR_MARK in text or NOTICE_MARK in text):
+    if stream is None and (ERROR_MARK in text or NOTICE_MARK in text or DISPLAY_MARK in text):
         _replay(text)
         return
     stream = stream or sys.stdout

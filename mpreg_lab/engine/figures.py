@@ -24,10 +24,12 @@ class Painter:
 
     Attributes:
         knows_caller: Whether this process follows the settings of the program, which give it `display` in a notebook.
+        display_key: The `DISPLAY_KEY` of that program.
     """
 
     def __init__(self) -> None:
         self.knows_caller = False
+        self.display_key = ""
         self._keys: OrderedDict[RunId, list[int]] = OrderedDict()
         """For each of the latest runs, the sorted keys of the steps of its first figures."""
         self._lock = runtime.Lock()  # The text layout of matplotlib is not thread-safe.
@@ -45,6 +47,11 @@ class Painter:
             except Exception as error:  # noqa: BLE001  # As in a notebook, the function itself has succeeded.
                 return whole(f"a figure cannot be drawn: {type(error).__name__}: {error!s:.500}\n")
         return figure_mark(b64encode(image.getvalue()).decode())
+
+    def may_display(self, run: RunId, key: int) -> bool:
+        """Count a displayed value, apart from the figures, and return whether it is among the first of its run."""
+        with self._lock:
+            return self._is_among_first(RunId(f"{run} displays"), key)
 
     def _is_among_first(self, run: RunId, key: int) -> bool:
         """Count a figure. Steps end in any order, so only those before its own can push it over the limit."""
@@ -65,7 +72,7 @@ class StepFigures:
 
     Attributes:
         open: The managers of its open figures, as pyplot keeps them.
-        shown: The lines for those that `plt.show()` has closed.
+        shown: The lines for those that `plt.show()` has closed, and for displayed values.
     """
 
     def __init__(self) -> None:
@@ -83,6 +90,10 @@ class StepFigures:
         managers = list(self.open.values())
         self.open.clear()
         return [painter.output_for(manager.canvas.figure, self._run, self._key) for manager in managers]
+
+    def may_display(self) -> bool:
+        """See `Painter.may_display`."""
+        return painter.may_display(self._run, self._key)
 
     def added_to(self, printed: str) -> str:
         """Return the output with the shown figures in place of their empty marks, followed by the open ones."""

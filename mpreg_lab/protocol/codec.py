@@ -444,8 +444,8 @@ def _arguments(payload: Payload) -> Payload:
 
 _MARKS = [msgspec.json.encode(mark).decode()[1:-1] for mark in (ERROR_MARK, END_MARK)]
 """Clients that use JSON receive the output of a step as one text."""
-_NOTICE_DATA = re.compile(r"\\u001b_4[A-Za-z0-9+/=]*\\u001b\\\\")
-"""`notices.DATA` in JSON."""
+_NOTICE_DATA = re.compile(r"\\u001b_[45][A-Za-z0-9+/=]*\\u001b\\\\")
+"""`notices.DATA` and the marks of `text.display_mark` in JSON."""
 _FIGURE = re.compile(r"\\u001b_3[A-Za-z0-9+/=]*\\u001b\\\\")
 """`text.FIGURE` in JSON, without its line end."""
 _json_encoder = msgspec.json.Encoder(enc_hook=_json_payload)

@@ -89,6 +89,9 @@ def test_a_kernel_shows_warnings_and_figures_between_the_prints(start):
         assert set(re.findall(r"<title>(\w+)[^<]* has warned", marks)) == {"fits"}
         assert "<figure>" not in shown("%%mpreg\nax = draw()")  # The view has it.
         assert shown("%%mpreg --plain\nax = draw()").count("<figure>") == 1
+        saving = "%%mpreg --assign -o run\nimport io\nax = draw()\nax.figure.savefig(io.BytesIO())"
+        assert shown(saving).count("<figure>") == 1
+        assert shown("print(run.shown_results())") == "{}\n"
 
 
 def test_a_last_value_that_needs_no_step_is_shown(printed):

@@ -19,5 +19,12 @@ def is_worth_showing(record: RunRecord, name: str, value: object) -> bool:
     # The lines that draw have shown their figure. `fig` and `ax`, which are taken from their step, would repeat it.
     table = record.table
     row = record.steps[StepName(name)]._key
-    has_drawn = any(FIGURE_MARK in table.printed.get(need, "") for need in table.needs[row])
-    return not (has_drawn and table.functions[row] == variable.__name__)
+    if table.functions[row] != variable.__name__:
+        return True
+    sources = set(table.needs[row])
+    # A variable can have passed through further lines, such as `ax.figure.savefig(...)`.
+    todo = list(sources) if name.isidentifier() else []
+    for each in todo:
+        todo += set(table.needs[each]) - sources
+        sources.update(table.needs[each])
+    return not any(FIGURE_MARK in table.printed.get(each, "") for each in sources)

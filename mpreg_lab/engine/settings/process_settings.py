@@ -15,11 +15,13 @@ from collections.abc import Callable, Iterable
 from types import FrameType
 from typing import Any
 
+from mpreg_lab.engine.displays import display
 from mpreg_lab.engine.figures import painter
 from mpreg_lab.patches import Patch, Patches, after_import
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import imported
+from mpreg_lab.workflow.steps.text import DISPLAY_KEY
 
 from . import unfinished_imports
 from .assignments import assignments
@@ -52,7 +54,7 @@ def read() -> str:
             "warnings": [_read_filter(*each) for each in sources[0]],
             "matplotlib": {} if matplotlib is None else adapter("matplotlib").changed_parameters(parameters),
             "jax": of_jax,
-            "display": sources[3],
+            "display": sources[3] and DISPLAY_KEY,
             "assignments": assignments.texts,
             "withheld": unfinished_imports.withheld.copy(),
         }
@@ -140,7 +142,9 @@ class Follower:
             self._set_jax(self._jax)
         painter.knows_caller = True
         if now["display"]:
+            painter.display_key = now["display"]
             vars(builtins).setdefault("display", display)
+            _imported_display.hold(self)
 
     def _set_parameters(self, matplotlib: Any) -> None:
         self._matplotlib, wanted = matplotlib, self._settings["matplotlib"]
@@ -155,10 +159,11 @@ class Follower:
         self._of_jax = before | wanted
 
 
-def display(*values: object, **_: object) -> None:
-    """Print values as the output of the step, in place of the function of IPython."""
-    for value in values:
-        sys.stdout.write(f"{value!r}\n")
+def _replace_display(module: Any) -> list[Patch]:
+    return [Patch(module, "display", lambda _: display)]
+
+
+_imported_display = Patches({"IPython.core.display_functions": _replace_display, "IPython.display": _replace_display})
 
 
 class _Stream:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import json
+import os
 import re
+from base64 import b64encode
 
 from .notices import DATA, NOTICE_MARK
 
@@ -33,6 +36,20 @@ def figure_mark(image: str) -> str:
     return f"{FIGURE_MARK}{image}\x1b\\\n"
 
 
+DISPLAY_MARK = "\x1b_5"
+"""In the output of a step, it is on both sides of the text of a displayed value: see `display_mark`."""
+DISPLAY_KEY = os.urandom(16).hex()
+"""Only the nodes of this program know it, so data that a step prints cannot pass for HTML."""
+DISPLAYED = re.compile(f"{DISPLAY_MARK}{DISPLAY_KEY}([A-Za-z0-9+/=]+)\x1b\\\\(.*?)\n{DISPLAY_MARK}\x1b\\\\", re.S)
+_DISPLAY_DATA = re.compile(f"{DISPLAY_MARK}[A-Za-z0-9+/=]*\x1b\\\\")
+
+
+def display_mark(forms: dict[str, str], text: str, key: str) -> str:
+    """Return the lines for a displayed value, given its forms by their media types, and its text."""
+    data = b64encode(json.dumps(forms).encode()).decode()
+    return f"{DISPLAY_MARK}{key}{data}\x1b\\{text}{DISPLAY_MARK}\x1b\\"
+
+
 def marked(text: str) -> str:
     """Mark a text as written to standard error."""
     *lines, rest = text.split("\n")
@@ -40,7 +57,9 @@ def marked(text: str) -> str:
 
 
 def without_images(printed: str) -> str:
-    """Return the output of a step with a word in place of each figure."""
+    """Return the output of a step with a word in place of each figure, and only the text of displayed values."""
+    if DISPLAY_MARK in printed:
+        printed = _DISPLAY_DATA.sub("", printed)
     return FIGURE.sub("[figure]\n", printed) if FIGURE_MARK in printed else printed
 
 

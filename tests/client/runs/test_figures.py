@@ -11,7 +11,7 @@ import pandas as pd
 import pytest
 
 from mpreg_lab import LocalCluster, parse_workflow
-from mpreg_lab.workflow.steps.text import MOST_FIGURES
+from mpreg_lab.workflow.steps.text import MOST_FIGURES, display_mark
 
 LATER_TASK_ENDED = threading.Event()
 
@@ -136,3 +136,21 @@ def test_joblib_shows_figures_in_the_order_of_its_tasks(cluster, notebook, capsy
         LATER_TASK_ENDED.set()
 
     assert capsys.readouterr().out == "image 1\nimage 2\nimage 3\n"
+
+
+def test_values_that_a_process_displays_appear_between_its_prints(notebook, monkeypatch, capsys):
+    def work(count):
+        import IPython.display
+
+        print(display_mark({"text/html": "<b>"}, "data\n", "0" * 32), end="")  # noqa: T201
+        builtins.display(pd.DataFrame({"km": [7]}), [1])
+        for _ in range(count):
+            IPython.display.display(IPython.display.HTML("<hr>"))
+
+    monkeypatch.setattr(builtins, "display", lambda bundle, raw: print(bundle["text/html"]))  # noqa: T201
+    table = pd.DataFrame({"km": [7]})
+    with LocalCluster(1, processes=True) as cluster:
+        cluster.submit(work, MOST_FIGURES).result()
+
+    rest = "<hr>\n" * (MOST_FIGURES - 1) + "<IPython.core.display.HTML object>\n"
+    assert capsys.readouterr().out == f"data\n{table._repr_html_()}\n[1]\n{rest}"
