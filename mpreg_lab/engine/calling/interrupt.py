@@ -32,6 +32,8 @@ def interruptible_on(thread: int, key: object, function: Callable[..., _Result],
     """Same as `interruptible`, for a caller that knows the identifier of its thread."""
     _running[thread] = key
     try:
+        if len(args) == 1 and not kwargs:  # As for most items. Python makes such a call twice as fast.
+            return function(args[0])
         return function(*args, **kwargs)
     finally:
         # The exception can be raised at any call, so also here. There is no lock for the same reason.

@@ -54,7 +54,7 @@ from mpreg_lab.workflow.ranges import pack_offsets
 from .caller import Caller
 from .copy_costs import CopyCosts, costs_of, notice_of_copies
 from .jobs import Job
-from .journal import Journal, tag_of
+from .journal import Journal, tag_of, write_start
 from .loading import LoadedBlocks
 from .look_ahead import LookAhead
 from .sent_function import SentFunction
@@ -288,8 +288,11 @@ def _make_quick_calls(
     called = first[0] if first else function
     seed = calls.seed
     turn = None if seed is None else Turn()
+    if type(calls.steps) is not list:  # They are faster to index. The loop can be entered again after each call.
+        calls.keys = list(calls.keys)
+        calls.steps = list(calls.steps)
     keys = calls.keys
-    steps = calls.steps = list(calls.steps)
+    steps = calls.steps
     others = calls.batch.calls
     todo = calls.todo
     printed = job.printed
@@ -298,6 +301,9 @@ def _make_quick_calls(
     now = runtime.monotonic
     forks = len(_forks)
     tag = tag_of(run)
+    if journal is not None:
+        ring = journal.memory
+        places = journal.places
     thread = runtime.current_thread().ident if caller.interrupts else None
     contexts = contexts_by_key(run)
     node_values = printed.place[0]
@@ -325,7 +331,10 @@ def _make_quick_calls(
     following: int | None = position
     guards = after_each = after_last = None
     try:
-        while (at := following) is not None and at not in others:
+        while True:  # Python 3.11 does not optimise a running loop that has a condition.
+            at = following
+            if at is None or at in others:
+                break
             key = keys[at]
             job.position = at
             job.since_s = began_s = now()  # Before `dropped` is read: see `Executor._begin`.
@@ -334,7 +343,7 @@ def _make_quick_calls(
                 following = next(todo, None)
                 continue
             if journal is not None:
-                journal.begin(next(journal.places), tag, key, 1, began_s)
+                write_start(ring, next(places), tag, key, 1, began_s)
             printed.place = node_values, key, submitted
             is_ours = True
             try:
@@ -370,7 +379,7 @@ def _make_quick_calls(
                     if thread is None:
                         value = variables.run(function, *args, **kwargs)
                     else:
-                        value = interruptible_on(thread, (run, key, 1), variables.run, (function, *args), kwargs)
+                        value = variables.run(interruptible_on, thread, (run, key, 1), function, args, kwargs)
                     is_ours = True
                 finally:
                     if turn is not None and turn.is_awaited:

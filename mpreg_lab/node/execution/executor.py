@@ -474,7 +474,7 @@ class Executor:
             job.since_s = None
             return None
         if self.journal is not None:
-            self.journal.begin(next(self.journal.places), tag_of(job.run), call.key, call.attempt, began_s)
+            self.journal.begin(tag_of(job.run), call.key, call.attempt, began_s)
         return began_s
 
     def _flush_on_loop(self) -> None:

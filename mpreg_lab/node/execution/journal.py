@@ -16,7 +16,7 @@ import struct
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import lru_cache
 from itertools import chain, repeat
 from typing import Any
 
@@ -33,6 +33,8 @@ from mpreg_lab.workflow.steps.text import whole
 _MARKER_BYTES = 8
 _START = struct.Struct("<QIId")
 """The tag of the run, the key, the attempt, and the time."""
+write_start = _START.pack_into
+"""What `Journal.begin` calls. The loop of a batch calls it directly, because it runs no Python code."""
 _MESSAGE = -1.0
 """As the duration of an outcome: its value is a CallsDone message. Otherwise, the SmallResult of a first attempt."""
 _CLASSES = -2.0
@@ -44,7 +46,7 @@ _LARGEST_BYTES = SIZE_BYTES // 16
 RESULT_BYTES_PER_S = 20e6
 """The entry node adds the time for a result at this speed to that of its step. So a node receives no more steps in
 advance than the journal can hold results of."""
-_encode = msgspec.msgpack.encode
+_encode = msgspec.msgpack.Encoder().encode
 
 
 @lru_cache(maxsize=256)
@@ -57,17 +59,20 @@ class Journal:
     """Writes the journal. Each write is one operation of Python, so threads need no lock.
 
     Attributes:
-        begin: Call `begin(next(places), tag, key, attempt, now_s)` before each call. It runs no Python code.
+        places: Where the next starts belong in `memory`.
     """
 
     def __init__(self, memory: mmap.mmap) -> None:
-        self._memory = memory
+        self.memory = memory
         self._marker = memory[:_MARKER_BYTES] = os.urandom(_MARKER_BYTES)
-        self.begin = partial(_START.pack_into, memory)
         self.places = chain.from_iterable(repeat(range(_MARKER_BYTES, _OUTCOMES_AT, _START.size)))
         self._classes: dict[tuple[int, bytes], tuple[int, bytes]] = {}
         """Where the definitions of a run end in this round of the ring, and their checksum."""
         memory.seek(_OUTCOMES_AT)
+
+    def begin(self, tag: int, key: int, attempt: int, now_s: float) -> None:
+        """Note that a call begins."""
+        write_start(self.memory, next(self.places), tag, key, attempt, now_s)
 
     def returned(self, tag: int, key: int, ran_s: float, value: SmallResult, printed: str = "") -> None:
         """Note the result and the output of a call in a batch."""
@@ -84,18 +89,18 @@ class Journal:
             value = self._note_classes(tag, definitions), head
         record = _encode((self._marker, tag, key, ran_s, checksum, value, printed, self._marker))
         try:
-            self._memory.write(record)
+            self.memory.write(record)
         except ValueError:
-            self._memory.seek(_OUTCOMES_AT)
+            self.memory.seek(_OUTCOMES_AT)
             self._classes = {}
-            self._memory.write(record)
+            self.memory.write(record)
 
     def _note_classes(self, tag: int, definitions: bytes) -> bytes:
         """Return their checksum. They are repeated now and then, so that results are overwritten soon after them."""
         known = self._classes.get((tag, definitions))
-        if known is None or not 0 <= self._memory.tell() - known[0] < SIZE_BYTES // 4:
+        if known is None or not 0 <= self.memory.tell() - known[0] < SIZE_BYTES // 4:
             self.returned(tag, 0, _CLASSES, definitions)
-            known = self._classes[tag, definitions] = self._memory.tell(), digest_of(definitions)
+            known = self._classes[tag, definitions] = self.memory.tell(), digest_of(definitions)
         return known[1]
 
     def ended(self, run: RunId, outcome: CallReturned | CallFailed) -> None:
