@@ -151,7 +151,7 @@ class CacheFolder:
             self.shared.save(value, self.folder / f"{key}.{digest}")
             parts = struct.pack(f">{len(value.lengths)}Q", *value.lengths), value.head or b"", *buffers[len(of_value) :]
         lengths = struct.pack(f">I{len(parts)}Q", len(parts), *map(len, parts))
-        write(self.folder / key, (f"{title}\n".encode(), lengths, *parts))
+        write(self._prefix + key, (f"{title}\n".encode(), lengths, *parts))
         return digest
 
     def _digest(self, key: str) -> str | None:

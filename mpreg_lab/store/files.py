@@ -56,16 +56,16 @@ def files_in(folder: Path) -> list[Path]:
         return []
 
 
-def write(path: Path, parts: Sequence[bytes | memoryview]) -> None:
+def write(path: str | Path, parts: Sequence[bytes | memoryview]) -> None:
     """Write a file under another name, and then rename it. Another program may be reading the previous one."""
-    new = path.with_suffix(f".{runtime.token_hex(4)}")
+    new = f"{os.path.splitext(path)[0]}.{runtime.token_hex(4)}"  # noqa: PTH122 - a Path takes longer than the writing
     try:
         with permissions.create_file(new) as file:
             for part in parts:
                 file.write(part)
         files.replace(new, path)
     except OSError:
-        files.remove(new)
+        files.remove(Path(new))
         raise
 
 

@@ -26,12 +26,12 @@ def open_to_read(path: str | Path) -> io.FileIO:
     return io.FileIO(path)
 
 
-def replace(source: Path, target: Path) -> None:
+def replace(source: str | Path, target: str | Path) -> None:
     """Rename a file. Processes that have opened or mapped the target keep its content."""
     if sys.platform == "win32":
-        windows.replace(source, target)
+        windows.replace(Path(source), Path(target))
     else:
-        source.replace(target)
+        os.replace(source, target)
 
 
 def remove(path: Path) -> None:

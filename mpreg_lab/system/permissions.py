@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import stat
 import sys
@@ -27,16 +28,16 @@ def make_folder(folder: Path, *, parents: bool = False) -> None:
                 raise
 
 
-def create_file(path: Path, *, exclusive: bool = False) -> BinaryIO:
+def create_file(path: str | Path, *, exclusive: bool = False) -> BinaryIO:
     """Open a new private file for writing.
 
     Args:
         exclusive: Whether to raise FileExistsError if the file exists. Otherwise, it is emptied.
     """
     if sys.platform == "win32":
-        return os.fdopen(files.create(path, exclusive=exclusive), "wb")
+        return os.fdopen(files.create(Path(path), exclusive=exclusive), "wb")
     flags = os.O_WRONLY | os.O_CREAT | (os.O_EXCL if exclusive else os.O_TRUNC) | getattr(os, "O_NOFOLLOW", 0)
-    return os.fdopen(os.open(path, flags, 0o600), "wb")
+    return io.BufferedWriter(io.FileIO(os.open(path, flags, 0o600), "w"))  # `open` would ask whether it is a terminal.
 
 
 def others_can_write(path: Path) -> bool:

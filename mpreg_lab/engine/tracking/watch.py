@@ -132,7 +132,8 @@ class FileWatch:
     def stop(self) -> None:
         """Stop observing. It can be called repeatedly, and in any context."""
         hooks.end(self._ledger)
-        _patches.release(self._ledger)
+        if _patches.is_held_by(self._ledger):
+            _patches.release(self._ledger)
         for each in self._memoized:
             each.end()
 

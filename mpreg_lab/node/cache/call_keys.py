@@ -26,7 +26,8 @@ from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
 from mpreg_lab.protocol.messages import Caching, Call
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.adapters.pandas_groups import Sight, sight_of, visible_part
-from mpreg_lab.values.comparing.fingerprint import Fingerprint, ReadOnce, combined, fingerprint
+from mpreg_lab.values.comparing.fingerprint import Fingerprint, ReadOnce, combined, fingerprint, pieces_of
+from mpreg_lab.values.comparing.hashing import digest_of
 from mpreg_lab.values.comparing.indirect_parts import add_indirect, names_in_arguments
 from mpreg_lab.values.comparing.parts import CODE, DEFAULTS, NAMES, Part, Parts
 from mpreg_lab.values.comparing.variables import Variable
@@ -109,7 +110,6 @@ class _SharedDigests:
         found: The digests of the variables, before the changes that the function has made itself.
 
     Attributes:
-        digests: One for each part. Those of the arguments must be replaced.
         identity: The same for equal parts, apart from the arguments.
     """
 
@@ -118,7 +118,10 @@ class _SharedDigests:
         found_as = {id(prepared.changeable[slot]): digest for slot, digest in found.items()}
         of_arguments = {place for place, _ in prepared.of_arguments}
         self.found = found
-        self.digests = [parts.digest(part, found_as.get(id(part))) for part in parts.found]
+        digests = [parts.digest(part, found_as.get(id(part))) for part in parts.found]
+        self._pieces = pieces_of(_VERSION, *digests, *chain.from_iterable(prepared.apart.items()))
+        self._parts = parts
+        self._of_arguments = prepared.of_arguments
         self._apart = prepared.apart
         self._own = [
             (part, found_as.get(id(part), part.fingerprint.digest))
@@ -126,6 +129,13 @@ class _SharedDigests:
             if place not in of_arguments
         ]
         self.identity = combined(*[digest for _, digest in self._own], *self._apart.values())
+
+    def key_for(self, arguments: Mapping[str, Fingerprint]) -> str:
+        """Return the key of the call that has these arguments."""
+        pieces = self._pieces.copy()
+        for place, part in self._of_arguments:
+            (pieces[1 + place],) = pieces_of(self._parts.digest(part, arguments[part.name].digest))
+        return digest_of(b"".join(pieces)).hex()
 
     @functools.cached_property
     def described(self) -> tuple[KeyPart, ...]:
@@ -226,14 +236,11 @@ class CallKey:
         with _lock:
             self._found = {slot: self._as_found(slot, part) for slot, part in self._changeable.items()}
         self._shared = prepared.digests_with(self._found)
-        digests = self._shared.digests.copy()
-        for place, part in prepared.of_arguments:
-            digests[place] = self.parts.digest(part, arguments[part.name].digest)
         self.arguments = tuple([each for name, each in zip(arguments, described, strict=False) if name != _SENT])
         self._is_running = False
         self.filled: list[Inputs] = []
         self.reused: list[Inputs] = []
-        self.key = combined(_VERSION, *digests, *chain.from_iterable(prepared.apart.items())).hex()
+        self.key = self._shared.key_for(arguments)
 
     @property
     def is_pending(self) -> bool:

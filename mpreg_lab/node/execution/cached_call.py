@@ -60,6 +60,19 @@ class _About(msgspec.Struct, frozen=True, tag="result 1"):
     files: tuple[FileState, ...]
     untracked: tuple[str, ...]
 
+    def encoded(self) -> bytes:
+        try:
+            return msgspec.json.encode(self)
+        except UnicodeError:  # msgspec is much faster, but cannot encode every file name.
+            return json.dumps(msgspec.to_builtins(self)).encode()
+
+    @staticmethod
+    def decoded(text: bytes | memoryview) -> _About:
+        try:
+            return msgspec.json.decode(text, type=_About)
+        except msgspec.DecodeError:  # Likewise.
+            return msgspec.convert(json.loads(bytes(text)), _About)
+
 
 class CachedCall:
     """A call with `Call.caching`. If `find` returns None, call the function between `watch` and `keep`, then `end`.
@@ -256,7 +269,7 @@ class CachedCall:
             return None
         head, (*buffers, text) = packed
         try:
-            about = msgspec.convert(json.loads(bytes(text)), _About)
+            about = _About.decoded(text)
         except (ValueError, msgspec.ValidationError):
             return None
         if changes := file_changes(about.files):
@@ -311,7 +324,7 @@ class CachedCall:
         except CannotTravelError as exc:
             self.problem = f"{exc.culprit} at {exc.path} cannot be stored"
             return
-        text = json.dumps(msgspec.to_builtins(self._about)).encode()  # msgspec cannot encode every file name.
+        text = self._about.encoded()
         self.problem = self._cache.keep(self._cache_key, (head, (*buffers, text)), self._job.run) or ""
 
     def end(self) -> None:
@@ -328,13 +341,12 @@ class CachedCall:
         key, about = self._key, self._about
         note = CacheNote(reasons=self._reasons, key=self._cache_key, problem=whole(self._incomparable or self.problem))
         if about is not None:
+            note = msgspec.structs.replace(note, result=about.result, computed_at=about.computed_at, ran_s=about.ran_s)
+        if about is not None and (about.files or about.untracked):
             seen = Observed(about.files)
             read, written = seen.read, seen.written
             note = msgspec.structs.replace(
                 note,
-                result=about.result,
-                computed_at=about.computed_at,
-                ran_s=about.ran_s,
                 read=tuple(map(whole, read[:_MOST_FILES])),
                 written=tuple(map(whole, written[:_MOST_FILES])),
                 more_files=len(read[_MOST_FILES:]) + len(written[_MOST_FILES:]),

@@ -180,8 +180,13 @@ class ReadOnce:
 
 def combined(*digests: bytes | str) -> bytes:
     """Return one digest for a sequence of digests and words."""
+    return digest_of(b"".join(pieces_of(*digests)))
+
+
+def pieces_of(*digests: bytes | str) -> list[bytes]:
+    """Return the bytes that `combined` reads for each digest or word."""
     data = [item if isinstance(item, bytes) else item.encode("utf-8", "surrogatepass") for item in digests]
-    return digest_of(b"".join([b"%d:%b" % (len(item), item) for item in data]))
+    return [b"%d:%b" % (len(item), item) for item in data]
 
 
 def trailer_of(found: Fingerprint) -> bytes:
