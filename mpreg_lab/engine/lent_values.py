@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import sys
 import weakref
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.values.comparing.fingerprint import LARGE, Fingerprint, ReadOnce
+from mpreg_lab.values.comparing.fingerprint import LARGE, Fingerprint, ReadOnce, fingerprint
 from mpreg_lab.values.comparing.parts import CODE, Parts, State
 from mpreg_lab.values.comparing.snapshots import Snapshots
 from mpreg_lab.values.copies.reducers import restored_generators
@@ -71,6 +72,17 @@ class Copy:
         return parts.state()
 
 
+class _BoundCopy(Copy):
+    """Values that all use the same functions and classes, whose variables may change."""
+
+    def _read(self) -> State:
+        self._snapshots = snapshots = Snapshots(self._snapshots)
+        found = fingerprint(self.values[0], snapshots)
+        snapshots.end()
+        self.effort = found.effort
+        return (object(),) if found.unknown else (found.digest, *map(id, found.references))
+
+
 @dataclass
 class _Pool:
     """The copies of one version of some values.
@@ -91,7 +103,7 @@ _pools: dict[bytes, _Pool] = {}
 _is_expiring = False
 
 
-def parts_of_values(values: Sequence[Any], read: ReadOnce) -> Parts:
+def parts_of_values(values: Sequence[Any], read: Callable[[Any], Fingerprint]) -> Parts:
     """Return the parts that are pickled with some values."""
     parts = Parts(read, in_modules=False)
     for position, value in enumerate(values):
@@ -113,13 +125,23 @@ def take(token: bytes, python: str, head: Any, *buffers: Any) -> Copy:
     """
     if python != PYTHON:
         raise ValueError(f"it contains code of Python {python}, which Python {PYTHON} cannot run")
+    return _take(token, partial(loads, (head, buffers), list), Copy)
+
+
+def take_bound(token: bytes, packed: Packed) -> Any:
+    """Return a copy that no call uses of a function, which this process has packed in a list without its code."""
+    copy = _take(token, partial(loads, packed), _BoundCopy)
+    return lend(copy, copy.values[0])
+
+
+def _take(token: bytes, load: Callable[[], list[Any]], kind: type[Copy]) -> Copy:
     pool = None if program.is_here else _pool_of(token)
     copy = None if pool is None else _unchanged_copy(pool)
     if copy is None:
         began_s, generators = runtime.thread_time(), list[Any]()
         collecting = restored_generators.set(generators)
         try:
-            copy = Copy(loads((head, buffers), list), generators)
+            copy = kind(load(), generators)
         finally:
             restored_generators.reset(collecting)
         if pool is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from contextvars import Context
 from types import FunctionType
@@ -25,7 +25,7 @@ from mpreg_lab.protocol.file_states import FileState, Observed, unescaped
 from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
 from mpreg_lab.step_context import release_slot
-from mpreg_lab.types import RunId
+from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.inspection.lazy_attributes import keeping_lazy_attributes, were_left_out
 from mpreg_lab.values.inspection.libraries import version_of
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
@@ -78,6 +78,7 @@ class CachedCall:
     """A call with `Call.caching`. If `find` returns None, call the function between `watch` and `keep`, then `end`.
 
     Args:
+        values: Those to which the arguments refer.
         settings: See `key_of`.
         shared: See `key_of`.
 
@@ -88,9 +89,18 @@ class CachedCall:
     """
 
     def __init__(
-        self, cache: Cache, job: Job, call: Call, function: Callable[..., Any], settings: str, *, shared: bool
+        self,
+        cache: Cache,
+        job: Job,
+        call: Call,
+        function: Callable[..., Any],
+        values: Mapping[StepName, Payload],
+        settings: str,
+        *,
+        shared: bool,
     ) -> None:
         self._cache, self._job, self._call = cache, job, call
+        self._values = values
         self._caching = call.caching or Caching()
         self._reasons: tuple[Reason, ...] = (_RERUN,) if self._caching.fresh else ()
         self._about: _About | None = None
@@ -106,7 +116,7 @@ class CachedCall:
         self._function, self._settings, self._shared = function, settings, shared
         self._incomparable = ""
         read = None if job.ahead is None else job.ahead.take_arguments(call)
-        read = read or read_arguments(call, function, job.values, shared=shared)
+        read = read or read_arguments(call, function, values, shared=shared)
         self._is_narrowed = read.is_narrowed
         try:
             self._key = self._key_of(job.run, call, read)
@@ -115,12 +125,12 @@ class CachedCall:
             self._incomparable, self._reasons = str(error), (Reason(ReasonKind.INCOMPARABLE, error.reason),)
 
     def _key_of(self, run: RunId, call: Call, read: ReadArguments | None = None, *, is_guess: bool = False) -> CallKey:
-        function, results, settings = self._function, self._job.values, self._settings
+        function, results, settings = self._function, self._values, self._settings
         return key_of(run, call, function, results, settings, shared=self._shared, arguments=read, is_guess=is_guess)
 
     def _guess(self, later: Call) -> tuple[ReadArguments, CallKey]:
         """Return the key that a later call of the batch will probably have."""
-        read = read_arguments(later, self._function, self._job.values, shared=self._shared)
+        read = read_arguments(later, self._function, self._values, shared=self._shared)
         return read, self._key_of(self._job.run, later, read, is_guess=True)
 
     # --- before the function is called ---
@@ -219,7 +229,7 @@ class CachedCall:
         if self._key is None or self._key.key != self._cache_key:
             return ""
         if self._is_narrowed:
-            read = read_arguments(self._call, self._function, self._job.values, shared=self._shared, narrows=False)
+            read = read_arguments(self._call, self._function, self._values, shared=self._shared, narrows=False)
             with suppress(NotComparableError):
                 return self._key_of(self._job.run, self._call, read).key
         if not were_left_out():

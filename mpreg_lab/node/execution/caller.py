@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
+from collections import ChainMap
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context, ContextVar
 from functools import partial
@@ -210,16 +211,18 @@ class Caller:
         loading_s = 0.0
         if call.item is not None:
             call, loading_s = self.blocks.with_item(job.run, call)
-        # The key of a cached call describes the function as it was sent, so the call needs a new copy.
-        if call.loop is not None and call.loop.function is not None and call.caching is None:
+        values: Mapping[StepName, Payload] = job.values
+        if call.loop is not None and call.loop.function is not None:
             before_s = runtime.monotonic()
-            self.sent_function(job, call, call.loop.function)
+            sent = self.sent_function(job, call, call.loop.function)
+            if call.caching is not None and sent is not None and sent.for_keys is not None:
+                values = ChainMap({call.loop.function: sent.for_keys}, job.values)
             loading_s += runtime.monotonic() - before_s
         if call.fallbacks or call.shortened:
             function, call = _with_fallbacks(function, call, printed)
         seed = None if call.seed is None else seed_of(*call.seed, call.step)
         how = Invocation(job.run, call.step, seed, variables, self.shares_values, self.copies(job, call))
-        cached = None if call.caching is None else self._cached_call(job, call, function)
+        cached = None if call.caching is None else self._cached_call(job, call, function, values)
         if self._captures and job.pack and cached is None:
             how.capture = partial(capture, job, call)
         return function, call, cached, how, loading_s
@@ -241,7 +244,8 @@ class Caller:
             by_thread = {} if call.loop is None else self._sent.setdefault(payload, {})
             thread = None if payload.is_loaded else runtime.current_thread()
             if thread not in by_thread:
-                by_thread[thread] = SentFunction(payload, is_shared=self.shares(call))
+                is_cached = call.caching is not None
+                by_thread[thread] = SentFunction(payload, is_shared=self.shares(call), is_cached=is_cached)
         except (KeyError, MpregError):
             return None
         return by_thread[thread]
@@ -271,11 +275,13 @@ class Caller:
         if self.process_state is not None:
             self.process_state.end(step)
 
-    def _cached_call(self, job: Job, call: Call, function: Function) -> CachedCall | None:
+    def _cached_call(
+        self, job: Job, call: Call, function: Function, values: Mapping[StepName, Payload]
+    ) -> CachedCall | None:
         """Return a call that uses the cache. None if this node has none."""
         if self._cache is not None:
             settings = context_of(job.run, job.settings, call.key).settings
-            return CachedCall(self._cache, job, call, function, settings, shared=self.shares(call))
+            return CachedCall(self._cache, job, call, function, values, settings, shared=self.shares(call))
         if call.caching is not None and call.caching.only:
             raise NotCachedError(f"step {call.step!r} is not cached: node {self.node!r} has no cache", step=call.step)
         return None
@@ -314,9 +320,9 @@ class Caller:
             inputs[previous], job.handed = job.handed, None
         if loop is not None and loop.function is not None:
             inputs.only_first = loop.are_items
-            sent = self.sent_function(job, call, loop.function) if call.caching is None else None
-            if sent is not None and sent.function is not None:
-                inputs[loop.function] = Handed(sent.function) if sent.originals is None else Payload(sent.function)
+            sent = self.sent_function(job, call, loop.function)
+            if sent is not None and (function := sent.for_call()) is not None:
+                inputs[loop.function] = function
         return inputs
 
     def _arguments(

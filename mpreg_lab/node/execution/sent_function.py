@@ -5,16 +5,19 @@ Its global variables belong to the node. What it binds is an argument, of which 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
-from types import BuiltinFunctionType, FunctionType, MethodDescriptorType, ModuleType, WrapperDescriptorType
+from types import BuiltinFunctionType, FunctionType, MethodDescriptorType, MethodType, ModuleType, WrapperDescriptorType
 from typing import Any
 
-from mpreg_lab.values.comparing.fingerprint import with_generators
+from mpreg_lab.values.comparing.fingerprint import method_of_class, with_generators
 from mpreg_lab.values.copies.copying import are_immutable, is_handle_class
 from mpreg_lab.values.copies.originals import Originals
 from mpreg_lab.values.copies.sizes import estimated_bytes
-from mpreg_lab.values.payload import Payload
+from mpreg_lab.values.payload import Handed, Payload
 from mpreg_lab.workflow.steps.wrappers import user_function
+
+from .bound_values import BoundValues, has_variables
 
 _UFUNC = "numpy", "ufunc"
 _COPIED_BYTES = 4 << 20
@@ -28,30 +31,66 @@ class SentFunction:
 
     Args:
         is_shared: Whether calls need no copies, because of `share_values`.
+        is_cached: Whether calls use the cache.
 
     Attributes:
-        function: None: each call must get it from the payload itself.
+        function: None: each call must load it from `for_call`, or else from the payload itself.
         originals: None: calls use the function itself. Otherwise, each needs a copy.
+        for_keys: Replaces the payload in cache keys, which must observe the variables that the calls use.
     """
 
-    def __init__(self, payload: Payload, *, is_shared: bool) -> None:
+    def __init__(self, payload: Payload, *, is_shared: bool, is_cached: bool = False) -> None:
         is_local = payload.is_loaded
         function = payload.value() if is_local or is_shared else payload.copy()
+        self._arrived = function  # Its large values are lent for as long as it exists.
+        if is_cached and not is_local:
+            function = _with_methods_of_classes(function)
         self.function: Any = None
-        self.originals = None
+        self.originals: Originals | None = None
+        self.for_keys: Payload | None = None
+        self._bound: BoundValues | None = None
         if is_shared or _has_no_state(function):
             self.function = function
-            return
-        if estimated_bytes(function) > _COPIED_BYTES:
+        else:
+            self._prepare_copies(function, payload, is_local=is_local)
+        if self.for_call() is None:
+            self._arrived = None
+        elif not is_local:
+            self.for_keys = Payload(function, payload.pack())
+
+    def for_call(self) -> Payload | None:
+        """Return what replaces the payload among the inputs of a call."""
+        if self.function is not None:
+            return Handed(self.function) if self.originals is None else Payload(self.function)
+        return None if self._bound is None else self._bound.payload
+
+    def _prepare_copies(self, function: Any, payload: Payload, *, is_local: bool) -> None:
+        is_large = estimated_bytes(function) > _COPIED_BYTES
+        if is_large and (is_local or not has_variables(function)):
             return
         inner = user_function(function)
-        originals = Originals([function], inner if type(inner) is FunctionType else None)
-        if originals.have_own_loading and not is_local and payload.size_bytes > _REBUILT_BYTES:
+        code = inner if type(inner) is FunctionType else None
+        originals = Originals([function], code)
+        if not (is_local or originals.are_separable):
             return
+        is_model = originals.have_own_loading and not is_local and payload.size_bytes > _REBUILT_BYTES
         # The guards of a batch would watch the generators of the original, from which nothing draws.
-        if (is_local or originals.are_separable) and not with_generators(function)[1]:
+        if not (is_large or is_model or with_generators(function)[1]):
             self.function = function
             self.originals = originals
+        elif not is_local and (is_large or has_variables(function)):
+            with suppress(Exception):  # It runs code of the values' classes. Each call then loads the whole function.
+                self._bound = BoundValues(function, code, payload)
+
+
+def _with_methods_of_classes(function: Any) -> Any:
+    """If the node already had its class, a method has a second copy of the global variables, which keys do not see."""
+    if type(function) is MethodType:
+        return method_of_class(function)
+    if type(function) is partial:
+        inner, *args = map(_with_methods_of_classes, (function.func, *function.args))
+        function.__setstate__((inner, tuple(args), function.keywords, vars(function)))  # type: ignore[attr-defined]
+    return function
 
 
 def _has_no_state(function: object) -> bool:

@@ -603,6 +603,21 @@ def _of_method(method: MethodType) -> Iterable[Any]:
     return function, owner
 
 
+def method_of_class(method: MethodType) -> MethodType:
+    """Return a method with the copy of its function that its fingerprint leads to."""
+    function = method.__func__
+    if type(function) is not FunctionType or _has_outer_variables(function):
+        return _with_function_of_class(method)
+    members = [found for _, _, found in _members_with_code_of(method)]
+    # Functions that one line has made differ only in their defaults.
+    is_copy = len(members) == 1 and _defaults_of(members[0]) == _defaults_of(function)
+    return MethodType(members[0], method.__self__) if is_copy else method
+
+
+def _defaults_of(function: FunctionType) -> bytes:
+    return fingerprint((function.__defaults__, function.__kwdefaults__)).digest
+
+
 def _has_outer_variables(function: FunctionType) -> bool:
     return not {*function.__code__.co_freevars} <= {"__class__"}
 

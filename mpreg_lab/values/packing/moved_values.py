@@ -9,7 +9,7 @@ from __future__ import annotations
 import pickle
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count
-from types import FunctionType, ModuleType, SimpleNamespace
+from types import FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 from weakref import WeakMethod, WeakValueDictionary
 
@@ -70,6 +70,10 @@ _all_kept: WeakValueDictionary[int, Kept] = WeakValueDictionary()
 
 def _kept(number: int, position: int) -> Any:
     return _all_kept[number].objects[position]
+
+
+def _method(function: Callable[..., Any], owner: object) -> MethodType:
+    return MethodType(function, owner)
 
 
 class MovedValue:
@@ -134,21 +138,26 @@ class MovedValue:
 class LocalPickle:
     """A value that is pickled for this process. Raises any exception if it cannot be pickled.
 
+    Args:
+        shared: A function that stays in memory even if it is a closure.
+
     Attributes:
         head: The parts of the pickle. Long strings of bytes are not copied.
         kept: See MovedValue.
         is_reliable: Whether it is certain that the value can be unpickled.
     """
 
-    def __init__(self, value: Any) -> None:
+    def __init__(self, value: Any, shared: object = None) -> None:
         self.head: list[bytes | memoryview] = []
         self.buffers: list[bytes | memoryview] = []
         self._has_nan = False
         pickler = _LocalPickler(SimpleNamespace(write=self._write), 5, buffer_callback=self._add_buffer)
+        pickler.shared = shared
         pickler.dump(value)
         if self._has_nan:
             self.head, self.buffers = [], []
             pickler = _WithNans(SimpleNamespace(write=self._write), 5, buffer_callback=self._add_buffer)
+            pickler.shared = shared
             pickler.dump(value)
             self.head = [with_names(b"".join(self.head))]
         self.kept, self.is_reliable = pickler.kept, pickler.is_reliable
@@ -163,10 +172,15 @@ class LocalPickle:
 
 class _LocalPickler(ValuePickler):
     kept: Kept | None = None
+    shared: object = None
     is_reliable = True
 
     def reducer_override(self, obj: Any) -> Any:
         kind = type(obj)
+        if obj is self.shared:
+            return self._keep(obj)
+        if kind is MethodType and self.shared is not None:  # Its name can lead to another function.
+            return _method, (obj.__func__, obj.__self__)
         if kind is FunctionType or issubclass(kind, type):
             if is_of_library(obj):
                 return NotImplemented

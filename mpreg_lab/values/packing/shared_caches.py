@@ -58,7 +58,10 @@ def earlier_copy(version: Version, new: Any) -> Any:
             _copies.pop(name, None)
     filled = next((copy for copy in tuple(copies) if copy.cache_info().currsize), None)
     # A function that has set its variables must do so again, as the new callers have other copies of them.
-    if filled is not None and _digest_of_sent(filled) == version.digest:
+    # The sender's digest differs from any here if a part, such as IPython's `open`, is of a library that only it has
+    # imported. That of the new copy differs if the function is recursive, and has not arrived completely.
+    digest = None if filled is None else _digest_of_sent(filled)
+    if digest is not None and (digest == version.digest or digest == _digest_of_sent(new)):
         copies[:] = [filled]
         return filled
     copies[:] = [*[copy for copy in tuple(copies) if copy is not filled][-_MOST_COPIES:], new]
