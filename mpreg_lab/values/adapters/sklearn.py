@@ -21,7 +21,8 @@ def setter_of(wanted: Mapping[str, Any], **_: bool) -> Callable[[], object]:
     if wanted or (module := imported("sklearn._config")) is None:
         return partial(use_settings, wanted)
     # A thread without a configuration gets the default one. Comparing it would take longer than a brief item.
-    return vars(module._threadlocal).clear
+    of_thread: dict[str, Any] = vars(module._threadlocal)
+    return of_thread.clear
 
 
 def use_settings(wanted: Mapping[str, Any]) -> None:
