@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import linecache
 import logging
 import re
 import sys
@@ -13,7 +14,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import cache, partial, wraps
 from itertools import groupby
-from types import MappingProxyType
+from types import MappingProxyType, TracebackType
 from typing import Any, TextIO
 
 from mpreg_lab.patches import Patch, Patches
@@ -545,13 +546,41 @@ def _message(error: BaseException) -> str:
         return f"<its __str__ raised {type(exc).__name__}>"
 
 
+_MOST_FRAMES = 40
+_MOST_PLACES = 32
+_frames_at: dict[tuple[object, ...], str] = {}
+
+
 def _traceback(error: BaseException) -> str:
     try:
-        told = traceback.TracebackException.from_exception(error, limit=-40)
-        _drop_our_frames(told, set())
-        return with_cell_names("".join(told.format()))
+        if error.__cause__ is not None or error.__context__ is not None or isinstance(error, BaseExceptionGroup):
+            return _formatted(error, -_MOST_FRAMES)
+        # The items of a loop mostly fail at the same place, and Python parses the source of each frame that it formats.
+        place = tuple(_places(error.__traceback__))
+        ending = _formatted(error, 0)
+        frames = _frames_at.get(place)
+        if frames is None:
+            if len(_frames_at) >= _MOST_PLACES:
+                _frames_at.clear()
+            stand_in = Exception().with_traceback(error.__traceback__)
+            frames = _frames_at[place] = _formatted(stand_in, -_MOST_FRAMES).removesuffix("Exception\n")
+        return frames + ending
     except Exception as exc:  # noqa: BLE001  # a user's __str__, __repr__ or source lines
         return f"{type(error).__name__} (its traceback cannot be shown: {type(exc).__name__})\n"
+
+
+def _places(frames: TracebackType | None) -> Iterator[tuple[object, ...]]:
+    """Yield what decides the text of each frame. Code of different files can be equal, and a source can arrive late."""
+    while frames is not None:
+        code = frames.tb_frame.f_code
+        yield code, code.co_filename, frames.tb_lasti, linecache.getline(code.co_filename, frames.tb_lineno or 0)
+        frames = frames.tb_next
+
+
+def _formatted(error: BaseException, limit: int) -> str:
+    told = traceback.TracebackException.from_exception(error, limit=limit)
+    _drop_our_frames(told, set())
+    return with_cell_names("".join(told.format()))
 
 
 def with_cell_names(frames: str) -> str:

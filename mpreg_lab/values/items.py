@@ -146,6 +146,16 @@ def load_results(results: Sequence[SmallResult]) -> Iterator[Any]:
             yield result
 
 
+def last_large(results: Sequence[SmallResult]) -> int | None:
+    """Return the position of the last result that is larger than MOST_BYTES. None: there is none."""
+    if any(sizes := list(map(length_hint, results))):
+        for position in reversed(range(len(results))):
+            result = results[position]
+            if (len(result[1]) if type(result) is tuple else sizes[position]) > MOST_BYTES:
+                return position
+    return None
+
+
 def size_of_results(results: Sequence[SmallResult]) -> int:
     """Return the size of texts and pickles in bytes. Shared classes count once."""
     size_bytes = sum(map(length_hint, results))  # It is 0 for numbers.

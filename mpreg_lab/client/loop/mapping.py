@@ -48,7 +48,7 @@ from mpreg_lab.workflow.model import Group, Step, Workflow
 from mpreg_lab.workflow.parameters import parameters_of_calls
 from mpreg_lab.workflow.plan import SENT_FUNCTION, validate
 from mpreg_lab.workflow.ranges import ItemNames
-from mpreg_lab.workflow.record import StepStatus
+from mpreg_lab.workflow.record import Fallback, StepStatus
 from mpreg_lab.workflow.scheduling.batch_sizes import can_be_batched
 from mpreg_lab.workflow.scheduling.fallbacks import FEWEST_FOR_SHARE, are_too_many
 from mpreg_lab.workflow.steps.limits import MAX_STEPS, length_of_shortest
@@ -69,7 +69,9 @@ _REFILLS = 16
 """A buffer is refilled in so many parts."""
 _MOST_IN_BATCH = 100_000
 """The limit for `chunksize`."""
-_RESULT_BYTES = 256 << 10
+_RESULT_BYTES = 1100 << 10
+"""An array of 1 MiB fits."""
+_RANGE_BYTES = 32 << 20
 _LOADED_AT_ONCE = 1024
 _GO_ON_IN_ONE_LINE = (
     "to get the results of the other items: parallel_map(..., return_exceptions=True), or on_error=None"
@@ -230,9 +232,11 @@ class Mapping:
         self._size = length_of_shortest(iterables) if self._max_failures else None
         self._open_run = client.open_run()
         self.progress = Progress(settings.desc or self._name, grows=buffersize is not None, is_shown=settings.progress)
-        # Results in ranges cannot move to disk, so only a loop that releases them at once may have larger ones.
-        takes_all = waits and self._open_run is None and client.aio.runs.stored is None
-        self._of_loop = OfLoop(settings.share_values, result_bytes=_RESULT_BYTES if takes_all else 0)
+        self._of_loop = OfLoop(settings.share_values)
+        if self._open_run is None:  # Otherwise, later steps may need the results on their nodes.
+            # With a store, the run keeps the results that were yielded.
+            range_bytes = _RANGE_BYTES if client.aio.runs.stored is None else 0
+            self._of_loop = replace(self._of_loop, result_bytes=_RESULT_BYTES, range_bytes=range_bytes)
         self._runs = LoopRuns(client, self._context, is_listed=True, is_endless=buffersize is not None)
         self._has_name_in_open_run = False
         self._first_run = None if self._open_run is None else self._open_run.id
@@ -575,8 +579,13 @@ class Mapping:
 
     def _instead(self, run: RowRun, key: int, position: int) -> list[Any]:
         """Return what is yielded for a step without a result, or raise its exception."""
-        table, step = run.table, run.queue.steps[key]
-        error, fallback = run.error_of(key), table.fallback.get(key)
+        table = run.table
+        fallback = table.fallback.get(key)
+        if fallback is not None and is_own(run) and self._max_failures is None and not self._returns_exceptions:
+            # Loading the exception takes as long as a brief item, and the run does it if someone asks.
+            return self._replacement(fallback, position)
+        step = run.queue.steps[key]
+        error = run.error_of(key)
         if error is None:
             error = CancelledError(f"step {table.names[key]!r} was cancelled, or a call whose result it needs")
         run.received(error)
@@ -592,15 +601,18 @@ class Mapping:
         if self._returns_exceptions and (fallback is not None or is_skipped or is_unsent):
             return [error]
         if fallback is not None:
-            if self._buffered is None:  # An endless map would collect them forever.
-                (self.left_out if fallback.is_left_out else self.replaced).append(position)
-            return [] if fallback.is_left_out else [deepcopy(fallback.value)]
+            return self._replacement(fallback, position)
         if table.status[key] is StepStatus.FAILED:
             self.failed = position
         if table.status[key] is StepStatus.FAILED and step.on_error == RAISE:
             add_note(error, self.go_on)
         self.cancel_and_wait()
         raise run.with_own_traceback(error)
+
+    def _replacement(self, fallback: Fallback, position: int) -> list[Any]:
+        if self._buffered is None:  # An endless map would collect them forever.
+            (self.left_out if fallback.is_left_out else self.replaced).append(position)
+        return [] if fallback.is_left_out else [deepcopy(fallback.value)]
 
 
 class _AwaitedStep:

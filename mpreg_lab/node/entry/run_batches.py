@@ -9,7 +9,15 @@ from mpreg_lab.node.execution.journal import RESULT_BYTES_PER_S
 from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, Each, keys_in, spans_of
 from mpreg_lab.types import ATOMS, NodeName, StepName
 from mpreg_lab.values.blocks import Blocks, InBlock, size_of
-from mpreg_lab.values.items import Item, item_of, payload_of, plain_pickle, size_of_results, with_classes_shared
+from mpreg_lab.values.items import (
+    Item,
+    item_of,
+    last_large,
+    payload_of,
+    plain_pickle,
+    size_of_results,
+    with_classes_shared,
+)
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.ranges import Times
@@ -120,6 +128,26 @@ def returned_many(
         events.append(ReturnedMany(now_s, keys, *times, values[part], total_s, payload_of, node, cached, printed))
         start = part.stop
     return events
+
+
+class LargeInRanges:
+    """Limits the large results that wait for the caller in ranges. Only a result with a Payload can move to disk."""
+
+    def __init__(self) -> None:
+        self._waiting: list[tuple[list[Any], int, int]] = []
+        """The results of each range, the position of its last large one, and its size."""
+
+    def admit(self, results: list[Any], most_bytes: int) -> bool:
+        """Return whether these results may stay a range. If so, they count until the caller has released them."""
+        position = last_large(results)
+        if position is None:
+            return True
+        self._waiting = [(values, last, size) for values, last, size in self._waiting if values[last] is not ...]
+        size_bytes = size_of_results(results)
+        if size_bytes + sum([size for _, _, size in self._waiting]) > most_bytes:
+            return False
+        self._waiting.append((results, position, size_bytes))
+        return True
 
 
 def _is_valid(outcome: BatchReturned, count: int) -> bool:

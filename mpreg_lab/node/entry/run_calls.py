@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from mpreg_lab.engine.settings.caller_context import settings_of
 from mpreg_lab.node.cache.step_history import RunNotes, StepHistory
@@ -56,12 +57,13 @@ from mpreg_lab.workflow.scheduling.events import (
     Raised,
     Reported,
     Returned,
+    ReturnedMany,
     Waiting,
 )
 from mpreg_lab.workflow.scheduling.fallbacks import Shortened, ShortenedLists, fallbacks_for
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 
-from .run_batches import ItemArguments, item_for, returned_many
+from .run_batches import ItemArguments, LargeInRanges, item_for, returned_many
 from .run_values import RunValues
 from .sender import Sender
 
@@ -111,6 +113,7 @@ class RunCalls:
         self._added_settings = [""]
         """The settings of each of these."""
         self._loops: list[OfLoop | None] = [None]
+        self._large = LargeInRanges()
         self._with_items: set[int] = set()
         """The steps that were sent with their inputs in an item. Their nodes do not keep these."""
         self._sent: list[tuple[float, int]] = scheduler.record.table.new_column()
@@ -472,7 +475,18 @@ class RunCalls:
             self._notes.take_many(outcome.lookups, outcome.cached, self._rows)
         for event in events if self._with_items else ():
             self._with_items.difference_update(event.keys)
-        return events
+        return list(map(self._within_limit, events))
+
+    def _within_limit(self, event: ReturnedMany) -> ReturnedMany:
+        """Give each result a Payload, which can move to disk, if too many large ones wait for the caller."""
+        loop = self._loop_of(event.keys[0])
+        if loop is None or self._large.admit(event.values, loop.range_bytes):
+            return event
+        payloads = list(map(event.load, event.values))
+        for key, payload in zip(event.keys, payloads, strict=True):
+            if self._scheduler.attempts.is_current(key, 1):
+                self._values.measure(key, payload)
+        return replace(event, keys=list(event.keys), values=payloads, load=lambda payload: payload)
 
     def handed_back(self, outcome: BatchHandedBack, now_s: float) -> list[Event]:
         """Return the events for the rest of a batch."""

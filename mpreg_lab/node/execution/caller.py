@@ -402,7 +402,7 @@ class Caller:
         if job.pack and (usage is not None or payload.size_bytes > INLINE_BYTES):
             usage = usage or Usage()
             usage.out_bytes = payload.size_bytes
-            if usage.out_bytes > max(INLINE_BYTES, 0 if call.loop is None else call.loop.result_bytes):
+            if usage.out_bytes > _inline_bytes(call):
                 result.release_buffers()
                 payload = None
         if ran_s > _TOO_BRIEF_S and type(value) not in SCALARS:
@@ -425,7 +425,7 @@ class Caller:
         if result.value is not None:
             job.handed = Handed(result.value)
             usage.kept_s += result.took_s
-        sent, waited_s = kept if result.size_bytes <= INLINE_BYTES else None, began_s - job.arrived_s
+        sent, waited_s = kept if result.size_bytes <= _inline_bytes(call) else None, began_s - job.arrived_s
         return CallReturned(
             call.key, call.attempt, waited_s, ran_s, 0.0, sent, printed.take(), usage=usage, is_handed_over=kept is None
         )
@@ -472,6 +472,11 @@ class Caller:
     def _usage(self, job: Job, began_s: float, ran_s: float) -> Usage:
         """Return the processor time and the memory of a step that has just ended, if its function is not async."""
         return Usage() if job.meter is None else job.meter.usage(ran_s, alone=self.was_alone(began_s))
+
+
+def _inline_bytes(call: Call) -> int:
+    """Return up to which size the result of a call is sent with its outcome."""
+    return INLINE_BYTES if call.loop is None else max(INLINE_BYTES, call.loop.result_bytes)
 
 
 def _with_fallbacks(function: Function, call: Call, printed: Printed) -> tuple[Function, Call]:

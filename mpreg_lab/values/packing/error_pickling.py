@@ -70,6 +70,8 @@ def _error_pickler() -> Callable[[io.BytesIO, set[int]], pickle.Pickler]:
         def reducer_override(self, obj: Any) -> Any:
             if isinstance(obj, BaseException):
                 return _reduce_error(obj, self._under_way)
+            if obj is _load_error or obj is _set_state:
+                return NotImplemented  # Finding out that they can be imported takes longer than pickling them.
             return super().reducer_override(obj)
 
     return ErrorPickler

@@ -18,6 +18,9 @@ import pytest
 
 from mpreg_lab import LocalCluster, current_step, parallel_map
 from mpreg_lab.client.loop import mapping
+from mpreg_lab.engine.memory import Memory
+from mpreg_lab.node.entry.run_batches import LargeInRanges
+from mpreg_lab.values.items import MOST_BYTES
 from tests.promises.ways import WAYS, forced
 
 COUNT = 12
@@ -329,6 +332,65 @@ def test_results_stay_in_their_range_up_to_a_size_and_may_be_changed(process, de
         found[-1] += 1
         assert [(len(each), each.sum()) for each in found] == [(size, 0)] * LATE + [(size, size)]
         assert (in_ranges(process.runs[-1]) > 0) == stay
+
+
+def test_only_so_many_large_results_wait_in_ranges_and_the_others_can_move_to_disk(process, define, monkeypatch):
+    work = define("def work(item): return bytes([item]) * 100_000")
+    monkeypatch.setattr(mapping, "_RANGE_BYTES", 450_000)
+    idle = []
+    make_idle = Memory.idle
+    monkeypatch.setattr(Memory, "idle", lambda *args: (idle.append(args[1].copy()[0]), make_idle(*args)))
+
+    results = process.map(work, range(COUNT), chunksize=3)
+    run = process.runs[-1]
+    run.join(WAIT_S)
+    parallel_map(abs, [1])  # By now, the entry node has carried out its orders.
+
+    assert 0 < in_ranges(run) <= 4
+    assert set(idle) == {key for key in range(COUNT) if key not in run.briefs}
+    assert list(results) == list(map(work, range(COUNT)))
+
+
+def test_results_that_the_caller_has_released_make_room_for_others():
+    large = LargeInRanges()
+    first = [bytes(MOST_BYTES + 1), None]
+    second = [(b"", bytes(MOST_BYTES + 1))]
+
+    assert large.admit(first, 2 * MOST_BYTES)
+    assert large.admit([bytes(MOST_BYTES)], 0)
+    assert not large.admit(second, 2 * MOST_BYTES)
+    first[0] = ...
+    assert large.admit(second, 2 * MOST_BYTES)
+
+
+def test_large_results_of_a_batch_are_saved(define, tmp_path):
+    work = define("def work(item): return np.full(20_000, item)", np=np)
+    with LocalCluster(1, processes=True, slots=1, store=tmp_path) as cluster:
+        found = in_one_batch(cluster, work)
+
+    with LocalCluster(1, store=tmp_path) as cluster:
+        saved = [cluster.runs[0][f"work[{item}]"] for item in range(COUNT)]
+
+    assert [each.mean() for each in found] == [each.mean() for each in saved] == list(range(COUNT))
+
+
+def test_items_that_on_error_has_replaced_keep_their_own_exceptions_and_lines(process, define):
+    source = """
+        def work(item):
+            if item % 2: raise ValueError(f"odd {item}")
+            raise ValueError(f"even {item}")
+    """
+
+    assert in_one_batch(process, define(source), on_error=None) == [None] * COUNT
+
+    run = process.runs[-1]
+    run.join(WAIT_S)
+    for item in range(COUNT):
+        line, message = (3, f"odd {item}") if item % 2 else (4, f"even {item}")
+        assert run.errors[f"work[{item}]"].args == (message,)
+        text = run.record.steps[f"work[{item}]"].failure.traceback
+        assert text.startswith("Traceback")
+        assert text.endswith(f"line {line}, in work\nValueError: {message}\n")
 
 
 def test_output_and_objects_of_a_notebook_class_stay_in_their_range_and_outlive_a_crash(define, shown, tmp_path):
