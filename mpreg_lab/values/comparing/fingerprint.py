@@ -315,8 +315,8 @@ class _Reader:
                 return _joined(b"many " + kind.__name__.encode(), self._of_plain(list(map(len, items))), *flat)
             if kind in (set, frozenset) and set(map(type, chain.from_iterable(items))) in ({str}, {int}):
                 return _joined(b"many sets", self._of(kind), self._of_plain(list(map(sorted, items))))
-            if not self._reads_data and (parts := _parts_with_code(items[1:], kind)) is not None:
-                return _joined(self._of(items[0]), self._of_items(parts))
+            if not self._reads_data and (inner := _parts_with_code(items[1:], kind)) is not None:
+                return _joined(self._of(items[0]), self._of_items(inner))
             if (reduced := _reduced_items(items, kind)) is not None:
                 self._temporary.append(reduced)
                 return _joined(b"many objects", self._of(kind), self._of_group(reduced))
