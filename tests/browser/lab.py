@@ -163,8 +163,10 @@ class Lab:
         return path
 
     def use_theme(self, name: str) -> None:
-        """Change the theme: `Light` or `Dark`."""
+        """Change the theme: `Light` or `Dark`. Wait until it is shown, or JupyterLab would ignore a change back."""
         self.page.evaluate(f"jupyterapp.commands.execute('apputils:change-theme', {{theme: 'JupyterLab {name}'}})")
+        self.page.wait_for_selector(f'body[data-jp-theme-name="JupyterLab {name}"]', state="attached")
+        self.page.wait_for_selector("#jupyterlab-splash", state="detached")
 
     def close(self) -> None:
         """Close all notebooks without saving them, and shut down their kernels."""

@@ -74,7 +74,9 @@ export function followTheme(root) {
   const system = matchMedia("(prefers-color-scheme: dark)");
   const apply = () => {
     root.dataset.theme = isDark(document.body.dataset, system.matches) ? "dark" : "light";
-    for (const frame of root.querySelectorAll("iframe")) setFrameTheme(frame);
+    for (const frame of root.querySelectorAll("iframe")) {
+      if (frame.style.colorScheme !== root.dataset.theme) frame.replaceWith(withTheme(frame));
+    }
   };
   const host = new MutationObserver(apply);
   host.observe(document.body, { attributes: true, attributeFilter: ["data-jp-theme-light", "data-vscode-theme-kind"] });
@@ -87,15 +89,19 @@ export function followTheme(root) {
 }
 
 /**
- * Gives the page in a frame the theme of the notebook. By itself, it has that of the system, on an opaque background.
+ * A copy of a frame with the theme of the notebook. By itself, its page has that of the system, on an opaque background.
+ *
+ * A frame must not load a second page. That adds an entry to the browser's history, and Chromium leaves it blank if it
+ * becomes visible meanwhile. JupyterLab hides everything for a moment when the theme changes.
  *
  * @param {HTMLIFrameElement} frame
  */
-export function setFrameTheme(frame) {
+export function withTheme(frame) {
   const theme = isDark(document.body.dataset, matchMedia("(prefers-color-scheme: dark)").matches) ? "dark" : "light";
-  if (frame.style.colorScheme === theme) return;
-  frame.style.colorScheme = theme;
-  frame.srcdoc = frame.srcdoc.replace(/color-scheme:[a-z ]+/, `color-scheme:${theme}`);
+  const copy = /** @type {HTMLIFrameElement} */ (frame.cloneNode());
+  copy.style.colorScheme = theme;
+  copy.srcdoc = frame.srcdoc.replace(/color-scheme:[a-z ]+/, `color-scheme:${theme}`);
+  return copy;
 }
 
 /**

@@ -2,7 +2,7 @@
 // How results and errors are shown, and the tab that lists them.
 
 import { createTable, element, statusMark } from "./dom.js";
-import { setFrameTheme } from "./notebook_page.js";
+import { withTheme } from "./notebook_page.js";
 import { previewText, previewTitle } from "./text.js";
 
 /** @import { Child } from "./dom.js" */
@@ -104,8 +104,7 @@ export function createRendered({ html, height_px, image }) {
     title: "The result",
     style: `height:${Math.min(height_px, 380)}px`,
   });
-  setFrameTheme(frame);
-  return frame;
+  return withTheme(frame);
 }
 
 /** The figures and the last result of a run that has ended, below the tabs, as a cell would display them. */
