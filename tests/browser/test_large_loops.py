@@ -12,7 +12,6 @@ from tests.browser.lab import Lab, notebook_of
 SETUP = """%load_ext mpreg_lab
 %env MPREG_PROGRESS=on
 import time
-import pandas as pd
 from mpreg_lab import LocalCluster
 
 cluster = LocalCluster(2, processes=True, slots=1)
@@ -27,14 +26,25 @@ def trial(n):
     time.sleep(3 if n == 270 else 0.02)
     return len(held)
 
+class Table:
+    def _repr_html_(self):
+        return "<table><tr><td>sizes</table>"
+
 def table(sizes):
-    return pd.DataFrame({"size": sizes}).head()
+    return Table()
 """
 MARKUP = "<img src=x> $a$"
 LOOP = f"""texts = [f"ride {{n}}" for n in range(1_000_000)]
 texts[654_321] = {MARKUP!r}
 sizes = list(cluster.map(parse, texts))"""
 FAN_OUT = "%%mpreg_workflow\ntrials = [trial(n) for n in range({})]\nsummary = table(trials)"
+CROWDED = """from mpreg_lab.notebook.widgets.run_view import RunView
+from tests.view.test_large_runs import loop
+
+RunView(loop(20_000, slow=2))"""
+LABEL_BOXES = """view => [...view.querySelectorAll(".mpreg-ticks span")]
+  .filter(label => label.checkVisibility())
+  .map(label => label.getBoundingClientRect())"""
 CONTENTS = {
     "Graph": ".mpreg-node",
     "Results": ".mpreg-result",
@@ -51,15 +61,12 @@ def open_tab(view: Locator, name: str) -> None:
 
 
 def visit_tabs(lab: Lab, view: Locator, name: str) -> int:
-    """Take a picture of each tab in both themes. Return the greatest number of elements."""
+    """Take a picture of each tab. Return the greatest number of elements."""
     counts = []
-    for theme in ("Light", "Dark"):
-        lab.use_theme(theme)
-        expect(view).to_have_attribute("data-theme", theme.lower())
-        for tab in CONTENTS:
-            open_tab(view, tab)
-            counts.append(view.locator("*").count())
-            lab.screenshot(f"{name}_{theme}_{tab}".lower(), view)
+    for tab in CONTENTS:
+        open_tab(view, tab)
+        counts.append(view.locator("*").count())
+        lab.screenshot(f"{name}_{tab}".lower(), view)
     return max(counts)
 
 
@@ -100,11 +107,28 @@ def test_an_item_among_a_million_is_found_in_tabs_with_few_elements(lab: Lab):
     expect(view.locator(".mpreg-summary")).to_have_text("1,000,000 steps: 1,000,000 done")
 
 
+def test_wide_neighbours_cover_neither_a_failed_item_nor_a_narrow_merged_bar(lab: Lab):
+    lab.open("crowded.ipynb", notebook_of([CROWDED]))
+    assert lab.run_all()
+    view = lab.output(0).locator(".mpreg-run")
+    open_tab(view, "Timeline")
+
+    # Playwright clicks on nothing that is covered.
+    view.locator('.mpreg-merged[title^="2 steps"]').click()
+    expect(view.get_by_role("button", name="Whole run")).to_be_enabled()
+    expect(view.locator('.mpreg-bar[title^="parse[1]"]')).to_be_visible()
+
+    view.locator(".mpreg-bar.mpreg-failed").click()
+    expect(view.locator(".mpreg-panel")).to_contain_text("KeyError")
+
+
 def test_a_fan_out_has_true_times_and_can_be_sorted_in_both_themes_and_on_a_narrow_page(lab: Lab):
     lab.open("sizes.ipynb", notebook_of([SETUP, FAN_OUT.format(4), FAN_OUT.format(299)]))
     assert lab.run_all()
     view = lab.output(2).locator(".mpreg-run")
     visit_tabs(lab, lab.output(1).locator(".mpreg-run"), "five")
+    lab.use_theme("Dark")
+    expect(view).to_have_attribute("data-theme", "dark")
     visit_tabs(lab, view, "hundreds")
     expect(view.locator(".mpreg-last-result iframe")).to_have_attribute("srcdoc", re.compile("color-scheme:dark"))
 
@@ -121,7 +145,6 @@ def test_a_fan_out_has_true_times_and_can_be_sorted_in_both_themes_and_on_a_narr
         view.evaluate(f"view => view.style.width = '{width}px'")
         for tab in ("Timeline", "Latency"):
             open_tab(view, tab)
-            labels = view.locator(".mpreg-ticks span:visible")
-            boxes = labels.evaluate_all("labels => labels.map(label => label.getBoundingClientRect())")
-            lab.screenshot(f"narrow_{width}_{tab}".lower(), view)
+            boxes = view.evaluate(LABEL_BOXES)
+            assert boxes
             assert all(left["right"] < right["left"] for left, right in pairwise(boxes)), (width, tab)

@@ -25,7 +25,7 @@ SLOW, FAILED, LARGE = 123, 301, 555
 ITEM_S = 1 / 1024
 
 
-def loop(count: int, queued: int = 0) -> RunRecord:
+def loop(count: int, queued: int = 0, slow: int = SLOW) -> RunRecord:
     """Return a loop whose batches have kept two nodes busy."""
     table = StepTable.growing(has_ranges=True)
     record = RunRecord(table)
@@ -37,7 +37,7 @@ def loop(count: int, queued: int = 0) -> RunRecord:
     for first in range(0, count, 250):
         keys = range(first, min(count, first + 250))
         node = min(free_s, key=free_s.__getitem__)
-        edges = Times(free_s[node], array("f", [0, *accumulate(1.0 if key == SLOW else ITEM_S for key in keys)]))
+        edges = Times(free_s[node], array("f", [0, *accumulate(1.0 if key == slow else ITEM_S for key in keys)]))
         write(table.started_s, keys, edges[:-1])
         write(table.ended_s, keys, edges[1:])
         write(table.known_s, keys, edges[1:])

@@ -18,6 +18,7 @@ const ZOOM_FACTOR = 10;
 const SHORTEST_WINDOW_S = 1e-5;
 const DRAG_PX = 5;
 const SPAN_LAYERS = { waiting: 0, travelling: 1, running: 2 };
+const MARKED = ["failed", "retrying", "cancelled"];
 const PHASES = /** @type {const} */ (["waiting", "travelling", "computing", "running"]);
 
 /**
@@ -262,8 +263,12 @@ export class TimelineTab {
     const { rows, bars, outages, load } = lane;
     const isFolded = this.isFolded(lane);
     const spans = (isFolded ? [] : bars).flatMap((bar) => bar.spans.map((span) => ({ bar, span })));
+    // Bars have a minimum width, so they overlap. No neighbour may take the click on a merged bar, or hide a failure.
+    const hasMerged = bars.some((bar) => bar.count > 1);
+    /** @param {Bar} bar */
+    const rank = (bar) => (hasMerged && MARKED.includes(bar.status) ? 2 : Number(bar.count > 1));
     // Running spans are drawn last, so that they cover the waiting spans of the same row.
-    spans.sort((a, b) => SPAN_LAYERS[a.span.kind] - SPAN_LAYERS[b.span.kind]);
+    spans.sort((a, b) => SPAN_LAYERS[a.span.kind] - SPAN_LAYERS[b.span.kind] || rank(a.bar) - rank(b.bar));
     const track = element(
       "div",
       { class: "mpreg-track", style: `height:${(isFolded ? LOAD_HEIGHT : rows * BAR_ROW_HEIGHT) + 6}px` },
@@ -337,12 +342,17 @@ export class TimelineTab {
         style,
       });
 
-    const hasMark = ["failed", "retrying", "cancelled"].includes(bar.status);
+    const hasMark = MARKED.includes(bar.status);
     const attempt = bar.attempt > 1 || bar.status === "retrying" ? `, attempt ${bar.attempt}` : "";
     const step = bar.count === 1 ? index.plans[bar.key] : undefined;
     const label = step ? step.label || step.name : `${bar.count.toLocaleString("en")} steps`;
     const title = `${step ? step.name + attempt : label}: ${bar.status}, ${formatDuration(bar.ran_s)}`;
     const textWidth = this.widthOf(duration_s, end_s) - (hasMark ? 24 : 10);
+    /** @param {MouseEvent} event A narrow bar is wider than its time, which must stay in sight. */
+    const zoomIn = (event) => {
+      const at_s = Math.min(span.end_s, Math.max(span.start_s, this.shareAt(event) * end_s));
+      this.zoom(ZOOM_FACTOR, at_s / end_s);
+    };
     return element(
       "button",
       {
@@ -357,7 +367,7 @@ export class TimelineTab {
         "aria-label": title,
         type: "button",
         tabindex: "-1",
-        onclick: (event) => (step ? this.run.openStep(bar.key) : this.zoom(ZOOM_FACTOR, this.shareAt(event))),
+        onclick: (event) => (step ? this.run.openStep(bar.key) : zoomIn(event)),
       },
       hasMark ? statusMark(scene.marks, bar.status) : null,
       textWidth > label.length * CHARACTER_WIDTH ? element("span", {}, label) : null,

@@ -76,7 +76,7 @@ def test_the_line_names_the_item_instead_of_a_time_left(cluster, gate):
     results = hanging(cluster, gate)
     progress = results._mapping.progress
 
-    until(lambda: progress.line().stuck)
+    until(lambda: progress.line().stuck and "19 of 20 done" in repr(results))
 
     assert re.search(r"19 of 20 done, running for .*\[7\] \('day 7'\) *$", progress_bar(progress.line(), 79))
     assert re.findall(r", in (.*)", progress.stack())[:3] == ["<lambda>", "parse", "wait_for_file"]
@@ -137,6 +137,7 @@ def test_the_timeout_of_map_shows_them_too(cluster, gate):
 @pytest.mark.slow
 def test_the_timeouts_of_steps_and_runs_show_what_a_coroutine_awaits(cluster):
     cluster.register(fetch)
+    list(cluster.map(prüfe, ["x"]))  # The import of this module on the node must not use up the time.
 
     with pytest.raises(StepTimeoutError) as of_step:
         cluster.run(Workflow([Step("page", "fetch", timeout_s=2)]))
