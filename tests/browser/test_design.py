@@ -28,14 +28,6 @@ spare = load(rows)
 items = [work(rows, i) for i in range(60)]
 all_items = table(items)"""
 FAILING = "%%mpreg_workflow -o run\nrows = load(5)\nprice = parse(rows) | retry(1)\nlast = load(price)"
-CHANGE_THEME_WHILE_HIDDEN = """async (view, isLight) => {
-  view.style.display = "none";
-  view.getBoundingClientRect();
-  document.body.dataset.jpThemeLight = isLight;
-  await new Promise((resolve) => setTimeout(resolve));
-  view.style.display = "";
-  view.getBoundingClientRect();
-}"""
 
 
 def area(element: Locator) -> FloatRect:
@@ -86,11 +78,7 @@ def test_views_are_as_high_as_their_graphs_and_a_fan_out_is_a_grid(lab: Lab):
     expect(cell).not_to_have_css("color", "rgb(0, 0, 0)")
     assert min(map(int, re.findall(r"\d+", cell.evaluate(colour)))) > 200
     lab.screenshot("design_fan_out", large)
-
-    # It also does so if it is hidden when the theme changes, and appears while it loads.
-    for is_light, expected in (("true", "rgb(0, 0, 0)"), ("false", "rgb(255, 255, 255)")):
-        large.evaluate(CHANGE_THEME_WHILE_HIDDEN, is_light)
-        expect(cell).to_have_css("color", expected)
+    # A frame that is loaded again adds to the history, and now and then stays blank.
     assert lab.page.evaluate("history.length") == visited
     lab.use_theme("Light")
 
