@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Mapping
-from functools import lru_cache, reduce
+from functools import cache, reduce
 from types import FunctionType
 
 from mpreg_lab.parsing import parse_expression, parse_module
@@ -38,7 +38,7 @@ def seeded_before(namespace: Mapping[str, object]) -> tuple[str, ...]:
     return tuple(sorted(found))
 
 
-@lru_cache(1024)
+@cache  # With a limit, a longer history would be parsed anew each time. IPython keeps all of its cells anyway.
 def _calls(cell: str, *, is_workflow: bool = False) -> frozenset[tuple[str, bool]]:
     """Return the functions that a cell calls, and whether each call has arguments and stands alone."""
     try:
