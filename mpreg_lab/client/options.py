@@ -21,6 +21,7 @@ from typing import (
 )
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.program import program
 from mpreg_lab.public import public_dir
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.types import Fallback, Result
@@ -225,7 +226,8 @@ class CallOptions(Executor, Generic[Result]):
     @hide_internal_frames
     def _all(self, function: str | Callable[..., Any], iterables: Sequence[Iterable[Any]], **more: Any) -> list[Any]:
         """Return the list of the results of `map`. The caller waits, so large arguments need no copies."""
-        return self._start(function, iterables, waits=True, **more).rest()
+        with program:
+            return self._start(function, iterables, waits=True, **more).rest()
 
     def _start_parts(self, function: Callable[..., Any], parts: TableBlocks) -> MapResults:
         return self._start(function, parts, waits=True)

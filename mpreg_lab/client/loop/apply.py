@@ -17,6 +17,7 @@ import pandas as pd
 from pandas.api.typing import DataFrameGroupBy, SeriesGroupBy
 
 from mpreg_lab.client.runs.failed_items import ItemNote, ResultsNote, results_note
+from mpreg_lab.engine.program import program
 from mpreg_lab.values.blocks import TableBlocks
 from mpreg_lab.values.items import Item
 from mpreg_lab.values.packing.error_pickling import notes_of
@@ -198,16 +199,19 @@ class PandasEngine:
     ) -> TableResults:
         if not parts:
             return TableResults([], [], [])
-        results = self._start(function, TableBlocks(parts, width, data))
-        try:
-            values = results.rest(_GO_ON.format(kind=kind))
-        except (Exception, KeyboardInterrupt) as error:
-            notes = [_in_words_of_pandas(note, label_at) for note in notes_of(error)]
-            if (position := results.failed) is not None:
-                notes.append(f"while the function was applied to the {kind} {plain_label(label_at(position))!r:.80}")
-            notes += _misplaced_options(function, error)
-            BaseException.__setattr__(error, "__notes__", notes)
-            raise
+        with program:
+            results = self._start(function, TableBlocks(parts, width, data))
+            try:
+                values = results.rest(_GO_ON.format(kind=kind))
+            except (Exception, KeyboardInterrupt) as error:
+                notes = [_in_words_of_pandas(note, label_at) for note in notes_of(error)]
+                if (position := results.failed) is not None:
+                    notes.append(
+                        f"while the function was applied to the {kind} {plain_label(label_at(position))!r:.80}"
+                    )
+                notes += _misplaced_options(function, error)
+                BaseException.__setattr__(error, "__notes__", notes)
+                raise
         if float in map(type, values):
             # A NaN is a new object after its journey, but code asks `value is np.nan`.
             nan = np.nan

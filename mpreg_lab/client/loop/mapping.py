@@ -41,7 +41,7 @@ from mpreg_lab.protocol.messages import OfLoop
 from mpreg_lab.public import public_dir
 from mpreg_lab.types import FunctionName, Result, RunId, StepName
 from mpreg_lab.values.blocks import BlockKind, Blocks, TableBlocks
-from mpreg_lab.values.copies.differences import warn_again
+from mpreg_lab.values.copies.differences import noting_generators, warn_again
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.payload import add_note
 from mpreg_lab.workflow.model import Group, Step, Workflow
@@ -72,6 +72,8 @@ _MOST_IN_BATCH = 100_000
 _RESULT_BYTES = 1100 << 10
 """An array of 1 MiB fits."""
 _RANGE_BYTES = 32 << 20
+_BUSY_SHARE = 0.2
+"""A process that computes for more than this share of a loop's time has little to gain from more threads."""
 _LOADED_AT_ONCE = 1024
 _GO_ON_IN_ONE_LINE = (
     "to get the results of the other items: parallel_map(..., return_exceptions=True), or on_error=None"
@@ -249,6 +251,7 @@ class Mapping:
         self._first_in_run = 0
         """The position of the first item of the current run."""
         self._packed_s = 0.0
+        self._processor_s = runtime.process_time()
         self._unread: Iterator[tuple[Any, ...]] | None = None
         self._error: Exception | None = None
         """Why no more calls could be added. It is raised after the results before it."""
@@ -320,7 +323,7 @@ class Mapping:
                 self._ranges.popleft()
                 self._passed += len(keys)
                 if is_own(run) and not self._ranges and self._settings.progress:
-                    advise(run.record, self._packed_s, may_use_threads=self._may_use_threads())
+                    advise(run.record, self._packed_s, may_use_threads=self._may_use_threads(run.record.now_s))
             if self._error is not None:
                 raise self._error
         finally:
@@ -337,7 +340,9 @@ class Mapping:
                 return key - keys.start
         return len(keys)
 
-    def _may_use_threads(self) -> bool:
+    def _may_use_threads(self, elapsed_s: float) -> bool:
+        if runtime.process_time() - self._processor_s > _BUSY_SHARE * elapsed_s:
+            return False  # Items on its threads have waited for the GIL, which further threads would share too.
         is_bound = any(self._options.get(name) for name in ("limit", "rate", "node", "resources"))
         return not (self._settings.threads or is_bound or self._client.cluster() is None)
 
@@ -454,7 +459,8 @@ class Mapping:
         """Add calls as a range. Return False if they need steps of their own."""
         if isinstance(self._function, str) and self.owner.function(self._function) is None:  # type: ignore[arg-type]
             return False  # It may be a function of an MPREG server, which takes no blocks.
-        function = self._client.offered(self._function)
+        with noting_generators(self._notes):
+            function = self._client.offered(self._function)
         blocks = self._client.pack_items(self._step(function), calls)
         if blocks is None:
             return False
@@ -476,7 +482,8 @@ class Mapping:
     def _add_steps(self, calls: FlatArguments) -> None:
         futures = futures_in(calls.values)
         waits = not all(future.done() for future in futures)
-        function = self._client.offered(self._function, waits=waits)
+        with noting_generators(self._notes):
+            function = self._client.offered(self._function, waits=waits)
         while True:
             run = self._next_run()
             common = self._step(function)

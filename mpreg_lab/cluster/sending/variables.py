@@ -14,7 +14,7 @@ from mpreg_lab.deprecation import user_line
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Part, Parts, global_names, parts_of
 from mpreg_lab.values.copies import copying
-from mpreg_lab.values.copies.differences import OWN_GENERATOR
+from mpreg_lab.values.copies.differences import OWN_GENERATOR, note_generator
 from mpreg_lab.values.copies.reducers import is_generator_class, library_generators
 from mpreg_lab.values.inspection.annotations import annotations_of
 from mpreg_lab.values.inspection.bytecode import mentions
@@ -198,4 +198,6 @@ def warn_of_generator(user: str, name: str, value: Any, function: FunctionType |
         if function is None:
             user_line()._replace(shown=shown_warnings).warn(text, UserWarning)
         else:
+            if (text, UserWarning, function.__code__.co_firstlineno) not in shown_warnings:
+                note_generator(name)
             _warn_at(function, text)

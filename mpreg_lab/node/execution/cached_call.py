@@ -26,12 +26,14 @@ from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
 from mpreg_lab.step_context import release_slot
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.comparing.http_clients import WITH_CERTIFICATES
 from mpreg_lab.values.inspection.lazy_attributes import keeping_lazy_attributes, were_left_out
 from mpreg_lab.values.inspection.libraries import version_of
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
 from mpreg_lab.workflow.steps.names import line_of
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.text import whole
 
 from .jobs import Job
@@ -43,6 +45,12 @@ _CHECKED_BYTES = 64 << 10
 _KEEP_S = 0.02
 """How long the result of an equal call may still be on its way to the cache."""
 _RERUN = Reason(ReasonKind.REQUESTED, "a rerun started from it")
+_CERTIFICATES = Notice(
+    NoticeKind.NOT_IN_KEY,
+    ("TLS certificates",),
+    "the cache compares the base URL, headers, cookies and other settings of an httpx client, but not its TLS "
+    "certificates. If the answers depend on a client certificate, pass its path as an argument",
+)
 
 
 class _About(msgspec.Struct, frozen=True, tag="result 1"):
@@ -336,6 +344,10 @@ class CachedCall:
             return
         text = self._about.encoded()
         self.problem = self._cache.keep(self._cache_key, (head, (*buffers, text)), self._job.run) or ""
+        if not self.problem and not WITH_CERTIFICATES.isdisjoint(self._key.parts.libraries):
+            is_first = _first_to_say(self._job.run, _CERTIFICATES).pop("first", False)
+            if is_first:
+                self._job.printed.add_notice(_CERTIFICATES)
 
     def end(self) -> None:
         """Stop observing, whatever the outcome."""

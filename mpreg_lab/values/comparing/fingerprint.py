@@ -59,6 +59,7 @@ from mpreg_lab.values.inspection.libraries import is_library, is_of_library, mod
 from mpreg_lab.values.stand_in import StandIn
 
 from .hashing import digest_of, new_hash
+from .http_clients import without_traffic
 from .snapshots import CONSTANTS as CONSTANTS
 from .snapshots import CONTAINERS, LEAVES, Snapshots, addresses_of
 from .tables import contents_of_table, is_container_of_library, is_table_of_data
@@ -579,7 +580,7 @@ def _contents(value: Any, kind: type, *, with_lazy: bool) -> Iterable[Any]:
     if type(state) is dict and "_stop_words_id" in state:  # The vectorizers of scikit-learn keep an address there.
         state = {key: item for key, item in state.items() if key != "_stop_words_id"}
     if type(state) is dict and not with_lazy:
-        state = without_derived(value, state, _apart_from)
+        state = without_traffic(kind, without_derived(value, state, _apart_from))
     state = None if type(state) is dict and not state else state
     if loses_attributes(kind):
         state = state, lost_attributes(value)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pickle
 from collections import OrderedDict
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import lru_cache
 from types import CodeType, FunctionType, MethodType
@@ -63,7 +64,8 @@ def warn_of_uncopied(memo: StepMemo) -> None:
         warn_once(
             value,
             f"a value of type {type(value).__qualname__} cannot be copied ({reason}), so steps share it with each "
-            "other and with the program. If they modify it, create it in the function instead",
+            "other and with the program. If they modify it, create it in the function instead. "
+            "If it is meant to be shared, as a client is, give the loop share_values=True",
         )
 
 
@@ -138,7 +140,7 @@ def warn_of_draws(function: Any, run: str, variable: str) -> None:
         _first(run, "random", True)
         _warn_of_random(
             function,
-            f"{_name_of(function)}() draws from a random generator in {variable!r}. Each node has a copy of it, so "
+            f"{_name_of(function)}() {_DRAWS_FROM} {variable!r}. Each node has a copy of it, so "
             f"steps can draw the same random numbers. {OWN_GENERATOR}",
         )
 
@@ -178,12 +180,38 @@ def warn_again(printed: str, notes: set[str] | None = None) -> str:
     def warn(notice: Notice) -> bool:
         if notice.category != CopyWarning.__name__:
             return False
+        if notes and notice.kind == NoticeKind.REPEATED_DRAWS and _is_announced(notice, notes):
+            return True
         if notes is None or not is_repeat(notice, notes):
             with issuing(notice):
                 warn_caller(notice.text, CopyWarning, repeats=notes is not None)
         return True
 
     return without_notices(printed, warn)
+
+
+_DRAWS_FROM = "draws from a random generator in"
+_notes_of_loop: ContextVar[set[str] | None] = ContextVar("mpreg_notes_of_loop", default=None)
+
+
+@contextmanager
+def noting_generators(notes: set[str]) -> Iterator[None]:
+    """Add the generators of which the program warns meanwhile to notes, so that `warn_again` does not repeat that."""
+    token = _notes_of_loop.set(notes)
+    try:
+        yield
+    finally:
+        _notes_of_loop.reset(token)
+
+
+def note_generator(variable: str) -> None:
+    """See `noting_generators`."""
+    if (notes := _notes_of_loop.get()) is not None:
+        notes.add(f"{_DRAWS_FROM} {variable!r}")
+
+
+def _is_announced(notice: Notice, notes: set[str]) -> bool:
+    return any(note.startswith(_DRAWS_FROM) and note in notice.text for note in notes)
 
 
 def _warn_of_random(function: Any, text: str) -> None:

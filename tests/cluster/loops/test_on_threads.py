@@ -6,12 +6,15 @@ import os
 import sqlite3
 import threading
 import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+import httpx2
 import pandas as pd
 import pytest
+import requests
 
 import mpreg_lab
-from mpreg_lab import Client, LocalCluster, parallel_map, per_node
+from mpreg_lab import Client, LocalCluster, parallel_map, per_node, runtime
 from mpreg_lab.client.calls import advice
 from mpreg_lab.client.loop.settings import MOST_THREADS
 
@@ -132,6 +135,73 @@ def test_a_loop_that_mostly_waits_is_told_about_threads(processes, monkeypatch, 
     assert "threads=True" not in said(threads=True, n_jobs=1)
     assert "threads=True" not in said(limit=1)
     assert "threads=True" in said()
+
+
+def test_a_loop_whose_process_is_busy_is_not_told_about_threads(monkeypatch, capsys):
+    monkeypatch.setenv("MPREG_PROGRESS", "on")
+    monkeypatch.setattr(advice, "_said", set())
+    # How much of a processor a real thread gets depends on the load of the machine.
+    monkeypatch.setattr(runtime, "process_time", time.monotonic)
+
+    with LocalCluster(1, slots=1):
+        parallel_map(time.sleep, [0.11] * 10)
+
+    assert "mostly waited" not in capsys.readouterr().err
+
+
+class Service(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self):
+        self.send_response(204)
+        self.send_header("Answer", os.urandom(8).hex())
+        self.send_header("Set-Cookie", "visited=yes")
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture(scope="module")
+def url():
+    with ThreadingHTTPServer(("127.0.0.1", 0), Service) as server:
+        threading.Thread(target=server.serve_forever).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+def answers(client, url):
+    names = {"__name__": "__main__", "client": client, "url": url}
+    get = eval("lambda item: client.get(f'{url}/{item}').headers['Answer']", names)
+    with client:
+        return set(parallel_map(get, range(6), threads=True, n_jobs=1, cache=True))
+
+
+def test_a_client_of_httpx_is_cached_by_its_settings(processes, url, capsys):
+    def ask(**settings):
+        return answers(httpx2.Client(**{"base_url": url, "trust_env": False, **settings}), "")
+
+    first = ask()
+    (notice,) = capsys.readouterr().out.splitlines()
+
+    assert "TLS certificates" in notice
+    assert ask() == first
+    for name, value in {"base_url": f"{url}/2", "headers": {"a": "b"}, "auth": ("a", "b"), "params": "a=b"}.items():
+        assert ask(**{name: value}).isdisjoint(first)
+
+
+def test_a_session_of_requests_is_cached_by_its_settings(processes, url, capsys):
+    def ask(**headers):
+        session = requests.Session()
+        session.trust_env = False
+        session.headers.update(headers)
+        return answers(session, url)
+
+    first = ask()
+
+    assert ask() == first
+    assert ask(a="b").isdisjoint(first)
+    assert capsys.readouterr().out == ""
 
 
 def test_options_that_cannot_hold_are_refused(processes):

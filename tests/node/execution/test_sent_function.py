@@ -2,6 +2,7 @@
 
 import os
 import textwrap
+import warnings
 
 import pandas as pd
 import pytest
@@ -141,3 +142,13 @@ def test_the_cache_of_a_loader_with_the_open_of_ipython_outlasts_a_loop(node):
     work = define(source, open=_modified_open)
 
     assert len({load for _ in range(3) for load in node.options(n_jobs=1).map(work, range(3))}) == 1
+
+
+def test_each_loop_warns_once_of_a_global_generator_behind_a_lambda(node):
+    work = define("dice = random.Random(1); work = lambda item: dice.random()")
+
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("default")
+        for loops in (1, 2):
+            list(node.map(work, range(COUNT)))
+            assert sum("'dice'" in str(each.message) for each in caught) == loops
