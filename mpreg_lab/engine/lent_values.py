@@ -30,8 +30,8 @@ KEPT_S = 5.0
 """How long values stay after their last call, for programs that wait for each call."""
 _MOST_POOLS = 4
 _MOST_MISSES = 3
-_QUICK_EFFORT = 16 * LARGE
-"""Comparing this much takes a few milliseconds. With more, loading the values again can be faster."""
+_QUICK_EFFORT = 2 * LARGE
+"""Comparing this much can take two milliseconds. With more, loading the values again can be faster."""
 
 
 class Copy:

@@ -121,6 +121,7 @@ class Caller:
     ) -> None:
         self.interrupts = False
         self.checks_results = True
+        self.has_one_slot = False
         self.variables: Sequence[tuple[ContextVar[Any], Any]] = ()
         self.process_state: ProcessState | None = None
         self.explain: Callable[[BaseException], None] = lambda _: None
@@ -234,7 +235,7 @@ class Caller:
     def sent_function(self, job: Job, call: Call, name: StepName) -> SentFunction | None:
         """Return the function in a shared argument. That of a loop stays loaded as long as this node has the argument.
 
-        Each thread has its own, because programs rely on that for variables that are not thread-safe.
+        With several slots, each thread has its own: programs rely on that for variables that are not thread-safe.
 
         Returns:
             None if it cannot be loaded. Each call then fails with the reason.
@@ -242,7 +243,7 @@ class Caller:
         try:
             payload = job.values[name]
             by_thread = {} if call.loop is None else self._sent.setdefault(payload, {})
-            thread = None if payload.is_loaded else runtime.current_thread()
+            thread = None if payload.is_loaded or self.has_one_slot else runtime.current_thread()
             if thread not in by_thread:
                 is_cached = call.caching is not None
                 by_thread[thread] = SentFunction(payload, is_shared=self.shares(call), is_cached=is_cached)

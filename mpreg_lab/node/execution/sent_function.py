@@ -45,6 +45,9 @@ class SentFunction:
         self._arrived = function  # Its large values are lent for as long as it exists.
         if is_cached and not is_local:
             function = _with_methods_of_classes(function)
+        for_keys = payload if is_local or not is_cached else Payload(function, payload.pack())
+        if is_cached:
+            for_keys.fingerprint()  # Now, because examining an object can change how it is pickled.
         self.function: Any = None
         self.originals: Originals | None = None
         self.for_keys: Payload | None = None
@@ -55,8 +58,8 @@ class SentFunction:
             self._prepare_copies(function, payload, is_local=is_local)
         if self.for_call() is None:
             self._arrived = None
-        elif not is_local:
-            self.for_keys = Payload(function, payload.pack())
+        elif for_keys is not payload:
+            self.for_keys = for_keys
 
     def for_call(self) -> Payload | None:
         """Return what replaces the payload among the inputs of a call."""
@@ -89,7 +92,8 @@ def _with_methods_of_classes(function: Any) -> Any:
         return method_of_class(function)
     if type(function) is partial:
         inner, *args = map(_with_methods_of_classes, (function.func, *function.args))
-        function.__setstate__((inner, tuple(args), function.keywords, vars(function)))  # type: ignore[attr-defined]
+        *_, attributes = function.__reduce__()[2]  # `vars` would give it a dict, which counts in keys.
+        function.__setstate__((inner, tuple(args), function.keywords, attributes))  # type: ignore[attr-defined]
     return function
 
 

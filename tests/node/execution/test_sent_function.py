@@ -91,7 +91,14 @@ def test_each_call_can_write_into_its_large_array(node):
 
 
 def test_an_unchanged_bound_model_is_used_again_although_a_global_one_changes(node):
-    work = define("work = functools.partial(lambda item, bound: tag(item, []) and bound.load, bound=Model())")
+    work = define("""
+        class SlowToLoad(Model):
+            def __setstate__(self, state):
+                until_s = time.thread_time() + 0.05
+                while time.thread_time() < until_s: pass
+                super().__setstate__(state)
+        work = functools.partial(lambda item, bound: tag(item, []) and bound.load, bound=SlowToLoad())
+    """)
 
     assert len(set(node.options(n_jobs=1).map(work, range(COUNT)))) <= 3
 
