@@ -14,6 +14,9 @@ from mpreg_lab.errors import require
 from mpreg_lab.values.payload import message_of
 from mpreg_lab.view.formats.style import duration, line
 from mpreg_lab.view.formats.tracebacks import library_of
+from mpreg_lab.view.formats.values import call_text
+from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.steps.text import plain
 
 from .debug import StepCall
@@ -38,7 +41,7 @@ class Profile:
         return self.text
 
 
-def profile(call: StepCall, title: str) -> Profile:
+def profile(call: StepCall, record: RunRecord) -> Profile:
     """Make a call. If it raises an exception or is interrupted, return the profile until then."""
     require("profile", "pyinstrument", what="a profile")
     from pyinstrument import Profiler
@@ -50,13 +53,20 @@ def profile(call: StepCall, title: str) -> Profile:
     session = profiler.last_session
     assert session is not None
     samples = [(stack, seconds) for frames, seconds in session.frame_records if (stack := _of_function(frames))]
-    sections = [f"{line(title, 200)} ran for {duration(session.duration)} in the profiler{ending}"]
+    sections = [f"{line(_title(call, record), 200)} ran for {duration(session.duration)} in the profiler{ending}"]
     # A tree has one root.
     session.frame_records = [([f"{line(call.step.step)}\0\0000", *stack], seconds) for stack, seconds in samples]
     renderer = ConsoleRenderer(unicode=True)
     tree = renderer.render(session).removeprefix(renderer.render_preamble(session))
     sections += filter(None, [_slowest_lines(samples), tree.strip()])
     return Profile(plain("\n\n".join(sections)), session)
+
+
+def _title(call: StepCall, record: RunRecord) -> str:
+    """Name the step, and the value of a loop's item. The label of a long text or of an object is only its type."""
+    name = call.step.step
+    item = call_text(Step(name, name, call.args, call.kwargs)) if record.table.has_ranges else ""
+    return f"{name} ({item})" if item else record.title(name)
 
 
 def _measured(make_call: Callable[[], object]) -> str:

@@ -58,5 +58,5 @@ def test_a_stuck_item_has_its_value_its_clock_and_its_stack(lab: Lab):
     expect(error).to_contain_text(re.compile(r"check\[4999\].*in check", re.DOTALL))
     expect(stuck).to_be_hidden()
     assert lab.run_cell(4)
-    expect(lab.output(4)).to_contain_text("check[3] ran for")
+    expect(lab.output(4)).to_contain_text("check[3] ('ride 3') ran for")
     lab.screenshot("stuck_stopped")

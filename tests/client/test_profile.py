@@ -34,6 +34,17 @@ def test_the_slowest_step_is_the_default(run):
     assert str(run.profile("fit")).startswith(slowest)
 
 
+def test_the_title_has_the_value_of_the_item(run):
+    assert str(run.profile("fit[2]")).startswith("fit[2] ([1, 0.01]) ran for")
+
+    text = "a sentence that is much too long to be the label of a step"
+    with LocalCluster(1) as cluster:
+        for count in (2, 3000):
+            list(cluster.map(len, [f"{n}: {text}" for n in range(count)]))
+            cluster.runs[-1].join()
+            assert str(cluster.runs[-1].profile("len[1]")).startswith("len[1] ('1: a sentence")
+
+
 def test_a_profile_has_the_slow_line_and_no_frames_of_ours(run):
     text = str(run.profile("fit[1]"))
 

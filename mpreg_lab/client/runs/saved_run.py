@@ -250,7 +250,7 @@ class SavedRun:
 
         name = self._step_to_profile(step)
         # The wrappers of functions set variables for their step.
-        return copy_context().run(profile, self._call_of(name, function), self.record.title(name))
+        return copy_context().run(profile, self._call_of(name, function), self.record)
 
     def _step_to_profile(self, name: str | None) -> StepName:
         record = self._still
