@@ -14,7 +14,7 @@ from contextlib import suppress
 from enum import StrEnum
 from functools import cache, partial
 from itertools import accumulate, chain, repeat
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, Protocol
 
 import msgspec
 
@@ -23,10 +23,9 @@ from mpreg_lab.workflow.model import Ref
 
 from .comparing.fingerprint import is_plain
 from .copies.copying import owns_parts
-from .copies.originals import repeated_in
 from .items import FlatArguments, Item, ToCopy, as_payload
 from .packing.nans import NAN, dump_plain
-from .payload import CannotTravelError, Payload, check_serialisable
+from .payload import CannotTravelError, Payload, check_serialisable, load_referring
 
 MOST_ITEMS = 4096
 BLOCK_BYTES = 128 << 10
@@ -35,8 +34,6 @@ LARGEST_BYTES = 512 << 10
 """A larger item is a row of its own, whose arguments can be shared with other rows and leave memory early."""
 TYPICAL_BYTES = 32 << 10
 """The same if the items are larger than this on average. The run would keep a copy of all of them."""
-_FIRST_WITH_REPEATS = 64
-"""Items that have a large value in common skip the smaller blocks, each of which would contain it."""
 _NO_KEYWORDS: dict[str, Any] = {}
 
 
@@ -47,6 +44,8 @@ class BlockKind(StrEnum):
     """A list of Items of plain data. Loading it runs no code of the user."""
     OBJECTS = "objects"
     """A list of the positional arguments of each call. They can have parts in common."""
+    REFERRING = "referring"
+    """The same as a pickle that has numbers in the place of the values that the items of the loop repeat."""
     PARTS = "parts"
     """A sequence that creates the positional arguments of a call when it is indexed, such as the row of a table.
     Each reader makes a shallow copy of it."""
@@ -171,18 +170,24 @@ class _Reader(Sequence[Item]):
         return self._part[position - self._in_part.start]
 
 
-def items_in(block: Block) -> Sequence[Item]:
-    """Load the items of a block. Raises UnserialisableResultError if that is not possible here."""
+def items_in(block: Block, numbered: Sequence[Any] = ()) -> Sequence[Item]:
+    """Load the items of a block. Raises UnserialisableResultError if that is not possible here.
+
+    Args:
+        numbered: The values that it refers to.
+    """
     payload = block.value
+    if block.kind is BlockKind.REFERRING:
+        return list(map(ToCopy, load_referring(payload, numbered)))
     # Not the value that the payload would keep: within a process, the run has it until its end.
     items: Sequence[Item] = payload.value() if payload.is_loaded else payload.copy()
     return list(map(ToCopy, items)) if block.kind is BlockKind.OBJECTS else items
 
 
-def items_for_calls(block: Block) -> Sequence[Item]:
+def items_for_calls(block: Block, numbered: Sequence[Any] = ()) -> Sequence[Item]:
     """Same as `items_in`, for a node that usually reads each item of a packed block once."""
     if block.kind is not BlockKind.OBJECTS:
-        return items_in(block)
+        return items_in(block, numbered)
     items = block.value.copy()
     return _SeparateItems(block, items) if owns_parts(items) else list(map(ToCopy, items))
 
@@ -226,8 +231,15 @@ def for_call(arguments: Payload | InBlock) -> tuple[Payload, InBlock | None]:
 
 # --- packing --------------------------------------------------------------------------------------------------------
 
-PackObjects = Callable[[list[tuple[Any, ...]]], Payload | None]
-"""Returns a snapshot of the arguments of some calls. None: they are too large, or need rows of their own."""
+
+class Packer(Protocol):
+    """Packs the items that are more than plain data."""
+
+    def has_repeats(self, calls: FlatArguments, start: int) -> bool:
+        """Whether the calls from this position on may have large values in common, which `block` leaves out."""
+
+    def block(self, items: list[tuple[Any, ...]]) -> Block | None:
+        """Return a snapshot of the arguments of some calls. None: they are too large, or need rows of their own."""
 
 
 def block_of(items: Sequence[Item]) -> Block:
@@ -235,21 +247,17 @@ def block_of(items: Sequence[Item]) -> Block:
     return Block(len(items), Payload.packed(dump_plain(items)))
 
 
-def blocks_of(calls: FlatArguments, pack_objects: PackObjects) -> list[Block] | None:
-    """Pack the arguments of calls as they are now. None: they are too large, or `pack_objects` has refused some."""
+def blocks_of(calls: FlatArguments, packer: Packer) -> list[Block] | None:
+    """Pack the arguments of calls as they are now. None: they are too large, or the packer has refused some."""
     blocks = []
     start = total_bytes = 0
-    was_too_large = False
     count = 1  # Few at first, so that large arguments are not read in vain.
     while start < len(calls):
-        repeated_bytes = _repeated_bytes(calls[start : start + 2], pack_objects)
-        if repeated_bytes and start == 1 and not was_too_large:
-            count = _FIRST_WITH_REPEATS
-        block = _block(calls[start : start + count], pack_objects, has_repeats=repeated_bytes > 0)
+        some = calls[start : start + count]
+        block = packer.block(list(some)) if packer.has_repeats(calls, start) else _block(some, packer)
         if block is None or (size_bytes := size_of(block)) > LARGEST_BYTES:
             if count == 1:
                 return None
-            was_too_large = True
             count = 1
             continue
         blocks.append(block)
@@ -257,16 +265,8 @@ def blocks_of(calls: FlatArguments, pack_objects: PackObjects) -> list[Block] | 
         total_bytes += size_bytes
         if total_bytes > TYPICAL_BYTES * start + LARGEST_BYTES:
             return None
-        count = max(1, min(MOST_ITEMS, 8 * count, BLOCK_BYTES * block.count // max(1, size_bytes - repeated_bytes)))
+        count = max(1, min(MOST_ITEMS, 8 * count, BLOCK_BYTES * block.count // max(1, size_bytes)))
     return blocks
-
-
-def _repeated_bytes(pair: FlatArguments, pack_objects: PackObjects) -> int:
-    """Return the size of what two neighbours have in common. A block has it once, however many items it has."""
-    if len(pair) < 2 or not (repeated := repeated_in(*pair)):
-        return 0
-    value = pack_objects([tuple(repeated)])
-    return 0 if value is None else size_of(Block(1, value))
 
 
 def blocks_of_parts(parts: TableBlocks, *, is_pickled: bool) -> list[Block] | None:
@@ -291,17 +291,16 @@ def size_of(block: Block) -> int:
     return block.value.packed_bytes or block.value.memory_bytes
 
 
-def _block(calls: FlatArguments, pack_objects: PackObjects, *, has_repeats: bool) -> Block | None:
+def _block(calls: FlatArguments, packer: Packer) -> Block | None:
     if _are_constants(calls.values):
         return block_of(calls)
-    if not has_repeats and is_plain(calls.values):
+    if is_plain(calls.values):
         # One pickle for each item, so that items never share a list or a dict on their node.
         items = list(map(pickle.dumps, zip(calls, repeat(_NO_KEYWORDS)), repeat(5)))
         if NAN in b"".join(items):
             items = list(map(dump_plain, zip(calls, repeat(_NO_KEYWORDS))))
         return block_of(items)
-    value = pack_objects(list(calls))
-    return None if value is None else Block(len(calls), value, BlockKind.OBJECTS)
+    return packer.block(list(calls))
 
 
 def _are_constants(values: Sequence[Any]) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from typing import Any
 
@@ -25,7 +25,7 @@ from .packing.error_pickling import _load_error, _set_state, add_note, message_o
 from .packing.moved_values import LocalPickle, MovedValue, NoRoomError, Write
 from .packing.pickling import are_mainly_buffers, pack_by_value, pack_value
 from .shared_memory import SHARED_BYTES
-from .unpickling import Packed, loads
+from .unpickling import Packed, load_with, loads
 
 __all__ = [
     "CannotTravelError",
@@ -37,6 +37,7 @@ __all__ = [
     "add_note",
     "check_serialisable",
     "is_plain",
+    "load_referring",
     "loaded_error",
     "message_of",
     "not_received",
@@ -305,6 +306,12 @@ class Payload:
         return self._moved.packed_bytes if self._value is _NOT_LOADED else 0
 
     @property
+    def is_mapped(self) -> bool:
+        """Whether the value is in a file or in shared memory, so that loading it copies no arrays."""
+        packed = self._packed
+        return self._value is _NOT_LOADED and (packed is None or _has_mapped_arrays(packed))
+
+    @property
     def copies_lazily(self) -> bool:
         """Whether the value is a table whose library shares columns between copies."""
         return module_of(type(self._value)).partition(".")[0] in (
@@ -439,6 +446,14 @@ def _load(packed: Packed | None) -> Any:
     try:
         return loads(packed)
     except (Exception, SystemExit) as exc:  # SystemExit would end the event loop of a client.
+        raise _not_loadable(exc) from exc
+
+
+def load_referring(payload: Payload, numbered: Sequence[Any]) -> Any:
+    """Same as `Payload.copy`, for a pickle without buffers that refers to these objects by their positions."""
+    try:
+        return load_with(bytes(payload.pack()[0]), numbered)
+    except (Exception, SystemExit) as exc:
         raise _not_loadable(exc) from exc
 
 

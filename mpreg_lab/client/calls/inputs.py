@@ -25,6 +25,8 @@ _REPEATED = 16
 """How many of the last objects are recognised if an iterator yields them again."""
 _FEW_ITEMS = 50
 _VIEWS: tuple[type, ...] = type({}.keys()), type({}.values()), type({}.items())
+_OF_TUPLES = itertools.product, itertools.combinations, itertools.combinations_with_replacement, itertools.permutations
+"""They read all of their input when they are created."""
 _CONTAINERS = frozenset((list, tuple, range, str, bytes, set, frozenset, dict, deque, itertools.repeat, *_VIEWS))
 
 
@@ -120,7 +122,7 @@ def _holds_its_items(items: Iterable[Any]) -> bool:
     owner = next((kind for kind in type(items).__mro__ if "__iter__" in vars(kind)), None)
     if owner is None:
         return False
-    return owner in _CONTAINERS or (is_table(items) and is_library(module_of(owner)))
+    return owner in _CONTAINERS or owner in _OF_TUPLES or (is_table(items) and is_library(module_of(owner)))
 
 
 class _Copies:

@@ -31,7 +31,7 @@ from mpreg_lab.errors import (
     WorkflowError,
 )
 from mpreg_lab.loop_thread import LoopThread, uninterrupted
-from mpreg_lab.protocol.messages import Each, NewSteps, OfLoop
+from mpreg_lab.protocol.messages import Each, NewSteps, OfLoop, SharedArgument
 from mpreg_lab.step_context import has_seed, is_in_step
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.values.blocks import Block, TableBlocks, blocks_of, blocks_of_parts
@@ -53,7 +53,7 @@ from mpreg_lab.workflow.steps.wrappers import contents_of, name_of
 
 from .call_runs import FuturesRun
 from .futures import CallFuture, futures_in
-from .inputs import snapshot_of
+from .item_packer import ItemPacker
 
 T = TypeVar("T")
 
@@ -78,6 +78,13 @@ class Placed(NamedTuple):
 
     keys: Sequence[int]
     own: range
+
+
+class PackedItems(NamedTuple):
+    """The arguments of the calls of a loop. See Items."""
+
+    blocks: list[Block]
+    repeated: Payload | None = None
 
 
 class Submitting(Protocol):
@@ -406,11 +413,14 @@ class Submitter:
             return session.sends_bytes
         return functions.by_code or (session.is_connected and session.sends_bytes)
 
-    def pack_items(self, step: Step, calls: FlatArguments | TableBlocks) -> list[Block] | None:
+    def pack_items(
+        self, step: Step, calls: FlatArguments | TableBlocks, *, finds_repeats: bool = False
+    ) -> PackedItems | None:
         """Pack the arguments of the calls of a loop as they are now. None: each call needs a row of its own.
 
         Args:
             step: What the calls have in common. Its only own argument is a function that is sent.
+            finds_repeats: Whether repeated values are packed apart. `add_items` then needs `loop`.
         """
         self.loop.check_not_here("map()")
         self._prepare((step,), uses_earlier=False, doing="map()")
@@ -424,16 +434,24 @@ class Submitter:
             objects = calls.source if isinstance(calls, TableBlocks) else calls.values
             self._prepare((replace(step, args=(*step.args, objects)),), uses_earlier=False, doing="map()")
 
-        def pack_objects(items: list[tuple[Any, ...]]) -> Payload | None:
+        def prepare(items: list[tuple[Any, ...]]) -> bool:
             if self.needs_rows is not None and self.needs_rows({type(value) for item in items for value in item}):
-                return None
+                return False
             send_classes()
-            return snapshot_of(items, is_pickled=is_pickled)
+            return True
 
+        packer = ItemPacker(prepare, is_pickled=is_pickled, is_cached=bool(step.cache), finds_repeats=finds_repeats)
         if isinstance(calls, TableBlocks):
             send_classes()
-            return blocks_of_parts(calls, is_pickled=is_pickled)
-        return blocks_of(calls, pack_objects)
+            blocks = blocks_of_parts(calls, is_pickled=is_pickled)
+        else:
+            blocks = blocks_of(calls, packer)
+        if blocks is None:
+            return None
+        try:
+            return PackedItems(blocks, packer.repeated(may_share=not self.aio._session.sends_bytes))
+        except CannotTravelError:  # Adding a row names the argument.
+            return None
 
     def add_items(
         self,
@@ -459,6 +477,10 @@ class Submitter:
             loop = replace(
                 loop, function=shared[0].name if shared else None, are_items=True, has_retries=step.retries > 0
             )
+            if items.repeated is not None:
+                name = run.queue.unique("*repeated")
+                shared += (SharedArgument(name, items.repeated, ()),)
+                loop = replace(loop, repeated=name)
         new = NewSteps(
             steps=(replace(sent, args=()),),
             needs=((),),

@@ -71,6 +71,8 @@ class LoopRuns:
         keys = self.client.add_items(run, items, self.context, batch_size, n_jobs, loop)
         if keys is not None and is_own(run):
             run.packed_bytes += sum(map(size_of, items.blocks.blocks))
+            if items.repeated is not None:
+                run.packed_bytes += items.repeated.memory_bytes
         return keys
 
     def close(self) -> None:

@@ -461,17 +461,17 @@ class Mapping:
             return False  # It may be a function of an MPREG server, which takes no blocks.
         with noting_generators(self._notes):
             function = self._client.offered(self._function)
-        blocks = self._client.pack_items(self._step(function), calls)
-        if blocks is None:
+        packed = self._client.pack_items(self._step(function), calls, finds_repeats=True)
+        if packed is None:
             return False
         # Objects are shown and debugged as the caller has them. Their copies may be made for another process.
         originals = None
-        if isinstance(calls, FlatArguments) and any(block.kind is BlockKind.OBJECTS for block in blocks):
+        if isinstance(calls, FlatArguments) and any(block.kind is not BlockKind.PLAIN for block in packed.blocks):
             originals = calls
-        packed = Blocks(blocks)
+        blocks = Blocks(packed.blocks)
         run = self._next_run()
-        names = ItemNames(self._group, range(self._count, self._count + len(packed)))
-        items = Items(self._step(function), names, packed, calls.width, originals)
+        names = ItemNames(self._group, range(self._count, self._count + len(blocks)))
+        items = Items(self._step(function), names, blocks, calls.width, originals, repeated=packed.repeated)
         keys = self._runs.add(run, items, self._batch_size, self._settings.n_jobs or 0, self._of_loop)
         if keys is None:
             return False

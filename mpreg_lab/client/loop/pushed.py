@@ -44,8 +44,8 @@ class PushedLoop:
             stays_whole: See Each.
             new_bytes: The size of the large values in `step` that no earlier step has.
         """
-        blocks = self._runs.client.pack_items(step, calls)
-        if blocks is None:
+        packed = self._runs.client.pack_items(step, calls)
+        if packed is None:
             return None
         with self._lock:
             run: RowRun
@@ -59,7 +59,7 @@ class PushedLoop:
             else:
                 run = shown_in
                 names = run.names_of_items(step.name, len(calls))
-            items = Items(step, names, Blocks(blocks), calls.width, stays_whole=stays_whole)
+            items = Items(step, names, Blocks(packed.blocks), calls.width, stays_whole=stays_whole)
             keys = self._runs.add(run, items, batch_size=len(calls))
         if keys is None:
             return None

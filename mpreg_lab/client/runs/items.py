@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from mpreg_lab.values.blocks import Blocks
 from mpreg_lab.values.items import arguments_in
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.ranges import ItemNames
 
@@ -23,6 +24,7 @@ class Items:
         width: The number of arguments that each item has.
         originals: The caller's own arguments. None: the blocks have copies that are as good.
         stays_whole: See Each.
+        repeated: The value of `OfLoop.repeated`. With it, there must be `originals`.
     """
 
     step: Step
@@ -31,6 +33,7 @@ class Items:
     width: int
     originals: Sequence[tuple[Any, ...]] | None = None
     stays_whole: bool = False
+    repeated: Payload | None = None
 
     def step_at(self, position: int) -> Step:
         """Return the step of an item, with its arguments."""

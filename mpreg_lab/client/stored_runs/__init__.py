@@ -46,7 +46,11 @@ class SavedItems(NamedTuple):
                 yield from (replace(self.step, name=name, args=(*self.step.args, value)) for name in names)
                 continue
             payload = Payload.packed(value) if kind == BlockKind.PLAIN else Payload(value)
-            items = Items(self.step, names, Blocks([Block(count, payload, BlockKind(kind))]), width=0)
+            # Otherwise, each step would have a copy of a value that the items repeat.
+            originals = value if kind == BlockKind.OBJECTS else None
+            items = Items(
+                self.step, names, Blocks([Block(count, payload, BlockKind(kind))]), width=0, originals=originals
+            )
             yield from map(items.step_at, range(count))
 
 

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
+from itertools import groupby
 from typing import Any, cast
 
 from msgspec.structs import replace
@@ -35,7 +36,7 @@ from mpreg_lab.store import (
 )
 from mpreg_lab.store.range_results import ELSEWHERE, RESULTS, pack_results
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.blocks import Block, BlockKind
+from mpreg_lab.values.blocks import Block, BlockKind, items_in
 from mpreg_lab.values.comparing.hashing import new_hash
 from mpreg_lab.values.copies.copying import Memo, copied, copied_arguments
 from mpreg_lab.values.copies.handles import may_name_files, packing_for
@@ -250,8 +251,22 @@ class _ItemsToSave:
 
     def __reduce__(self) -> tuple[Any, ...]:
         names = self._items.names
-        blocks = [(block.count, block.kind.value, _saved_block(block)) for block in self._items.blocks.blocks]
+        blocks = [(block.count, block.kind.value, _saved_block(block)) for block in _whole_blocks(self._items)]
         return SavedItems, (self._step, names.line, names.positions.start, tuple(blocks))
+
+
+def _whole_blocks(items: Items) -> Iterator[Block]:
+    """Yield blocks that refer to nothing. Those with repeated values become one, which has each value once."""
+    if items.repeated is None:
+        yield from items.blocks.blocks
+        return
+    numbered = () if items.repeated.is_loaded else items.repeated.copy()[0]
+    for is_plain_data, blocks in groupby(items.blocks.blocks, lambda block: block.kind is BlockKind.PLAIN):
+        if is_plain_data:
+            yield from blocks
+        else:
+            joined = [tuple(item) for block in blocks for item in items_in(block, numbered)]
+            yield Block(len(joined), Payload(joined), BlockKind.OBJECTS)
 
 
 def _saved_block(block: Block) -> Any:

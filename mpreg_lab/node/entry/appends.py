@@ -50,7 +50,8 @@ def check_each(new: NewSteps, *, is_binary: bool) -> None:
         return
     if not is_binary:
         raise ProtocolError("`each` has pickles, so it needs binary frames and the token")
-    is_one = len(new.steps) == 1 and new.needs == ((),) and len(new.shared) <= 1 and new.together
+    most_shared = 1 if new.loop is None or new.loop.repeated is None else 2
+    is_one = len(new.steps) == 1 and new.needs == ((),) and len(new.shared) <= most_shared and new.together
     if not is_one or not new.each.blocks or new.earlier or new.results or new.awaited:
         raise ProtocolError("with `each`, a message must have one step without inputs, and at least one item")
 

@@ -128,7 +128,8 @@ class RunCalls:
         if new.each is None:
             self._arguments.extend(new.arguments)
         else:
-            shared = new.shared[0].name if new.shared else None
+            repeated = None if new.loop is None else new.loop.repeated
+            shared = next((each.name for each in new.shared if each.name != repeated), None)
             arguments = ItemArguments(new.each, shared, is_local=self._is_local)
             self._arguments.extend_lazily(len(new.each.names), arguments)
         self._sent.extend(self._scheduler.record.table.repeated(_NOT_SENT, len(self._arguments) - first))

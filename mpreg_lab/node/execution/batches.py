@@ -29,7 +29,6 @@ from mpreg_lab.node.functions import Function
 from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, CallFailed, CallReturned, Chain, spans_of
 from mpreg_lab.step_context import set_step
 from mpreg_lab.system import after_fork
-from mpreg_lab.types import RunId
 from mpreg_lab.values.blocks import Block, BlockKind, Blocks, InBlock, arguments_of, for_call, items_in
 from mpreg_lab.values.copies.copying import (
     Memo,
@@ -38,7 +37,7 @@ from mpreg_lab.values.copies.copying import (
     copied_result,
 )
 from mpreg_lab.values.copies.differences import check_arguments, compares_with_markers, received
-from mpreg_lab.values.copies.originals import Originals, repeated_in
+from mpreg_lab.values.copies.originals import Originals
 from mpreg_lab.values.items import (
     Item,
     ToCopy,
@@ -55,8 +54,8 @@ from .caller import Caller
 from .copy_costs import CopyCosts, costs_of, notice_of_copies
 from .jobs import Job
 from .journal import Journal, tag_of, write_start
-from .loading import LoadedBlocks
 from .look_ahead import LookAhead
+from .repeated_values import RepeatedValues
 from .sent_function import SentFunction
 
 _NO_ARGUMENTS = Payload(((), {}))
@@ -77,6 +76,7 @@ class BatchCalls(Sequence[Call]):
         of_cache: The outcomes of those among them that have used the cache, by their keys.
         printed: The output of those among them that have any, by their keys.
         items: The arguments of the calls. None until `load` has succeeded.
+        repeated: The values that the items repeat, if they are loaded and there are any.
         began_s: When a thread began with its calls. Infinite until then, and while its blocks are loaded.
     """
 
@@ -94,6 +94,7 @@ class BatchCalls(Sequence[Call]):
         self.items: Sequence[Item] | None = None
         self.began_s = math.inf
         self._sent: SentFunction | None = None
+        self.repeated: RepeatedValues | None = None
         self._first = first
         self._thread: object = None
         self._blocks = Blocks(batch.blocks)
@@ -135,7 +136,7 @@ class BatchCalls(Sequence[Call]):
 
     def _new_call(self, position: int, given: Payload | InBlock) -> Call:
         arguments, item = for_call(given)
-        refers = self.batch.shared is not None
+        refers = self.batch.shared is not None or (self._is_of_loop and self._first.refers)
         return Call(
             self.keys[position],
             self.steps[position],
@@ -150,18 +151,22 @@ class BatchCalls(Sequence[Call]):
             loop=self._first.loop,
         )
 
-    def load(self, run: RunId, loaded: LoadedBlocks) -> None:
+    def load(self, job: Job, caller: Caller) -> None:
         """Take the blocks apart, on the thread of the batch. If that fails, each call fails with the reason."""
         start = self.batch.skipped
+        loop = self._first.loop
 
         def load_block(block: Block, position: int) -> Sequence[Item]:
             if self._is_of_loop:
-                return loaded.items(run, self.keys[0] - start + position, block, self._first.loop)
+                loaded = caller.blocks if self.repeated is None else self.repeated.blocks
+                return loaded.items(job.run, self.keys[0] - start + position, block, loop)
             return items_in(block)
 
         self._thread = runtime.current_thread()
         self.began_s = math.inf  # Otherwise, the batch would seem slow, and be handed back.
         with suppress(MpregError):
+            if loop is not None and loop.repeated is not None and (payload := job.values.get(loop.repeated)):
+                self.repeated = caller.repeated.get(payload)
             self.items = self._blocks.items(range(start, start + len(self)), load_block)
         self.began_s = runtime.monotonic()
 
@@ -171,10 +176,10 @@ class BatchCalls(Sequence[Call]):
             self._sent = caller.sent_function(job, self._first, self.batch.shared)
         return None if self._sent is None or self._sent.function is None else self._sent
 
-    def following(self, job: Job, loaded: LoadedBlocks, count: int) -> list[Call]:
+    def following(self, job: Job, caller: Caller, count: int) -> list[Call]:
         """Return those of so many calls after the current one that are items, as far as they are safe to read."""
         if self.items is None and all(block.kind is BlockKind.PLAIN for block in self.batch.blocks):
-            self.load(job.run, loaded)
+            self.load(job, caller)
         if self.items is None:
             return []
         positions = range(len(self))[job.position + 1 :][:count]
@@ -243,7 +248,7 @@ def make_batch(
     can_be_quick = function is not None and job.unfetched is None and not caller.shares_values
     if calls.caching is not None:
         can_be_quick = False
-        job.ahead = LookAhead(job.run, job.origin, calls.caching, partial(calls.following, job, caller.blocks))
+        job.ahead = LookAhead(job.run, job.origin, calls.caching, partial(calls.following, job, caller))
     calls.began_s = runtime.monotonic()
     position: int | None = next(calls.todo, None)
     while position is not None:
@@ -256,7 +261,7 @@ def make_batch(
         job.handed = None
         if not position and calls.items is None:
             # After the first call, which has imported what the items need as part of a step.
-            calls.load(job.run, caller.blocks)
+            calls.load(job, caller)
         position = next(calls.todo, None)
         is_set_up = can_be_quick and job.printed.place is not None  # A call that was dropped has set up nothing.
         if position is not None and position not in others and is_set_up and not caller.memory.is_tight:
@@ -313,7 +318,7 @@ def _make_quick_calls(
     entered = calls.without_arguments(position)
     shares = caller.shares(entered)
     bound = None if sent is None else sent.originals
-    repeated = [] if shares else _repeated_at_end(items)
+    repeated = None if shares else calls.repeated
     copies = None
     if bound is not None or repeated or (not shares and compares_with_markers(called)):
         # Only loops have the option that the notice names.
@@ -446,11 +451,13 @@ def _make_quick_calls(
 class _Copies:
     """Gives each call of a batch its own copy of what the function binds, and of what the items repeat."""
 
-    def __init__(self, called: Any, bound: Originals | None, repeated: list[Any], costs: CopyCosts | None) -> None:
+    def __init__(
+        self, called: Any, bound: Originals | None, repeated: RepeatedValues | None, costs: CopyCosts | None
+    ) -> None:
         self._called = called
         self._bound = bound
-        self._values = repeated
-        self._repeated = Originals(repeated)
+        self._values = [] if repeated is None else repeated.values
+        self._repeated = repeated
         self._costs = costs if bound is not None or repeated else None
         self._are_brief = False
 
@@ -467,18 +474,12 @@ class _Copies:
         return arguments
 
     def _copied(self, memo: Memo, item: Item, first: tuple[Any, ...]) -> Arguments:
-        self._repeated.begin_copy(memo)
+        if self._repeated is not None and type(item) is ToCopy:
+            self._repeated.begin_copy(memo, item)
         if self._bound is not None:
             self._bound.begin_copy(memo)
             first = (copied(self._called, memo),)
         return _arguments(memo, item, first)
-
-
-def _repeated_at_end(items: Sequence[Item]) -> list[Any]:
-    """Return the large values that the last two items have in common. The first blocks of a loop are small."""
-    if type(items) is list and type(items[-1]) is ToCopy and type(items[-2]) is ToCopy:
-        return repeated_in(items[-1], items[-2])
-    return []
 
 
 def _arguments(memo: Memo, item: Item, first: tuple[Any, ...]) -> Arguments:

@@ -67,6 +67,7 @@ from .jobs import Job
 from .loading import LoadedBlocks
 from .module_copies import modules
 from .process_state import ProcessState
+from .repeated_values import RepeatedOnNode, WithRepeats
 from .sent_function import SentFunction
 from .values import Inputs
 
@@ -131,6 +132,7 @@ class Caller:
         self._process = os.getpid()  # A function can fork it.
         self._sent: WeakKeyDictionary[Payload, dict[object, SentFunction]] = WeakKeyDictionary()
         self.blocks = LoadedBlocks()
+        self.repeated = RepeatedOnNode()
         self._call_on_loop = partial(awaiting.call_on_loop, asyncio.get_running_loop())
         self.node = node
         self._lock = lock
@@ -210,7 +212,11 @@ class Caller:
         """
         variables = self.enter(job, call, printed)
         loading_s = 0.0
-        if call.item is not None:
+        if call.loop is not None and call.loop.repeated is not None:
+            before_s = runtime.monotonic()
+            call = self.repeated.get(job.values[call.loop.repeated]).with_item(job.run, call)
+            loading_s = runtime.monotonic() - before_s
+        elif call.item is not None:
             call, loading_s = self.blocks.with_item(job.run, call)
         values: Mapping[StepName, Payload] = job.values
         if call.loop is not None and call.loop.function is not None:
@@ -337,11 +343,15 @@ class Caller:
             processor_s = runtime.thread_time()
             arguments = call.arguments.arguments(results, False)
             # By now, they have what the call has used. No option saves the time for loading its own item.
-            has_copies = any(type(each) is not Handed for each in results.values())
+            has_copies = type(call.arguments) is WithRepeats or any(
+                type(each) is not Handed for each in results.values()
+            )
             if has_copies and costs_of(self.node, job.run).add(
                 began_s, runtime.monotonic(), runtime.thread_time() - processor_s
             ):
                 called, *args = arguments[0] if call.function == SENT_FUNCTION else (function, *arguments[0])
+                if type(call.arguments) is WithRepeats:
+                    args = call.arguments.repeated.values
                 printed.add_notice(notice_of_copies(called, args))
         if call.discards:
             self._discard_inputs(job, call)

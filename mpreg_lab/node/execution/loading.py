@@ -107,9 +107,14 @@ def _settle(loaded: asyncio.Future[Any], value: Any, error: MpregError | None) -
 
 
 class LoadedBlocks:
-    """The blocks that a node has unpickled last. A block arrives again with each batch or single item of it."""
+    """The blocks that a node has unpickled last. A block arrives again with each batch or single item of it.
 
-    def __init__(self) -> None:
+    Args:
+        numbered: The values that the blocks refer to.
+    """
+
+    def __init__(self, numbered: Sequence[Any] = ()) -> None:
+        self._numbered = numbered
         self._lock = runtime.Lock()
         self._blocks: dict[tuple[RunId, int], _Loaded] = {}
         """By the run and the key of the first item. The one that was used last comes last."""
@@ -117,7 +122,7 @@ class LoadedBlocks:
     def items(self, run: RunId, first: int, block: Block, loop: OfLoop | None = None) -> Sequence[Item]:
         """Same as `items_in`, for the block that begins with this key. Can be called on any thread."""
         if block.value.is_loaded or block.count == 1:  # A single item can have any size.
-            return items_in(block)
+            return items_in(block, self._numbered)
         with self._lock:
             loaded = self._blocks.pop((run, first), None) or _Loaded()
             self._blocks[run, first] = loaded
@@ -125,7 +130,8 @@ class LoadedBlocks:
                 del self._blocks[next(iter(self._blocks))]
         with loaded.lock:
             if loaded.items is None:
-                loaded.items = items_in(block) if loop is None or loop.has_retries else items_for_calls(block)
+                load = items_in if loop is None or loop.has_retries else items_for_calls
+                loaded.items = load(block, self._numbered)
             return loaded.items
 
     def with_item(self, run: RunId, call: Call) -> tuple[Call, float]:

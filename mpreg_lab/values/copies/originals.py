@@ -6,7 +6,7 @@ import gc
 import sys
 from collections.abc import Callable
 from functools import partial
-from itertools import compress, islice
+from itertools import compress
 from logging import Logger
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any
@@ -14,29 +14,9 @@ from typing import Any
 from .class_rules import package_of, rules_of
 from .copying import IMMUTABLE, Memo, are_immutable, is_handle_class
 from .handles import has_finalizer, is_resource_class
-from .sizes import estimated_bytes
 
 _CONTAINERS = frozenset((dict, list, set))
 _WITHOUT_PARTS = IMMUTABLE - {FunctionType, BuiltinFunctionType}
-_MOST_PAIRS = 50
-_REPEATED_BYTES = 4 << 10
-"""A smaller value costs little if each item has its own."""
-
-
-def repeated_in(first: tuple[Any, ...], second: tuple[Any, ...]) -> list[Any]:
-    """Return the large values that the arguments of two calls have in common, such as the table in `(key, table)`."""
-    found = []
-    pairs = list(zip(first, second, strict=False))
-    for one, other in islice(pairs, _MOST_PAIRS):
-        if type(one) in IMMUTABLE or issubclass(type(one), type):
-            continue
-        if one is not other:
-            if _is_opaque(type(one)):  # Slices of one table refer to it, but are copied without it.
-                continue
-            pairs += islice(zip(gc.get_referents(one), gc.get_referents(other), strict=False), _MOST_PAIRS)
-        elif estimated_bytes(one) >= _REPEATED_BYTES:
-            found.append(one)
-    return found
 
 
 class Originals:
@@ -49,11 +29,13 @@ class Originals:
         are_separable: Whether `copied` separates them as well as unpickling does. It shares closures, built-in
             methods such as `[].append`, and objects that release something when they are deleted.
         have_own_loading: Whether a copy runs code of a class that may take any time, such as that of a model.
+        object_count: The number of their parts that `copied` takes apart one by one.
     """
 
     def __init__(self, values: list[Any], shared: object = None) -> None:
         self.are_separable = True
         self.have_own_loading = False
+        self.object_count = 0
         self._makers: dict[int, Callable[[Memo], Any]] = {}
         """What copies each container of plain data, by its address. Those of its parts come before it."""
         seen = {id(shared): shared}
@@ -72,7 +54,8 @@ class Originals:
     def _maker_of(self, value: Any) -> Callable[[Memo], Any] | None:
         """Return what copies a value whose parts are constants or have makers. None: it has other parts."""
         kind = type(value)
-        if kind is partial and type(value.func) is FunctionType and not vars(value):
+        # `vars` would give it an empty `__dict__`, which changes its cache key.
+        if kind is partial and type(value.func) is FunctionType and not value.__reduce__()[2][3]:
             parts = [part for part in (*value.args, value.keywords) if type(part) not in IMMUTABLE]
             return partial(_new_partial, value) if all(id(part) in self._makers for part in parts) else None
         if kind not in _CONTAINERS or (kind is not list and not _are_constants(value)):
@@ -98,8 +81,9 @@ class Originals:
             self.are_separable &= isinstance(value.__self__, ModuleType | type | None)
         elif is_resource_class(kind) or has_finalizer(value):
             self.are_separable = False
-        elif not _is_opaque(kind):
+        elif not is_opaque(kind):
             self.have_own_loading |= _has_own_loading(kind)
+            self.object_count += 1
             return gc.get_referents(value)
         return []
 
@@ -127,7 +111,7 @@ def _new_partial(original: partial[Any], memo: Memo) -> partial[Any]:
     return partial(original.func, *args, **memo[id(original.keywords)])
 
 
-def _is_opaque(kind: type) -> bool:
+def is_opaque(kind: type) -> bool:
     """Whether the objects of a class are not copied, or by the rules of their library."""
     return issubclass(kind, type | ModuleType | Logger) or is_handle_class(kind) or rules_of(kind).copy is not None
 

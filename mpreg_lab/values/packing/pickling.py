@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import io
 import pickle
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 from weakref import getweakrefcount
 
@@ -19,28 +19,31 @@ from .code_pickling import code_pickler
 from .error_pickling import reduce_contained_error
 from .nans import KeepsNans, dump_plain, has_nan, with_names
 
+NumberOf = Callable[[Any], int | None]
 
-def pack_value(value: Any, inline_bytes: int = 0) -> Packed:
+
+def pack_value(value: Any, inline_bytes: int = 0, number_of: NumberOf | None = None) -> Packed:
     """Pickle a value. Raises CannotTravelError if a part of it cannot be pickled.
 
     Args:
         inline_bytes: Buffers up to this size become part of the head.
+        number_of: Is called with each part. A number takes the place of that part: see `load_with`.
     """
     if type(value) in LEAVES:
         return dump_plain(value), ()
     try:
-        packed = _dump(value, _ByName, inline_bytes)
+        packed = _dump(value, _ByName, inline_bytes, number_of)
         if max(map(packed[0].find, unimportable)) < 0:
             return packed
     except Exception:  # noqa: BLE001 - runs code of the value's class; it may be possible to send it as code
         pass
-    return pack_by_value(value, code_pickler(), inline_bytes)
+    return pack_by_value(value, code_pickler(), inline_bytes, number_of)
 
 
-def pack_by_value(value: Any, pickler: Any, inline_bytes: int = 0) -> Packed:
+def pack_by_value(value: Any, pickler: Any, inline_bytes: int = 0, number_of: NumberOf | None = None) -> Packed:
     """Pickle functions and classes that other processes cannot import as code. This is slower."""
     try:
-        return _dump(value, _extended(_WithTracebacks, pickler), inline_bytes)
+        return _dump(value, _extended(_WithTracebacks, pickler), inline_bytes, number_of)
     except Exception as exc:
         raise blame(value, "value") from exc
 
@@ -140,10 +143,26 @@ class _ByName(ValuePickler):
         return NotImplemented
 
 
-def _dump(value: Any, pickler: Any, inline_bytes: int = 0) -> tuple[bytes, tuple[memoryview, ...]]:
+class _WithNumbers(KeepsNans):
+    """Makes a pickler write numbers in the place of some objects."""
+
+    number_of: NumberOf
+
+    def persistent_id(self, obj: Any) -> int | None:
+        return super().persistent_id(obj) if type(obj) is float else self.number_of(obj)
+
+
+def _dump(
+    value: Any, pickler: Any, inline_bytes: int = 0, number_of: NumberOf | None = None
+) -> tuple[bytes, tuple[memoryview, ...]]:
     file = io.BytesIO()
     buffers: list[pickle.PickleBuffer] = []
     take = functools.partial(is_inline, buffers, inline_bytes) if inline_bytes else buffers.append
+    if number_of is not None:
+        numbering = _extended(_WithNumbers, pickler)(file, 5, buffer_callback=take)
+        numbering.number_of = number_of
+        numbering.dump(value)
+        return with_names(file.getvalue()), tuple([buffer.raw() for buffer in buffers])
     pickler(file, 5, buffer_callback=take).dump(value)
     head = file.getvalue()
     if has_nan(head):

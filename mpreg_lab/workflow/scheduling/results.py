@@ -119,7 +119,7 @@ class Results:
         self.on_orders: Callable[[], object] | None = None
         self._rows, self._status = rows, status
         self._shared_by: dict[int, list[Shared]] = {}  # the shared arguments of the steps that may still be sent
-        self._shared_by_items: list[tuple[int, int, Shared]] = []  # the same for ranges, after their start and stop
+        self._shared_by_items: list[tuple[int, int, list[Shared]]] = []  # the same for ranges: start, stop, these
         self._counted: dict[int, _Counted] = {}
         self._spares_failed = False
         self._doubtful: set[int] = set()  # results on nodes that could not be reached, but may be alive
@@ -197,7 +197,9 @@ class Results:
         """Add an argument of the items that are being added."""
         self.share(name, value, ())
         self.shared[name].users += len(keys)
-        self._shared_by_items.append((keys.start, keys.stop, self.shared[name]))
+        if not self._shared_by_items or self._shared_by_items[-1][0] != keys.start:
+            self._shared_by_items.append((keys.start, keys.stop, []))
+        self._shared_by_items[-1][2].append(self.shared[name])
 
     def shared_with(self, key: int) -> Sequence[Shared]:
         """Return the shared arguments of a step that may still be sent."""
@@ -207,7 +209,7 @@ class Results:
         if not index:
             return ()
         _, stop, shared = self._shared_by_items[index - 1]
-        return [shared] if key < stop and shared.users else ()
+        return shared if key < stop and shared[0].users else ()
 
     def _unshare(self, shared: Shared, users: int) -> None:
         shared.users -= users

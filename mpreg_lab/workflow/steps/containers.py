@@ -40,14 +40,17 @@ def is_container(value: object) -> bool:
     return not _BASES.isdisjoint(type(value).__mro__)
 
 
-def find(containers: Iterable[Any], kind: type, max_depth: float = math.inf) -> list[Any]:
+def find(containers: Iterable[Any], kind: type, max_depth: float = math.inf, skipped: Iterable[int] = ()) -> list[Any]:
     """Return the objects of a type in some containers, level by level. Each container is searched once.
+
+    Args:
+        skipped: The addresses of containers that are not searched.
 
     Raises:
         TooDeepError: If a container can only be reached through more than `max_depth` levels.
     """
     found: list[Any] = []
-    seen: set[int] = set()
+    seen = set(skipped)
     level, depth = list(containers), 1
     while level:
         if depth > max_depth:

@@ -247,14 +247,14 @@ def test_a_large_variable_that_is_only_read_is_not_compared_for_each_call(proces
 
 @pytest.mark.parametrize("words", [200, 30_000])
 @pytest.mark.parametrize("star", [True, False], ids=["argument", "inside the item"])
-def test_a_value_that_items_repeat_is_packed_a_few_times_and_each_call_has_a_copy(process, define, words, star):
+def test_a_value_that_items_repeat_is_packed_once_and_each_call_has_a_copy(process, define, words, star):
     work = define("def work(item, table=None): table = table or item[1]; table.popitem(); return len(table)")
     table = {f"w{number}": number for number in range(words)}
 
     found = list(process.options(star=star).map(work, [(number, table) for number in range(200)]))
 
     assert found == [words - 1] * 200
-    assert 0 < process.runs[-1].packed_bytes < 6 * len(pickle.dumps(table))
+    assert 0 < process.runs[-1].packed_bytes < len(pickle.dumps(table)) + 20 * len(found)
 
 
 SLOW_TO_COPY = """
@@ -284,6 +284,16 @@ def test_costly_copies_are_named_once_and_share_values_saves_them(process, defin
     (notice,) = shown().splitlines()
     assert "Table 'prices'" in notice
     assert "share_values=True" in notice
+
+
+@pytest.mark.parametrize("options", [{}, {"limit": 1}], ids=["batches", "singly"])
+def test_costly_copies_of_a_value_that_items_repeat_are_named(process, define, shown, options):
+    table = define(SLOW_TO_COPY, time=time).table()
+
+    assert set(process.options(**options).map(len, [(number, table) for number in range(40)])) == {2}
+
+    (notice,) = shown().splitlines()
+    assert "the Table in its arguments" in notice
 
 
 def test_the_time_for_loading_distinct_items_gets_no_notice(process, define, shown):

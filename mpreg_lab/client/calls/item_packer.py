@@ -1,0 +1,147 @@
+"""Packs the items of a loop that are more than plain data. The large values that they repeat are packed only once."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from mpreg_lab.values.blocks import LARGEST_BYTES, Block, BlockKind
+from mpreg_lab.values.copies.copying import IMMUTABLE, SubmittedMemo, copied
+from mpreg_lab.values.copies.repeats import Repeat, repeats_in
+from mpreg_lab.values.items import FlatArguments
+from mpreg_lab.values.packing.pickling import pack_value
+from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.values.shared_memory import SHARED_BYTES
+from mpreg_lab.workflow.model import Ref
+from mpreg_lab.workflow.steps.containers import find
+
+from .futures import CallFuture
+from .inputs import snapshot_of
+
+_SEARCHED_ITEMS = 128
+_FEWEST_USES = 3
+"""In pairs of neighbours, each value occurs twice. No node needs all of them."""
+_OF_SOME_BYTES = 64 << 20
+"""Each node receives all repeated values. Those that only some items have may take this much together."""
+
+
+class ItemPacker:
+    """Makes the blocks for some calls. See `blocks.Packer`.
+
+    Args:
+        prepare: Sends the classes of items before they are packed. Returns False if they need rows of their own.
+        is_pickled: Whether the nodes are in other processes.
+        is_cached: Whether the calls use the cache.
+        finds_repeats: Whether repeated values may be kept out of the blocks.
+    """
+
+    def __init__(
+        self,
+        prepare: Callable[[list[tuple[Any, ...]]], bool],
+        *,
+        is_pickled: bool,
+        is_cached: bool,
+        finds_repeats: bool,
+    ) -> None:
+        self._prepare = prepare
+        self._is_pickled = is_pickled
+        self._is_cached = is_cached
+        self._finds_repeats = finds_repeats
+        self._searched = 0
+        self._of_some_bytes = 0
+        self._repeated: dict[int, Any] = {}
+        """By their addresses, as are the next two."""
+        self._parts: dict[int, Any] = {}
+        """These values and their parts. In `(node, graph)`, the node must still be one of that graph."""
+        self._numbers: dict[int, int] = {}
+        """Those that blocks refer to."""
+        self._memo = SubmittedMemo()
+
+    def has_repeats(self, calls: FlatArguments, start: int) -> bool:
+        """Search the calls from this position on. Return whether any so far have repeated a value."""
+        if self._finds_repeats and start >= self._searched:
+            self._searched = start + _SEARCHED_ITEMS
+            some = calls[start : self._searched]
+            for repeat in repeats_in(some.values, self._repeated):
+                is_of_all = start == 0 and repeat.uses >= len(some) > 1
+                fits = repeat.uses >= _FEWEST_USES and self._of_some_bytes + repeat.size_bytes <= _OF_SOME_BYTES
+                if (is_of_all or fits) and not self._is_better_in_rows(repeat, some):
+                    self._repeated[id(repeat.value)] = repeat.value
+                    self._of_some_bytes += 0 if is_of_all else repeat.size_bytes
+        return bool(self._repeated)
+
+    def _is_better_in_rows(self, repeat: Repeat, calls: FlatArguments) -> bool:
+        """Rows read a whole argument only once for their cache keys, and map its arrays even within a process."""
+        is_read_once = self._is_cached and repeat.size_bytes > LARGEST_BYTES
+        is_mapped = not self._is_pickled and repeat.size_bytes >= SHARED_BYTES
+        return (is_read_once or is_mapped) and id(repeat.value) in map(id, calls.values)
+
+    def block(self, items: list[tuple[Any, ...]]) -> Block | None:
+        """Return a snapshot of the arguments of some calls. None: they are too large, or need rows of their own."""
+        if not self._prepare(items):
+            return None
+        if not self._repeated:
+            value = snapshot_of(items, is_pickled=self._is_pickled)
+            return None if value is None else Block(len(items), value, BlockKind.OBJECTS)
+        new = [value for address, value in self._repeated.items() if address not in self._parts]
+        if any(find((items, new), kind, skipped=self._numbers) for kind in (CallFuture, Ref)):
+            return None
+        try:
+            for value in new:
+                self._examine(value)
+            head, buffers = pack_value(items, LARGEST_BYTES, self._number_of)
+        except CannotTravelError:
+            return None
+        if buffers or len(head) > LARGEST_BYTES:
+            return None
+        if self._is_pickled:
+            return Block(len(items), Payload.packed(head), BlockKind.REFERRING)
+        return Block(len(items), _LocalItems(copied(items, self._memo), len(head)), BlockKind.OBJECTS)
+
+    def _examine(self, value: Any) -> None:
+        parts = {id(value): value}
+
+        def note(part: Any) -> None:
+            if type(part) not in IMMUTABLE and type(part) is not tuple:
+                parts[id(part)] = part
+
+        if self._is_pickled:
+            pack_value(value, number_of=note)
+        else:
+            check_serialisable(value)
+        self._parts |= parts
+
+    def _number_of(self, value: Any) -> int | None:
+        if id(value) not in self._parts:
+            return None
+        return self._numbers.setdefault(id(value), len(self._numbers))
+
+    def repeated(self, *, may_share: bool) -> Payload | None:
+        """Return a snapshot of what the blocks refer to. See `OfLoop.repeated`. None: no value is repeated.
+
+        Args:
+            may_share: Whether it may move to shared memory.
+        """
+        if not self._repeated:
+            return None
+        numbered = [self._parts[address] for address in self._numbers]
+        whole = [value for value in numbered if id(value) in self._repeated]
+        if not self._is_pickled:
+            return Payload(copied((numbered, whole), self._memo))
+        payload = Payload.packed(*pack_value((numbered, whole)))
+        is_shared = may_share and payload.size_bytes >= SHARED_BYTES and payload.share()
+        return payload if is_shared else payload.snapshot()
+
+
+class _LocalItems(Payload):
+    """Items that stay in this process. Their size leaves out the values that other blocks have too."""
+
+    __slots__ = ("_own_bytes",)
+
+    def __init__(self, items: list[tuple[Any, ...]], own_bytes: int) -> None:
+        super().__init__(items)
+        self._own_bytes = own_bytes
+
+    @property
+    def memory_bytes(self) -> int:
+        return self._own_bytes

@@ -1,0 +1,102 @@
+"""The large values that the items of a loop repeat. A node loads them once, and each call gets its own copies."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from mpreg_lab import runtime
+from mpreg_lab.protocol.messages import Call
+from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.copies.copying import Memo, StepMemo
+from mpreg_lab.values.copies.originals import Originals
+from mpreg_lab.values.copies.repeats import addresses_in
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.values.shared_memory import SHARED_BYTES
+
+from .loading import LoadedBlocks
+
+_MANY_OBJECTS = 100
+"""Unpickling so many objects is faster than copying them, even if their classes come with them."""
+
+
+class RepeatedValues:
+    """Loads the shared argument `OfLoop.repeated`. Raises UnserialisableResultError if that is not possible.
+
+    Attributes:
+        blocks: Those of the loop. They contain these values, and so are released with them.
+    """
+
+    def __init__(self, payload: Payload) -> None:
+        self._payload = weakref.ref(payload)
+        self._is_packed = not payload.is_loaded
+        if self._is_packed and payload.size_bytes >= SHARED_BYTES:
+            payload.share()
+        self._is_mapped = self._is_packed and payload.is_mapped
+        self._numbered, self.values = payload.copy() if self._is_packed else payload.value()
+        self.blocks = LoadedBlocks(self._numbered)
+        self._addresses = frozenset(map(id, self.values))
+        self._originals: dict[frozenset[int], Originals | None] = {}
+
+    def begin_copy(self, memo: Memo, arguments: Sequence[Any]) -> None:
+        """Put copies into a memo for the arguments of a call, as far as that is faster or more exact than `copied`."""
+        used = addresses_in(arguments, self._addresses)
+        if used not in self._originals:
+            self._originals[used] = self._examined(used)
+        if (originals := self._originals[used]) is not None:
+            originals.begin_copy(memo)
+        elif (payload := self._payload()) is not None:
+            memo.update(zip(map(id, self._numbered), payload.copy()[0], strict=True))
+
+    def _examined(self, used: frozenset[int]) -> Originals | None:
+        """Return what copies some of the values. None: each call loads all of them again."""
+        if self._is_mapped:
+            return None
+        originals = Originals([value for value in self.values if id(value) in used])
+        is_slow = used == self._addresses and originals.object_count >= _MANY_OBJECTS
+        return None if self._is_packed and (is_slow or not originals.are_separable) else originals
+
+    def with_item(self, run: RunId, call: Call) -> Call:
+        """Return a call with its item in `arguments`, which copies it with `begin_copy`."""
+        if call.item is not None:
+            call = self.blocks.with_item(run, call)[0]
+        assert call.loop is not None
+        arguments = WithRepeats(call.arguments.value(), self, refers=call.loop.function is not None)
+        return replace(call, arguments=arguments)
+
+
+class RepeatedOnNode:
+    """The repeated values of the loops on a node. They stay loaded as long as their payload exists. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._loaded = weakref.WeakKeyDictionary[Payload, RepeatedValues]()
+        self._locks: weakref.WeakKeyDictionary[Payload, runtime.Lock] = weakref.WeakKeyDictionary()
+
+    def get(self, payload: Payload) -> RepeatedValues:
+        """Return the values in a payload. Other threads wait while one loads them."""
+        if payload not in self._loaded:
+            with self._locks.setdefault(payload, runtime.Lock()):
+                if payload not in self._loaded:
+                    self._loaded[payload] = RepeatedValues(payload)
+        return self._loaded[payload]
+
+
+class WithRepeats(Payload):
+    """The arguments of one call. Without a sent function, they have no reference, and are not searched for one."""
+
+    __slots__ = ("_refers", "repeated")
+
+    def __init__(self, arguments: Any, repeated: RepeatedValues, *, refers: bool) -> None:
+        super().__init__(arguments)
+        self.repeated = repeated
+        self._refers = refers
+
+    def _arguments(
+        self, memo: StepMemo, loaded: Any, results: Mapping[StepName, Payload] | None, share: bool
+    ) -> tuple[Any, dict[str, Any]]:
+        if not share:
+            self.repeated.begin_copy(memo, self.value()[0])
+        return super()._arguments(memo, loaded, results if self._refers else None, share)
