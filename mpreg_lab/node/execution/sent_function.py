@@ -92,7 +92,7 @@ def _with_methods_of_classes(function: Any) -> Any:
         return method_of_class(function)
     if type(function) is partial:
         inner, *args = map(_with_methods_of_classes, (function.func, *function.args))
-        *_, attributes = function.__reduce__()[2]  # `vars` would give it a dict, which counts in keys.
+        attributes = function.__reduce__()[2][3]  # `vars` would give it a dict, which counts in keys.
         function.__setstate__((inner, tuple(args), function.keywords, attributes))  # type: ignore[attr-defined]
     return function
 
