@@ -198,6 +198,8 @@ def warn_of_generator(user: str, name: str, value: Any, function: FunctionType |
         if function is None:
             user_line()._replace(shown=shown_warnings).warn(text, UserWarning)
         else:
-            if (text, UserWarning, function.__code__.co_firstlineno) not in shown_warnings:
-                note_generator(name)
+            # The registry changes if Python shows the warning, which it does again after any change of its filters.
+            before = shown_warnings.copy()
             _warn_at(function, text)
+            if shown_warnings != before:
+                note_generator(name)

@@ -156,6 +156,8 @@ def test_each_loop_warns_once_of_a_global_generator_behind_a_lambda(node):
 
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("default")
-        for loops in (1, 2):
+        for loops in (1, 2, 3):
+            if loops == 3:
+                warnings.simplefilter("default")  # Python then forgets which warnings it has shown.
             list(node.map(work, range(COUNT)))
             assert sum("'dice'" in str(each.message) for each in caught) == loops
