@@ -28,6 +28,8 @@ _VIEWS: tuple[type, ...] = type({}.keys()), type({}.values()), type({}.items())
 _OF_TUPLES = itertools.product, itertools.combinations, itertools.combinations_with_replacement, itertools.permutations
 """They read all of their input when they are created."""
 _CONTAINERS = frozenset((list, tuple, range, str, bytes, set, frozenset, dict, deque, itertools.repeat, *_VIEWS))
+_EMPTY: tuple[Iterable[Any], ...] = [], (), range(0), set(), {}, {}.values(), {}.items()
+_ITERATORS = frozenset(type(iter(container)) for container in _EMPTY)
 
 
 def steady(iterables: Sequence[Iterable[Any]], *, is_pickled: bool) -> list[Iterable[Any]]:
@@ -118,6 +120,9 @@ def snapshot_of(items: list[tuple[Any, ...]], *, is_pickled: bool) -> Payload | 
 
 
 def _holds_its_items(items: Iterable[Any]) -> bool:
+    if type(items) is zip or type(items) is enumerate:
+        sources: Any = items.__reduce__()[1]  # Those of `enumerate` end with its count.
+        return all(type(each) is int or type(each) in _ITERATORS or _holds_its_items(each) for each in sources)
     # The class that defines the iteration decides, because a subclass of list can yield anything.
     owner = next((kind for kind in type(items).__mro__ if "__iter__" in vars(kind)), None)
     if owner is None:

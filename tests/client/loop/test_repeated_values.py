@@ -11,6 +11,7 @@ import pytest
 
 from mpreg_lab import Client, LocalCluster, current_step
 from mpreg_lab.client.calls import item_packer
+from mpreg_lab.client.calls.inputs import steady
 from mpreg_lab.client.calls.submitter import Submitter
 from mpreg_lab.errors import UnserialisableArgumentError, UnserialisableResultError
 from mpreg_lab.values.blocks import LARGEST_BYTES, size_of
@@ -149,6 +150,21 @@ def test_not_every_node_gets_the_values_that_few_items_have(processes, monkeypat
     calls = FlatArguments(list(product([large(), large(), large()], range(uses))), 1)
     packed = processes.submitter.pack_items(Step("s", SENT_FUNCTION, (len,)), calls, finds_repeats=True)
     assert (packed is None) == are_rows
+
+
+def test_zip_and_enumerate_need_copies_only_around_a_generator():
+    row = [0]
+
+    def refilled():
+        for row[0] in range(2):
+            yield row
+
+    of_lists, of_generator = steady(
+        [enumerate(zip(range(2), repeat(row))), enumerate(zip(range(2), refilled(), strict=True))], is_pickled=True
+    )
+
+    assert [item[1][1] is row for item in of_lists] == [True, True]
+    assert list(of_generator) == [(0, (0, [0])), (1, (1, [1]))]
 
 
 def test_a_future_in_the_value_is_replaced(cluster):
