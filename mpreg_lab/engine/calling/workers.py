@@ -30,9 +30,14 @@ class WorkerThreads:
     """A pool of daemon threads, in which no task waits for a thread. All methods are thread-safe.
 
     The pool has no limit. Each node limits the number of its tasks by its slots.
+
+    Attributes:
+        has_one_slot: Whether tasks mostly follow each other. They then stay on one thread, and so keep what belongs to
+            it, such as a connection of sqlite3. For this, a task can wait for the report of the previous one.
     """
 
     def __init__(self) -> None:
+        self.has_one_slot = False
         self._lock = runtime.Lock()
         self._threads: dict[runtime.Thread, _Inbox] = {}
         self._idle: list[_Inbox] = []
@@ -95,26 +100,37 @@ class WorkerThreads:
         thread.start()
 
     def _work(self, inbox: _Inbox) -> None:
-        thread, printed = runtime.current_thread(), Printed()
+        printed = Printed()
         while (task := inbox.get()) is not None:
             with self._lock:
                 # This thread has time to start another one, but the next caller of `put` may not.
                 self._keep_one_idle()
-            while task is not None:
-                task = self._finish(task, printed)
-            with self._lock:
-                if thread in self._threads:
-                    if len(self._idle) >= _MOST_IDLE:
-                        del self._threads[thread]
-                        return
-                    self._idle.append(inbox)
+            if self.has_one_slot:
+                report = _execute(task, printed)
+                stays = self._become_idle(inbox)  # Before the report frees the slot.
+                _call(report)
+                del task, report  # An idle thread must not keep a node alive.
+            else:
+                while task is not None:
+                    task = self._finish(task, printed)
+                stays = self._become_idle(inbox)
+            if not stays:
+                return
+
+    def _become_idle(self, inbox: _Inbox) -> bool:
+        """Offer the current thread for the next task. Return False if it must end, because enough others are idle."""
+        thread = runtime.current_thread()
+        with self._lock:
+            if thread in self._threads:
+                if len(self._idle) >= _MOST_IDLE:
+                    del self._threads[thread]
+                    return False
+                self._idle.append(inbox)
+        return True
 
     def _finish(self, task: Task, printed: Printed) -> Task | None:
         """Run a task and report it. Return the next one for this thread."""
-        capture_with(printed)
-        report = task.execute(printed)
-        # A report can schedule callbacks of users, whose output does not belong to a step.
-        capture_with(None)
+        report = _execute(task, printed)
         added: list[Task] = []
         self._local.following = added
         _call(report)
@@ -128,6 +144,14 @@ class WorkerThreads:
 
 _Inbox = runtime.SimpleQueue[Task | None]
 """Receives the tasks of one thread, and None if the thread must end."""
+
+
+def _execute(task: Task, printed: Printed) -> Callable[[], object]:
+    capture_with(printed)
+    report = task.execute(printed)
+    # A report can schedule callbacks of users, whose output does not belong to a step.
+    capture_with(None)
+    return report
 
 
 def _call(function: Callable[[], object]) -> None:
