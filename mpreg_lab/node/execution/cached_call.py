@@ -132,6 +132,11 @@ class CachedCall:
         except NotComparableError as error:
             self._incomparable, self._reasons = str(error), (Reason(ReasonKind.INCOMPARABLE, error.reason),)
 
+    @property
+    def has_key(self) -> bool:
+        """Whether the call can be compared with others."""
+        return self._key is not None
+
     def _key_of(self, run: RunId, call: Call, read: ReadArguments | None = None, *, is_guess: bool = False) -> CallKey:
         function, results, settings = self._function, self._values, self._settings
         return key_of(run, call, function, results, settings, shared=self._shared, arguments=read, is_guess=is_guess)

@@ -122,7 +122,6 @@ class Caller:
     ) -> None:
         self.interrupts = False
         self.checks_results = True
-        self.has_one_slot = False
         self.variables: Sequence[tuple[ContextVar[Any], Any]] = ()
         self.process_state: ProcessState | None = None
         self.explain: Callable[[BaseException], None] = lambda _: None
@@ -219,17 +218,24 @@ class Caller:
         elif call.item is not None:
             call, loading_s = self.blocks.with_item(job.run, call)
         values: Mapping[StepName, Payload] = job.values
+        sent = None
         if call.loop is not None and call.loop.function is not None:
             before_s = runtime.monotonic()
-            sent = self.sent_function(job, call, call.loop.function)
+            name = call.loop.function
+            sent = self.sent_function(job, call, name)
             if call.caching is not None and sent is not None and sent.for_keys is not None:
-                values = ChainMap({call.loop.function: sent.for_keys}, job.values)
+                values = ChainMap({name: sent.for_keys}, job.values)
             loading_s += runtime.monotonic() - before_s
         if call.fallbacks or call.shortened:
             function, call = _with_fallbacks(function, call, printed)
         seed = None if call.seed is None else seed_of(*call.seed, call.step)
         how = Invocation(job.run, call.step, seed, variables, self.shares_values, self.copies(job, call))
         cached = None if call.caching is None else self._cached_call(job, call, function, values)
+        if cached is not None and not cached.has_key and sent is not None and sent.as_sent is not None:
+            # An earlier item may have put a connection or the like into a variable, which a new copy does not have.
+            cached = self._cached_call(job, call, function, ChainMap({name: sent.as_sent}, job.values))
+            if cached is not None and cached.has_key:
+                sent.discard()
         if self._captures and job.pack and cached is None:
             how.capture = partial(capture, job, call)
         return function, call, cached, how, loading_s
@@ -241,7 +247,7 @@ class Caller:
     def sent_function(self, job: Job, call: Call, name: StepName) -> SentFunction | None:
         """Return the function in a shared argument. That of a loop stays loaded as long as this node has the argument.
 
-        With several slots, each thread has its own: programs rely on that for variables that are not thread-safe.
+        Each thread has its own, even with one slot: a connection of sqlite3 only works on the thread that opened it.
 
         Returns:
             None if it cannot be loaded. Each call then fails with the reason.
@@ -249,7 +255,7 @@ class Caller:
         try:
             payload = job.values[name]
             by_thread = {} if call.loop is None else self._sent.setdefault(payload, {})
-            thread = None if payload.is_loaded or self.has_one_slot else runtime.current_thread()
+            thread = None if payload.is_loaded else runtime.current_thread()
             if thread not in by_thread:
                 is_cached = call.caching is not None
                 by_thread[thread] = SentFunction(payload, is_shared=self.shares(call), is_cached=is_cached)

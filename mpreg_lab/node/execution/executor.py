@@ -132,7 +132,6 @@ class Executor:
         self.node_values = PerNodeValues()
         """The values of functions with `per_node`."""
         self.caller = Caller(node, self._lock, self._was_alone, cache=cache, share_values=share_values, memory=memory)
-        self.caller.has_one_slot = slots == 1
         self._jobs: dict[Job, None] = {}  # jobs that have a thread
         self._waiting: deque[Job] = deque()  # jobs that wait for a slot
         self._taking = runtime.Lock()  # held while a thread moves a job from `_waiting` to `_jobs`

@@ -37,6 +37,7 @@ class SentFunction:
         function: None: each call must load it from `for_call`, or else from the payload itself.
         originals: None: calls use the function itself. Otherwise, each needs a copy.
         for_keys: Replaces the payload in cache keys, which must observe the variables that the calls use.
+        as_sent: The same with variables that no call has changed.
     """
 
     def __init__(self, payload: Payload, *, is_shared: bool, is_cached: bool = False) -> None:
@@ -51,6 +52,7 @@ class SentFunction:
         self.function: Any = None
         self.originals: Originals | None = None
         self.for_keys: Payload | None = None
+        self.as_sent: Payload | None = None
         self._bound: BoundValues | None = None
         if is_shared or _has_no_state(function):
             self.function = function
@@ -60,6 +62,14 @@ class SentFunction:
             self._arrived = None
         elif for_keys is not payload:
             self.for_keys = for_keys
+            self.as_sent = Payload.packed(*payload.pack())
+
+    def discard(self) -> None:
+        """Let each further call load the function from the payload."""
+        self.function = None
+        self.originals = None
+        self.for_keys = self.as_sent
+        self._bound = None
 
     def for_call(self) -> Payload | None:
         """Return what replaces the payload among the inputs of a call."""

@@ -161,3 +161,35 @@ def test_each_loop_warns_once_of_a_global_generator_behind_a_lambda(node):
                 warnings.simplefilter("default")  # Python then forgets which warnings it has shown.
             list(node.map(work, range(COUNT)))
             assert sum("'dice'" in str(each.message) for each in caught) == loops
+
+
+DATABASE = """
+import sqlite3
+connection = None
+def query(item, unused=None):
+    global connection
+    if connection is None:
+        connection = sqlite3.connect(":memory:")
+    return connection.execute("select ?, random()", (item,)).fetchone()
+"""
+
+
+@pytest.mark.parametrize("form", ["lambda item: query(item)", "query"])
+def test_a_connection_that_an_item_opens_stays_on_its_thread(node, form):
+    # With a rate, the slot is often free, and could then pass to another thread.
+    rows = node.options(rate=1000).map(define(f"{DATABASE}work = {form}"), range(500))
+
+    assert [item for item, _ in rows] == list(range(500))
+
+
+@pytest.mark.parametrize("form", ["lambda item: query(item)", "functools.partial(query, unused=[])"])
+def test_items_are_cached_after_one_has_opened_a_connection(node, form):
+    work = define(f"{DATABASE}work = {form}")
+    cached = node.options(cache=True)
+    first = list(cached.map(work, range(60)))
+
+    # New items come between the known ones.
+    items = [*range(30), -1, *range(30, 60), -2]
+    again = list(cached.map(work, items))
+
+    assert [row for row in again if row[0] >= 0] == first
