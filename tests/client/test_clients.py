@@ -198,11 +198,14 @@ def test_runs_end_with_the_client_that_began_them(cluster):
     client = Client(cluster.url, token=cluster.token)
     run = client.submit(Workflow([Step("s", "hang")]))
     assert hanging.begun.wait(PATIENCE_S)
+    until(lambda: run.record.steps["s"].status == "running")  # The client hears of it some milliseconds later.
     client.close()
 
     with pytest.raises(ConnectionLostError) as caught:
         run.wait(PATIENCE_S)
-    assert str(caught.value) == "the connection to the cluster ended before the run did"
+    assert str(caught.value) == (
+        "the connection to the cluster ended before the run did. These steps may or may not have run: 's'"
+    )
     assert hanging.cancelled.wait(PATIENCE_S)
 
 
