@@ -156,7 +156,7 @@ def orphans(end: str) -> tuple[int, float]:
     """Return how many nodes still run two seconds after the end of their parent, and when the last one ended."""
     program = (
         "from benchmarks.faults import *\n"
-        "c = LocalCluster(NODES, processes=True); c.register(hang)\n"
+        "c = LocalCluster(NODES, processes=True, slots=2); c.register(hang)\n"
         "c.submit(Workflow([Step(f's{i}', 'hang') for i in range(NODES)]))\n"
         "c.call('echo', 1); print('ready', flush=True); sys.stdin.readline()\n"
     )
