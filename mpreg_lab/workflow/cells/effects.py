@@ -42,6 +42,8 @@ _ANY = "*"
 """The keyword for arguments that may go to any parameter."""
 _MOST_VISITS = 4
 """How often the calls of one function inside other functions are followed for a statement."""
+_MOST_FUNCTIONS = 100
+"""Beyond so many for one statement, those of modules are not read. A large package would take minutes."""
 _DEEPEST = 8
 
 
@@ -63,6 +65,7 @@ class Effects:
         called: The functions of the user that it calls itself.
         local: Its calls whose results cannot be sent.
         printing: Its calls that print.
+        is_incomplete: Whether it reaches more functions than were read.
     """
 
     reads: dict[str, ast.AST] = field(default_factory=dict)
@@ -79,6 +82,7 @@ class Effects:
     called: set[Code] = field(default_factory=set)
     local: set[ast.AST] = field(default_factory=set)
     printing: set[ast.AST] = field(default_factory=set)
+    is_incomplete: bool = False
 
 
 @dataclass
@@ -666,6 +670,9 @@ class Reader:
             return instance
         self._visits[code] += bool(self._calls)
         if code in self._calls or len(self._calls) > _DEEPEST or (self._calls and self._visits[code] > _MOST_VISITS):
+            return new()
+        if self._calls and code.module is not None and len(self._visits) > _MOST_FUNCTIONS:
+            self._effects.is_incomplete = True
             return new()
         if not self._calls:
             self._effects.called.add(code)

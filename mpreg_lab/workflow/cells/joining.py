@@ -21,6 +21,12 @@ def link(flow: Flow, namespace: Mapping[str, object]) -> None:
     _join_figures(flow.steps, is_notation=flow.rules.is_notation)
     _join_draws(flow, namespace)
     _order(flow)
+    for each in flow.steps:
+        if each.effects.is_incomplete:
+            flow.doubts.append(
+                f"line {each.node.lineno} reaches more functions of your modules than can be examined. If one of them "
+                "changes a value in place, later lines may not see that. Return the value instead"
+            )
 
 
 def _join_figures(statements: Sequence[Statement], *, is_notation: bool) -> None:

@@ -598,3 +598,17 @@ def test_a_loop_that_is_too_long_for_a_fan_out_is_one_step(notebook, items, coun
     names = parse(text, notebook).names
 
     assert any(name.startswith("(for k in") for name in names) == (count == 100_000)
+
+
+@pytest.mark.parametrize(("helpers", "is_told"), [(99, False), (100, True)])
+def test_only_a_part_of_a_large_module_is_read(notebook, tmp_path, helpers, is_told):
+    text = "".join(f"def part_{number}(): return 1\n" for number in range(helpers))
+    text += f"def whole(): return [{', '.join(f'part_{number}()' for number in range(helpers))}]\n"
+    file = tmp_path / "many_parts.py"
+    file.write_text(text)
+    module = {"__name__": "many_parts"}
+    exec(compile(text, str(file), "exec"), module)
+
+    doubts = parse("parts = whole()\nx = sum(parts)", notebook | {"whole": module["whole"]}).doubts
+
+    assert ("line 1 reaches more functions" in str(doubts)) == is_told
