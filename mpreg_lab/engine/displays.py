@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import sys
-from contextlib import suppress
 
 from mpreg_lab.workflow.steps.text import display_mark, figure_mark, whole
 
 from .figures import painter
-from .output import LIMIT, current_output
+from .output import LIMIT, current_output, failure
 
 _METHODS = {
     "text/html": "_repr_html_",
@@ -35,7 +34,17 @@ def _forms(value: object) -> dict[str, str]:
     """Return the rich forms of a value. The formatter of IPython is slow to import, and a node may lack it."""
     found = {}
     for kind, method in _METHODS.items():
-        with suppress(Exception):  # Most values have no such method. As in a notebook, a broken one fails no line.
-            if isinstance(form := getattr(type(value), method)(value), str):
-                found[kind] = whole(form)
+        render = getattr(type(value), method, None)
+        if not callable(render):
+            continue
+        try:
+            form = render(value)
+        except NotImplementedError:  # For IPython, it means that there is no such form.
+            continue
+        except Exception as error:  # noqa: BLE001 - user code. As in a notebook, it is shown and fails no line.
+            cause = f"{type(error).__name__}: {failure(error).message}"
+            sys.stderr.write(f"display() cannot use {type(value).__name__}.{method}, which raised {cause}\n")
+            continue
+        if isinstance(form, str):
+            found[kind] = whole(form)
     return found
