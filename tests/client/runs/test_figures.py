@@ -40,6 +40,7 @@ def draw_nonsense(item):
 @pytest.fixture
 def notebook(monkeypatch):
     """Print the width of each displayed image, as the item that has drawn it."""
+    plt.get_backend()  # When pyplot first chooses one, it needs more of a shell than this one has.
 
     def display(bundle, raw):
         (width,) = struct.unpack(">I", base64.b64decode(bundle["image/png"])[16:20])
