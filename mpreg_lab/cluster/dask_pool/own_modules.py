@@ -16,7 +16,8 @@ from pathlib import Path
 from types import FrameType
 
 from mpreg_lab.system.files import remove
-from mpreg_lab.values.inspection.libraries import is_installed, is_library, would_be_library
+from mpreg_lab.system.installed import is_installed
+from mpreg_lab.values.inspection.libraries import is_library, would_be_library
 
 Source = tuple[str, bytes, bool]
 """The path of a module, its text, and whether it is a package. The path of a namespace package is empty."""

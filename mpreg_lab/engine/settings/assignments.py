@@ -22,7 +22,7 @@ from types import CodeType, ModuleType
 from typing import Any
 
 from mpreg_lab.parsing import literal_value, parse_module
-from mpreg_lab.values.inspection.libraries import is_installed
+from mpreg_lab.system.installed import is_installed
 
 _LITERALS = (bool, int, float, list, tuple, dict, set)
 _NO_LITERAL = (ValueError, TypeError, SyntaxError, MemoryError, RecursionError)

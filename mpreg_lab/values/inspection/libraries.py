@@ -4,17 +4,13 @@ from __future__ import annotations
 
 import functools
 import importlib.util
-import os
 import sys
-import sysconfig
 from collections.abc import Mapping
-from contextlib import suppress
-from importlib.machinery import ModuleSpec
-from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-_STANDARD_LIBRARY = sysconfig.get_path("stdlib") + os.sep
+from mpreg_lab.system.installed import is_installed
+
 unimportable = [b"__main__"]
 """The names of the modules that other processes cannot import."""
 
@@ -158,34 +154,3 @@ def version_of(package: str) -> str:
     ]
     # A distribution is found twice if another thread adds to `sys.meta_path` meanwhile.
     return " ".join(sorted(set(found)))
-
-
-def is_installed(spec: ModuleSpec | None) -> bool:
-    """Return whether a top-level module or package belongs to Python or a library."""
-    if spec is None:
-        return False
-    if spec.origin in ("built-in", "frozen"):
-        return True
-    return _is_installed_at(spec.origin or next(iter(spec.submodule_search_locations or ()), ""))
-
-
-@functools.cache
-def _is_installed_at(path: str) -> bool:
-    if not {"site-packages", "dist-packages"}.isdisjoint(Path(path).parts):
-        return True
-    # In a browser tab, the standard library is a zip file. On Windows, its compiled modules are in a folder beside it.
-    return path.startswith((_STANDARD_LIBRARY, *_STANDARD_FOLDERS)) or _is_recorded(Path(path))
-
-
-def _is_recorded(path: Path) -> bool:
-    """Whether an installer has put a module into another folder, as `pip install --target` does."""
-    top = path.parent if path.name.startswith("__init__.") else path
-    starts = os.fsencode(f"\n{top.name}/"), os.fsencode(f"\n{top.name},")
-    for record in top.parent.glob("*.dist-info/RECORD") if top.name else ():
-        with suppress(OSError):
-            if any(map((b"\n" + record.read_bytes()).__contains__, starts)):
-                return True
-    return False
-
-
-_STANDARD_FOLDERS = (str(Path(os.__file__).parent) + os.sep, str(Path(sys.base_prefix, "DLLs")) + os.sep)
