@@ -5,12 +5,14 @@ A name that matches by mistake joins or orders lines. That costs parallelism, an
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Callable
 
 
 def _names(patterns: str) -> Callable[[str], object]:
-    return re.compile("|".join(patterns.split())).fullmatch
+    # Each call in the code that is read asks dozens of these.
+    return functools.lru_cache(1024)(re.compile("|".join(patterns.split())).fullmatch)
 
 
 # --- by the last part of the name ---
@@ -94,7 +96,7 @@ draws_later = _names(
 )
 """Classes whose objects use the global random generator, unless they have a seed."""
 
-random_option = _names("saga? liblinear random")
+random_option = re.compile("saga?|liblinear|random").fullmatch  # A cache would keep long texts alive.
 """The values of arguments with which other classes do."""
 
 # --- by the full name ---

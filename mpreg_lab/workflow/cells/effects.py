@@ -466,7 +466,7 @@ class Reader:
             return NOTHING
         if conventions.plain_attribute(name):
             return new()
-        is_own = any(name in each.code.methods for each in items(owner) if each.code and each.code.methods)
+        is_own = any(name in each.code.methods for each in owner | items(owner) if each.code and each.code.methods)
         if is_own or conventions.changes_container(name):  # As in `add = rows.append`.
             return part(owner) | {Object(parts=set(owner), method=name)}
         return owner if conventions.indexer(name) else part(owner)
@@ -647,6 +647,8 @@ class Reader:
     def _own_method(self, owner: Value, name: str, args: list[Value], keywords: dict[str, Value]) -> list[Value]:
         """Follow the methods of this name in the classes of the user that an object may have."""
         classes = [each.code.methods for each in owner | items(owner) if each.code and each.code.methods]
+        if not classes:
+            return []
         instance = frozenset(each for each in owner if not each.code) or owner
         shows_changes = self._shows_changes
         self._shows_changes |= not self._calls

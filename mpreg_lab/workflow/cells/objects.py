@@ -11,13 +11,14 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from enum import Enum, auto
+from enum import IntEnum, auto
 from itertools import combinations
 from pathlib import PurePath
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from mpreg_lab.parsing import parse_module
+from mpreg_lab.system.installed import is_installed
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.blocks import is_local, parts_in
 
@@ -35,8 +36,8 @@ _OF_THE_KERNEL = (
 """The modules of objects that refer to all variables."""
 
 
-class Trait(Enum):
-    """A property of an object."""
+class Trait(IntEnum):
+    """A property of an object. It is a number, because the hash of other members is slow."""
 
     CONSTANT = auto()
     CONTAINER = auto()  # It is known to be a list, dict or the like, which has no views.
@@ -57,7 +58,7 @@ class Code:
 
     Attributes:
         names: The global variables of the notebook that it names.
-        node: The definition of a function. None for a class, or if the source code is unknown.
+        written: The definition of a function that does not exist yet.
         compiled: The code of a function that exists already.
         outer: The variables of the functions around it.
         module: Its global variables, unless they are those of the notebook.
@@ -66,12 +67,20 @@ class Code:
     """
 
     names: frozenset[str]
-    node: Definition | None = None
+    written: Definition | None = None
     compiled: CodeType | None = None
     outer: Mapping[str, Value] = field(default_factory=dict)
     module: Mapping[str, Any] | None = None
     methods: dict[str, Value] | None = None
     is_plain: bool = False
+
+    @functools.cached_property
+    def node(self) -> Definition | None:
+        """The definition of a function. None for a class, or if the source code is unknown."""
+        if self.compiled is None:
+            return self.written
+        # Not before a call needs it: a class can have hundreds of methods.
+        return _definition(self.compiled, self.compiled.co_filename)
 
 
 @dataclass(eq=False)
@@ -117,10 +126,14 @@ def union(values: Iterable[Value]) -> Value:
 
 def items(value: Value) -> Value:
     """Return what a shallow copy of a value shares with it."""
-    # An iterator refers to those that it wraps, but does not yield them.
-    return frozenset(
-        part for each in value for part in each.parts or [each] if Trait.ITERATOR not in each.traits & part.traits
-    )
+    found: set[Object] = set()
+    for each in value:
+        if Trait.ITERATOR in each.traits:
+            # An iterator refers to those that it wraps, but does not yield them.
+            found.update(part for part in each.parts if Trait.ITERATOR not in part.traits)
+        else:
+            found.update(each.parts or [each])
+    return frozenset(found)
 
 
 def part(value: Value) -> Value:
@@ -204,7 +217,9 @@ class Existing:
         elif (kind is FunctionType or issubclass(kind, type)) and _is_own(real):
             made.code = self._function(real) if kind is FunctionType else self._class(real)
             inside = made.code.methods or made.code.outer
-            made.parts |= {each for each in union(inside.values()) if each.code}
+            # Functions of modules name no variable of the notebook, and calls find them by name. As parts, all methods
+            # of a large class would be possible values of each attribute.
+            made.parts |= {each for each in union(inside.values()) if _leads_to_notebook(each)}
         elif origin := self._origin(real):
             made.traits.add(Trait.CONSTANT)
             made.origin = origin
@@ -284,10 +299,9 @@ class Existing:
         code, known = function.__code__, function.__globals__
         cells = zip(code.co_freevars, function.__closure__ or (), strict=True)
         outer = {name: self.value(attribute_of(cell, "cell_contents")) for name, cell in cells}
-        node = _definition(code, code.co_filename)
         if known.get("__name__") != self.namespace.get("__name__"):
-            return Code(frozenset(), node, code, outer, known)
-        return Code(global_names(code), node, code, outer, is_plain=True)
+            return Code(frozenset(), compiled=code, outer=outer, module=known)
+        return Code(global_names(code), compiled=code, outer=outer, is_plain=True)
 
     def _class(self, kind: type) -> Code:
         methods: dict[str, Value] = {}
@@ -296,7 +310,14 @@ class Existing:
                 function = attribute_of(member, "fget") or attribute_of(member, "__func__") or member
                 if type(function) is FunctionType:
                     inherit(methods, {name: self.value(function)})
-        return Code(frozenset(), methods=methods)
+        if kind.__module__ == self.namespace.get("__name__"):
+            return Code(frozenset(), methods=methods)
+        return Code(frozenset(), module={}, methods=methods)
+
+
+def _leads_to_notebook(definition: Object) -> bool:
+    """Whether an object is a function or class of the notebook, or contains one."""
+    return definition.code is not None and (definition.code.module is None or bool(definition.parts))
 
 
 def defines(kind: type, name: str) -> bool:
@@ -310,7 +331,7 @@ def _is_own(definition: Any) -> bool:
     package = module.partition(".")[0]
     if package == "mpreg_lab" or package in sys.stdlib_module_names:
         return False
-    return module == "__main__" or "-packages" not in str(attribute_of(sys.modules.get(package), "__file__"))
+    return module == "__main__" or not is_installed(attribute_of(sys.modules.get(package), "__spec__"))
 
 
 @functools.lru_cache(1024)

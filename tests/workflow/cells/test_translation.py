@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import cProfile
+import inspect
 import linecache
 import random
+import re
 import sys
 import zlib
 from pathlib import Path
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -612,3 +615,29 @@ def test_only_a_part_of_a_large_module_is_read(notebook, tmp_path, helpers, is_t
     doubts = parse("parts = whole()\nx = sum(parts)", notebook | {"whole": module["whole"]}).doubts
 
     assert ("line 1 reaches more functions" in str(doubts)) == is_told
+
+
+SHELF = """
+class Shelf:
+    def count(self, rows): return len(rows)
+    def unused(self): return 0
+"""
+
+
+@pytest.mark.parametrize(("is_installed", "expected"), [(True, []), (False, ["count"])])
+def test_only_called_functions_of_the_user_are_read_and_only_once(
+    notebook, tmp_path, monkeypatch, is_installed, expected
+):
+    (tmp_path / "shelves.py").write_text(SHELF)
+    if is_installed:  # as by pip install --target
+        (tmp_path / "shelves-1.dist-info").mkdir()
+        (tmp_path / "shelves-1.dist-info" / "RECORD").write_text("shelves.py,,\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    execute("import shelves", notebook)
+    monkeypatch.setitem(sys.modules, "shelves", sys.modules.pop("shelves"))
+
+    with mock.patch("inspect.getblock", wraps=inspect.getblock) as read:
+        for _ in range(2):
+            parse("a = shelves.Shelf()\nx = a.count(old)\nx += a.count(old)", notebook)
+
+    assert [re.search(r"def (\w+)", call.args[0][0])[1] for call in read.call_args_list] == expected
