@@ -121,9 +121,11 @@ class Growth:
             count = len(self._fan_outs)
             for name, fan_out in tuple(self._fan_outs.items()):
                 step, items = fan_out.step, fan_out.items
+                if name not in self._fan_outs:  # Its line has become one step.
+                    continue
                 if items in self._members:
                     group = self._members[items]
-                    self._add_steps(step, len(group.steps), group.parameters)
+                    self._add_items(fan_out, len(group.steps), group.parameters)
                 elif items in self._fan_outs or (found := describe(fan_out)) is None:
                     continue
                 elif found is NO_ITEMS:
@@ -131,15 +133,25 @@ class Growth:
                     inputs = [Ref(ref.step) for ref in references(step, self._plain) if ref.run is None]
                     self.waiting[name] = with_references(_needing(step, [Ref(items), *inputs]), self._member)
                 else:
-                    self._add_steps(step, *found)
+                    self._add_items(fan_out, *found)
+
+    def _add_items(self, fan_out: FanOut, count: int, parameters: Parameters) -> None:
+        whole = fan_out.whole
+        if whole is not None:
+            of_line = [name for name, each in self._fan_outs.items() if each.whole and each.whole.name == whole.name]
+            if len(self.waiting) + count * len(of_line) > MAX_STEPS:
+                for name in of_line:
+                    del self._fan_outs[name]
+                self.waiting[whole.name] = with_references(whole, self._member, plain=self._plain)
+                return
+        self._add_steps(fan_out.step, count, parameters)
 
     def _add_steps(self, template: Step, count: int, parameters: Parameters) -> None:
         if len(self.waiting) + count > MAX_STEPS:
             # The notation stops reading items after the first one that is too many.
             many = f"more than {MAX_STEPS:,}" if count == MAX_STEPS + 1 else f"{count:,}"
             raise WorkflowError(
-                f"{template.name!r} would have {many} steps. The maximum is {MAX_STEPS:,}: do more work in each. "
-                "In a cell, a loop under `if True:` is one step",
+                f"{template.name!r} would have {many} steps. The maximum is {MAX_STEPS:,}: do more work in each",
                 step=template.name,
             )
         names = tuple([StepName(f"{template.name}[{i}]") for i in range(count)])

@@ -438,11 +438,14 @@ class FanOut(msgspec.Struct, frozen=True):
         step: The call for one item. It has the name of the fan-out.
         items: The step whose result is the list of items, or another fan-out.
         loops: The source code of the loops in the notation, such as `for part in parts`. Empty: unknown.
+        whole: The step that computes all items if they are too many for a step each. Fan-outs for its arguments have
+            the same one. None: the run fails then.
     """
 
     step: Step
     items: StepName
     loops: str = ""
+    whole: Step | None = None
 
     @property
     def variables(self) -> tuple[str, ...]:

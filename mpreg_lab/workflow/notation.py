@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
-from itertools import count, islice
+from itertools import chain, count, islice
 from types import CodeType, MappingProxyType
 from typing import Any, NamedTuple
 
@@ -32,6 +32,7 @@ from .cells.statements import free_name, items_of
 from .cells.syntax import (
     INNER_STEP,
     ITEM,
+    ITEMS,
     KNOWN,
     ONCE,
     PART,
@@ -152,9 +153,8 @@ class Draft:
         defaults = {"retries": retries, "backoff_s": backoff_s} if retries else {}
         evaluation = _Evaluation(self._source, self._cell, evaluate, defaults)
         evaluation.run_first(scope, is_dry=is_dry)
-        for line in self._order:
-            evaluation.add(line)
-        return evaluation.script(self._cell.returned)
+        evaluation.add_all(self._order)
+        return evaluation.script()
 
     def nested(self, *, repeated: bool = False) -> Iterator[Nested]:
         """Yield the calls inside arguments, which run in the notebook, in the order of the lines.
@@ -343,6 +343,7 @@ class _Evaluation:
         self._cell = cell
         self._outcome = dataclasses.replace(cell.outcome, ran_here=bool(cell.first))
         self._values: dict[str, object] = {}
+        self._scope: dict[str, Any] = {}
         self._described = ""
         self._source, self._evaluate, self._defaults = source, evaluate, defaults
         self._known: dict[StepName, object] = {name: Ref(name) for name in lines}
@@ -376,23 +377,45 @@ class _Evaluation:
         names = names | self._values
         used = sorted(self._cell.free_names & names.keys())
         self._described = described_cell(self._source.text, {name: names[name] for name in used})
+        self._scope = names
+        self._make_helpers()
+
+    def _make_helpers(self) -> None:
         for name, make in self._cell.helpers.items():
-            self._values[name] = make(names)
+            self._values[name] = make(self._scope)
             if body := body_of(self._values[name]):
                 body.__doc__ = self._described
 
     def _local(self, line: Line) -> dict[str, object]:
         return self._values | {name: self._known[step] for name, step in line.uses.items()}
 
-    def add(self, line: Line) -> None:
-        """Evaluate a line. The fan-outs that it uses must have been added.
+    def add_all(self, order: Sequence[Line]) -> None:
+        """Evaluate the lines. Each must follow the fan-outs that it uses.
 
         Raises:
             NotationError: If an expression raises an exception, or its value is invalid.
         """
-        made = self._made[line.name]
+        done: dict[StepName, _LineSteps] = {}
+        todo = list(reversed(order))
+        while todo:
+            line = todo.pop()
+            made = done[line.name] = self._add_line(self._made[line.name])
+            if made.line is line.whole:
+                # The later lines were compiled for a list of steps, and it has become one step.
+                assert self._cell.with_whole is not None
+                self._cell = self._cell.with_whole(line.name)
+                todo = [each for each in reversed(self._cell.lines.values()) if each.name not in done]
+                self._made = done | {each.name: _LineSteps(each) for each in reversed(todo)}
+                self._known |= {each.name: Ref(each.name) for each in todo}
+                self._names.update(self._made)
+                self._outcome.results = self._cell.outcome.results
+                self._make_helpers()
+
+    def _add_line(self, made: _LineSteps, all_items: object = None) -> _LineSteps:
+        """Evaluate a line, and return its steps or those of its `whole`."""
+        line = made.line
         local: dict[str, object] = {INNER_STEP: _inner_step, PART: _part, KNOWN: _known_value, ONCE: _once(), ZIP: zip}
-        local |= self._local(line)
+        local |= self._local(line) | {ITEMS: all_items}
         with self._blaming(line.statement, line.options):
             if line.items is not None:
                 made.items = line.items if isinstance(line.items, str) else self._items(made, line.items, local)
@@ -400,10 +423,15 @@ class _Evaluation:
                 local[ITEM] = (item,) if count == 1 else tuple([item[i] for i in range(count)])
             value: Any = self._evaluate(line.code, local)
             calls = list(islice(value, MAX_FAN_OUT + 1)) if line.is_group else [((), value)]
+            steps = self._calls + len(self._made) + len(calls) * (1 + line.inner_steps)
+            if line.whole is not None and line.is_group and steps > MAX_STEPS:
+                all_items = [values[0] if len(values) == 1 else values for values, _ in chain(calls, value)]
+        if line.whole is not None and all_items is not None:
+            return self._add_line(_LineSteps(line.whole), all_items)
+        if line.whole is not None and made.items is not None:
+            made.whole = self._add_line(_LineSteps(line.whole), Ref(made.items)).steps[0]
         if len(calls) > MAX_FAN_OUT:
             message = f"{line.name!r} would have more than {MAX_FAN_OUT:,} steps. Do more work in each step"
-            if self._cell.flow is not None:
-                message += ", or put the loop under `if True:`, which makes it one step"
             raise self._source.error(line.statement.value, message, step=line.name)
         self._calls += len(calls) if line.items is None else 0
         if self._calls > MAX_STEPS:
@@ -415,7 +443,7 @@ class _Evaluation:
             made.position = position if line.is_group else None
             made.seen.clear()
             kwargs = self._merged(line, mappings)
-            if line.has_inner_steps:
+            if line.inner_steps:
                 args, kwargs = substitute((args, kwargs), partial(self._inner, made), _InnerStep)
             if line.is_expression:
                 self._describe(args[0], line.text, line)
@@ -429,13 +457,15 @@ class _Evaluation:
         if line.key_variables is not None:
             items = Ref(made.items) if made.items is not None else [_item(line, values) for values, _ in calls]
             self._known[items_of(line.name)] = items
+        return made
 
-    def script(self, returned: Line | None) -> Script:
+    def script(self) -> Script:
         """Return the workflow with the steps of all lines, in the order of the text."""
         lines = self._made.values()
         steps = tuple([step for made in lines for step in made.steps])
         groups = tuple([self._groups[name] for made in lines for name in made.groups])
         fan_outs = tuple([fan_out for made in lines for fan_out in made.fan_outs])
+        returned = self._cell.returned
         returns = self._unused() if returned is None else self._returns(returned)
         numbers = {
             step.name: made.line.statement.lineno
@@ -520,7 +550,7 @@ class _Evaluation:
         if made.items is None:
             made.steps.append(step)
             return Ref(name)
-        made.fan_outs.append(FanOut(step, made.items, line.loops))
+        made.fan_outs.append(FanOut(step, made.items, line.loops, made.whole))
         return Ref(name, (EACH,))
 
     def _ends(self, names: Sequence[StepName]) -> list[Ref]:
@@ -605,6 +635,7 @@ class _LineSteps:
         fan_outs: The templates of steps, if the line is a fan-out over a result.
         groups: The names of the members, by the name of the fan-out.
         items: The step whose result is the list of items, for a fan-out over a result.
+        whole: See `FanOut`.
         inner: The names of the steps for expressions in arguments, by the expression and its number.
         position: The position of the current call in a fan-out whose number of steps is known. None: there is none.
         seen: How often each expression has occurred in the arguments of the current call.
@@ -616,6 +647,7 @@ class _LineSteps:
         self.fan_outs: list[FanOut] = []
         self.groups: dict[StepName, list[StepName]] = {}
         self.items: StepName | None = None
+        self.whole: Step | None = None
         self.inner: dict[tuple[str, int], StepName] = {}
         self.position: int | None = None
         self.seen = Counter[str]()

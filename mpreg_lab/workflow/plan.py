@@ -194,7 +194,12 @@ def map_steps(workflow: W, change: Callable[[Step], Step]) -> W:
     """Return a workflow with changed steps, also in fan-outs over results."""
     new: dict[str, Any] = {"steps": tuple(map(change, workflow.steps))}
     if isinstance(workflow, GrowingWorkflow):
-        new["fan_outs"] = tuple([replace(fan_out, step=change(fan_out.step)) for fan_out in workflow.fan_outs])
+        new["fan_outs"] = tuple(
+            [
+                replace(each, step=change(each.step), whole=each.whole and change(each.whole))
+                for each in workflow.fan_outs
+            ]
+        )
     return replace(workflow, **new)
 
 

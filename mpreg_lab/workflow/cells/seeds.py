@@ -19,6 +19,7 @@ from .syntax import root_of
 
 SEEDED = {"random.seed": "random", "np.random.seed": "numpy.random", "torch.manual_seed": "torch"}
 _SEEDING = re.compile(r"[\w.]*seed(_everything|_all)?")
+_CALL = re.compile(r"(?<![\w.])([\w.]+)\((\))?")
 
 
 def seeded_before(namespace: Mapping[str, object]) -> tuple[str, ...]:
@@ -42,9 +43,10 @@ def seeded_before(namespace: Mapping[str, object]) -> tuple[str, ...]:
 def _calls(cell: str, *, is_workflow: bool = False) -> frozenset[tuple[str, bool]]:
     """Return the functions that a cell calls, and whether each call has arguments and stands alone."""
     try:
-        todo: list[ast.AST] = [parse_module(re.sub(r"(?m)^[%!].*", "", cell), "<history>")]
+        todo: list[ast.AST] = [parse_module(cell, "<history>")]
     except (SyntaxError, ValueError, RecursionError, MemoryError):
-        return frozenset()
+        # The text of a cell magic can have magics itself. A wrong match only costs parallelism.
+        return frozenset((name, not is_empty) for name, is_empty in _CALL.findall(cell))
     found: set[tuple[str, bool]] = set()
     for node in todo:
         match node:

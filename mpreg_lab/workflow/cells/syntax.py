@@ -235,6 +235,8 @@ ONCE = "__once__"
 """The name of a function that calls another one, but only once for each place in the text."""
 ITEM = "__item__"
 """The name of the loop variables of a fan-out over a result, as a tuple of references."""
+ITEMS = "<items>"
+"""The name of the list with the values of the loop variables for all items."""
 
 UNPACKS = " = …"
 """Follows the names in the text of a step of a line such as `a, b = f()`."""
@@ -287,7 +289,8 @@ class Line:
         uses: The steps and fan-outs that it refers to, by their names in the line.
         after: The steps and fan-outs that it only waits for.
         always_runs: Whether it stays out of the cache, unless it has that option.
-        has_inner_steps: Whether an argument contains an expression with results.
+        inner_steps: How many expressions with results its arguments contain.
+        whole: The line that takes the place of a fan-out with too many items, which it finds in `ITEMS`.
         local_calls: The calls of named functions inside arguments, which run in the notebook.
     """
 
@@ -307,7 +310,9 @@ class Line:
         self._file = FILENAME
         self.name = StepName("")
         self.text = self.loops = ""
-        self.is_group = self.has_inner_steps = self._is_plain = False
+        self.is_group = self._is_plain = False
+        self.inner_steps = 0
+        self.whole: Line | None = None
         self.key_variables: frozenset[str] | None = None
         self.items: CodeType | StepName | None = None
         self.variables: dict[str, None] = {}
@@ -543,8 +548,11 @@ class Line:
         else:
             names: list[ast.expr] = [ast.Name(name, ast.Load()) for name in variables]
             item = names[0] if len(names) == 1 else ast.Tuple(names, ast.Load())
-            values = self._as_function(ast.copy_location(ast.GeneratorExp(item, fan_out.generators), fan_out))
-            _limit_items(cast("ast.Lambda", values[0]))
+            if self.whole is None:
+                values = self._as_function(ast.copy_location(ast.GeneratorExp(item, fan_out.generators), fan_out))
+                _limit_items(cast("ast.Lambda", values[0]))
+            else:
+                values = self._as_function(ast.copy_location(ast.ListComp(item, fan_out.generators), fan_out))
             self.items = self._compiled(ast.copy_location(ast.Tuple(values, ast.Load()), fan_out))
         self._kinds.update(dict.fromkeys(variables, "member"))
         function, call = self._call(fan_out.elt)
@@ -621,7 +629,7 @@ class Line:
 
     def _inner_step(self, node: ast.expr) -> ast.expr:
         """Return the expression for a part of an argument that uses results, and is therefore a step of its own."""
-        self.has_inner_steps = True
+        self.inner_steps += 1
         keywords: list[ast.keyword] = []
         if isinstance(node, ast.GeneratorExp):  # A generator cannot be sent to the node of the call.
             node = ast.copy_location(ast.ListComp(node.elt, node.generators), node)
@@ -637,7 +645,7 @@ class Line:
 
     def _part_or_step(self, node: ast.expr) -> ast.expr:
         """Return the expression for a part of a result such as `table[key]`, which is a step if the key is a list."""
-        self.has_inner_steps = True
+        self.inner_steps += 1
         text, values = ast.Constant(self._source.segment(node)), self._as_function(copy.deepcopy(node))
         reference = _function((), self._reference(node))
         return ast.copy_location(ast.Call(ast.Name(PART, ast.Load()), [text, reference, *values], []), node)

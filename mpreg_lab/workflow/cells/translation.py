@@ -53,7 +53,7 @@ from .rewriting import (
     with_options,
 )
 from .statements import Statements, at, free_name, is_call
-from .syntax import Kind, Line, PlainPython, Source, are_strings, free_names, root_of
+from .syntax import ITEMS, Assignment, Kind, Line, PlainPython, Source, are_strings, free_names, root_of
 
 Scope = Mapping[str, Any]
 
@@ -69,6 +69,7 @@ class Cell:
         first: The statements that run in the notebook, with their code.
         helpers: Make the values of the names that the translation has added, from the variables of the notebook.
         flow: None if the text is all notation.
+        with_whole: Returns the cell whose later lines use the `whole` of a fan-out. The lines up to it are the same.
     """
 
     def __init__(self) -> None:
@@ -80,6 +81,7 @@ class Cell:
         self.helpers: dict[str, Callable[[Scope], object]] = {}
         self.outcome = Outcome()
         self.flow: Flow | None = None
+        self.with_whole: Callable[..., Cell] | None = None
 
 
 def translate(source: Source, namespace: Scope, *, assigns: bool, earlier: Collection[str]) -> Cell:
@@ -127,7 +129,14 @@ def translate(source: Source, namespace: Scope, *, assigns: bool, earlier: Colle
             break
         kept |= loops
     source.doubts[:] = doubts + flow.doubts
-    return _Translation(source, namespace, flow, earlier).cell
+    # A copy, because statements of the cell can assign variables before `with_whole` is called.
+    return _translated(source, dict(namespace), flow, earlier)
+
+
+def _translated(source: Source, namespace: Scope, flow: Flow, earlier: Collection[str], *wholes: StepName) -> Cell:
+    cell = _Translation(source, namespace, flow, earlier, wholes).cell
+    cell.with_whole = partial(_translated, source, namespace, flow, earlier, *wholes)
+    return cell
 
 
 def own_steps(source: Source, namespace: Scope) -> set[str]:
@@ -276,7 +285,9 @@ class _Block(NamedTuple):
 class _Translation:
     """Makes the lines for the groups of statements, each after those that it needs."""
 
-    def __init__(self, source: Source, namespace: Scope, flow: Flow, earlier: Collection[str]) -> None:
+    def __init__(
+        self, source: Source, namespace: Scope, flow: Flow, earlier: Collection[str], wholes: Collection[StepName]
+    ) -> None:
         self._unknown_to_cluster = {*flow.made_here, *earlier}
         self._source, self._namespace, self._flow = source, namespace, flow
         self._groups = Groups(flow)
@@ -305,7 +316,9 @@ class _Translation:
         self._add_first()
         for group in self._groups.ordered:
             self._add_group(group)
-        self.cell.free_names -= {*flow.made_here, *self.cell.helpers}
+            for name in self._kinds.keys() & wholes:
+                self._kinds[name] = "step"
+        self.cell.free_names -= {*flow.made_here, *self.cell.helpers, ITEMS}
 
     def _add_first(self) -> None:
         rules = self._flow.rules
@@ -348,8 +361,9 @@ class _Translation:
         if any(self._kinds[name] != "step" for name in added) and any(self._kinds[name] != "step" for name in after):
             after = [self._add_gate(group[0].node, after)]
         for name in self._ends[group[0]]:
-            self.cell.lines[name].after = after
-            self.cell.lines[name].always_runs = _is_for_output(group)
+            for line in filter(None, (self.cell.lines[name], self.cell.lines[name].whole)):
+                line.after = after
+                line.always_runs = _is_for_output(group)
         if any(Act.PRINTS in each.effects.own_acts for each in group) and not _is_for_output(group):
             self.cell.outcome.printing += self._ends[group[0]]
 
@@ -391,9 +405,7 @@ class _Translation:
         if not (has_work(item) or written.options) or (statement.waits and Act.LISTS_FILES in statement.effects.acts):
             return False
         named = {name.id for name in free_names(item)}
-        inputs = {
-            name: version for name, version in statement.inputs.items() if name not in in_loops - named - statement.late
-        }
+        inputs = _inputs_of_item(statement, item)
         text = self._source.segment(item)
         given = variables if Act.NEEDS_NAMESPACE in statement.effects.acts or "@" in text else variables & named
         call = self._block_call([statement], text, [_assignment(VALUE, item)], inputs, VALUE, given)
@@ -431,14 +443,38 @@ class _Translation:
         setattr(owner, place, with_options(getattr(owner, place), copy.deepcopy(statement.written.options)))
         targets = {name: self._steps[version] for name, version in statement.outputs.items()}
         doubts = len(self._source.doubts)
+        seen = self._seen([statement], statement.inputs)
         try:
-            name = self._add(node, self._seen([statement], statement.inputs), targets, is_last=statement is self._last)
+            name = self._add(node, seen, targets, is_last=statement is self._last, whole=self._whole(statement))
         except PlainPython:
             del self._source.doubts[doubts:]
             return False
         if statement is self._last:
             self.cell.outcome.last = Ref(name)
         return True
+
+    def _whole(self, statement: Statement) -> Line | None:
+        """Return the line that makes all calls of a `for` statement in one step. None for other statements."""
+        if statement.written.loop is None or self._flow.calls_registered(statement):
+            return None
+        node = copy.deepcopy(statement.node)
+        assert isinstance(node, ast.Assign)
+        assert isinstance(node.value, ast.ListComp)
+        item = node.value.elt
+        parts = [each for loop in node.value.generators for each in ast.walk(loop.target)]
+        variables: dict[str, ast.expr] = {each.id: each for each in parts if isinstance(each, ast.Name)}
+        first, *others = variables.values()
+        target = ast.Tuple([first, *others], ast.Store()) if others else first
+        calls = at(node, ast.ListComp(item, [ast.comprehension(target, _name(ITEMS), [], 0)]))
+        inputs = _inputs_of_item(statement, item)
+        call = self._block_call(
+            [statement], self._source.segment(item), [_assignment(VALUE, calls)], inputs, VALUE, [ITEMS]
+        )
+        seen = self._seen([statement], inputs)
+        kinds = {name: self._kinds[step] for name, step in seen.items()}
+        name = self._steps[statement.outputs[ast.unparse(node.targets[0])]]
+        line = Line(self._source, kinds, self.cell.free_names, seen)
+        return line.read(name, Assignment(_assignment(VALUE, at(node, call))), "step")
 
     def _seen(self, group: Sequence[Statement], inputs: Mapping[str, Version | None]) -> dict[str, StepName]:
         """Return the step for each name that means one. Options cannot use results, which `Line` reports."""
@@ -447,7 +483,13 @@ class _Translation:
         return steps | {name: self._steps[version] for name, version in inputs.items() if version}
 
     def _add(
-        self, node: ast.stmt, seen: Mapping[str, StepName], targets: Mapping[str, StepName], *, is_last: bool = False
+        self,
+        node: ast.stmt,
+        seen: Mapping[str, StepName],
+        targets: Mapping[str, StepName],
+        *,
+        is_last: bool = False,
+        whole: Line | None = None,
     ) -> StepName:
         """Add the lines for a statement in the notation, and return the name of the last one."""
         read = Statements(self._source, self._namespace)
@@ -457,6 +499,7 @@ class _Translation:
         lines = {}
         for name, assignment in read.assigned.items():
             line = Line(self._source, read.visible, self.cell.free_names, seen)
+            line.whole = whole
             lines[name] = line.read(name, assignment, read.kinds[name])
         if read.last is not None:
             line = Line(self._source, read.visible, self.cell.free_names, seen)
@@ -640,6 +683,13 @@ class _Translation:
     def _free_name(self, text: str, others: Iterable[str]) -> StepName:
         taken = ChainMap[str, Any](dict.fromkeys(others), self._kinds)
         return free_name(f"({text})" if text.isidentifier() else text, taken)
+
+
+def _inputs_of_item(fan_out: Statement, item: ast.expr) -> dict[str, Version | None]:
+    """Return the inputs of a fan-out, without those that only its loops use."""
+    of_loops = {name.id for name in free_names(fan_out.node)}
+    of_loops -= {name.id for name in free_names(item)} | fan_out.late
+    return {name: version for name, version in fan_out.inputs.items() if name not in of_loops}
 
 
 def _why_not_apart(statement: Statement, group: Sequence[Statement]) -> str:

@@ -641,3 +641,38 @@ def test_only_called_functions_of_the_user_are_read_and_only_once(
             parse("a = shelves.Shelf()\nx = a.count(old)\nx += a.count(old)", notebook)
 
     assert [re.search(r"def (\w+)", call.args[0][0])[1] for call in read.call_args_list] == expected
+
+
+@pytest.mark.parametrize("assigns", [False, True])
+@pytest.mark.parametrize(
+    "loop",
+    [
+        "x = []\nfor k in str(2**99):\n    x.append(heavy(old, int(k)))",
+        "x = []\nfor i, k in enumerate(counted()):\n    x.append(heavy([i], k))",
+        "a = list(range(30))\nx = []\nfor k in a:\n    x.append(heavy(a, k))",
+        "a = list(range(12))\nx = []\nfor k in a:\n    x.append(heavy(a, k + 1))",
+        "a = load()\nx = [7]\nfor k in [1, 2] * 6:\n    x.append(heavy(a[k:], k))",
+    ],
+)
+def test_a_loop_that_turns_out_too_long_for_a_fan_out_is_one_step(cluster, notebook, monkeypatch, loop, assigns):
+    for module in ("notation", "growth", "plan", "cells.syntax"):
+        monkeypatch.setattr(f"mpreg_lab.workflow.{module}.MAX_STEPS", 20)
+    monkeypatch.setattr("mpreg_lab.workflow.notation.MAX_FAN_OUT", 20)
+    execute("def counted(): return range(30)", notebook)
+    text = f"{loop}\ny = []\nfor v in x:\n    y.append(heavy(old, v))\nz = max(x[2], len(x)), y"
+    expected = execute(text, dict(notebook))
+
+    script = script_of(text, notebook, assigns=assigns)
+    found = script.outcome.variables(cluster.run(script.workflow).__getitem__)[0]
+
+    assert (found["x"], found["z"]) == (expected["x"], expected["z"])
+
+
+@pytest.mark.parametrize("earlier", ["files = !ls\nfix()", "if old:\n    %pwd\n    fix()", "%time np.random.seed(3)"])
+def test_a_seed_counts_in_a_cell_that_is_not_plain_python(cluster, notebook, earlier):
+    execute(f"{SEEDING}fix()", notebook)
+    notebook["In"] = [f"get_ipython().run_cell_magic('capture', '', {earlier!r})"]
+
+    script = script_of("x = np.random.rand()", notebook, assigns=True)
+
+    assert cluster.run(script.workflow)["x"] == np.random.RandomState(3).rand()
