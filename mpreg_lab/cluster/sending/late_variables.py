@@ -17,6 +17,7 @@ from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.comparing.variables import record
 from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.workflow.parameters import described_items
 from mpreg_lab.workflow.steps.wrappers import user_function
 
 
@@ -80,6 +81,8 @@ class LateLocation:
         """See `LateVariables.submitted`."""
         function = user_function(function)
         if type(function) is not FunctionType or is_in_step():
+            return
+        if function is described_items:  # A run submits it by itself, and it uses no files.
             return
         try:
             directory = os.getcwd()  # noqa: PTH109  # `Path.cwd` takes five times as long
