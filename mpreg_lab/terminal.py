@@ -62,7 +62,9 @@ def write(text: str, stream: TextIO | None = None) -> None:
     if stream is None and DISPLAY_MARK in text and (display := _notebook_display()) is not None:
         while found := DISPLAYED.search(text):
             write(text[: found.start()])
-            display({**json.loads(b64decode(found[1])), "text/plain": found[2]}, raw=True)
+            forms = json.loads(b64decode(found[1]))
+            options = {"metadata": forms.pop("metadata")} if "metadata" in forms else {}
+            display({**forms, "text/plain": found[2]}, raw=True, **options)
             text = text[found.end() :]
     if stream is None and FIGURE_MARK in text:
         for position, part in enumerate(FIGURE.split(text)):

@@ -73,11 +73,13 @@ class StepFigures:
     Attributes:
         open: The managers of its open figures, as pyplot keeps them.
         shown: The lines for those that `plt.show()` has closed, and for displayed values.
+        has_cleared: Whether it has cleared the output of the cell. Its displays are an animation then, and cannot wait.
     """
 
     def __init__(self) -> None:
         self.open: OrderedDict[Any, Any] = OrderedDict()
         self.shown: list[str] = []
+        self.has_cleared = False
         found = place_of_step()
         self._run = RunId("")
         self._key = 0
@@ -89,7 +91,11 @@ class StepFigures:
         """Close the open figures, and return their lines."""
         managers = list(self.open.values())
         self.open.clear()
-        return [painter.output_for(manager.canvas.figure, self._run, self._key) for manager in managers]
+        return [self.line_for(manager.canvas.figure) for manager in managers]
+
+    def line_for(self, figure: Any) -> str:
+        """See `Painter.output_for`."""
+        return painter.output_for(figure, self._run, self._key)
 
     def may_display(self) -> bool:
         """See `Painter.may_display`."""

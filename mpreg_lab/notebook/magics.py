@@ -21,6 +21,7 @@ from mpreg_lab.client.cache.outdated import mark_outdated
 from mpreg_lab.client.cache.prediction import Prediction
 from mpreg_lab.client.calls.advice import advise
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, MpregError, NotationError
@@ -154,7 +155,7 @@ class WorkflowCell:
                 self._say_what_ran_here(draft, target, caches=cache or client_of(target).caches)
             out = out or settings.current.variable
         run = None
-        with program:
+        with program, contextlib.nullcontext() if detach else displays_in_output():
             try:
                 with self._without_traceback(), shown_if_slow(notebook, preview, out) as shown:
                     run = target.submit(workflow, timeout=timeout or settings.current.timeout)

@@ -121,7 +121,10 @@ draws_on_image = _names(r"PIL\.ImageDraw\.Draw")
 of_local = _names(r"re\.(Pattern\.)?(match|search|fullmatch) hashlib\..*")
 of_file_system = _names(r"(shutil|subprocess)\..* (os|posix|nt)\.(remove|rename|replace|system|symlink)")
 of_clock = _names(r"time\.(time|perf_counter|monotonic)(_ns)? timeit\.default_timer datetime\.datetime\.now")
-of_frontend = _names(r"(ipywidgets|plotly|bokeh|getpass)\..* (builtins|ipykernel.*)\.(raw_)?input .*\.get_ipython")
+of_widgets = _names(r"(ipywidgets|plotly|bokeh)\..*")
+of_frontend = _names(
+    r"getpass\..* (builtins|ipykernel.*)\.(raw_)?input .*\.get_ipython IPython\..*\.(clear_output|update_display)"
+)
 sets_context = _names(r".*\.(option_context|rc_context|style\.context|axes_style|catch_warnings|redirect_std...)")
 sets_style = _names(
     r"""(matplotlib|pylab)\.(.*\.)?(rc|rcdefaults|use|ion|ioff|rcParams.*|RcParams.*)

@@ -120,10 +120,13 @@ class LibraryCall:
             yield Act.WRITES_FILE
         if conventions.of_clock(origin) or conventions.sets_context(origin):
             yield Act.RUNS_ALONE
-        if conventions.of_frontend(origin):
+        if conventions.of_frontend(origin) or self._makes_widget() or has(self.given, Trait.WIDGET):
             yield Act.NEEDS_FRONTEND
         if name == "backward" or ".autograd." in origin:
             yield Act.DIFFERENTIATES
+
+    def _makes_widget(self) -> bool:
+        return bool(conventions.of_widgets(self.origin)) or self.is_on("display_id") or has(self.owner, Trait.WIDGET)
 
     def _has_seed(self) -> bool:
         return any(map(self.is_on, ("random_state", "seed", "rng")))
@@ -173,6 +176,8 @@ class LibraryCall:
             parts |= {each for each in inputs | items(self.owner) if Trait.ITERATOR not in each.traits}
             parts |= items(inputs).union(self.keywords.get("random_state", ()))
         traits = [Trait.GROWS, Trait.CONTAINER] if name == "defaultdict" else []
+        if self._makes_widget():
+            traits.append(Trait.WIDGET)
         if conventions.makes_table(name) and (is_table(self.owner) or conventions.of_tables(self.origin)):
             traits.append(Trait.TABLE)
         if name[:1].isupper() or name.startswith("make_p"):

@@ -45,6 +45,7 @@ class Trait(IntEnum):
     ITERATOR = auto()  # Each use changes it.
     LOCAL = auto()  # A copy of it is of no use, so the statements that use it run together.
     FIGURE = auto()
+    WIDGET = auto()  # Its methods need the notebook.
     TABLE = auto()  # It is known to be a table or an array, whose arithmetic changes no item in place.
     GROWS = auto()  # Reading an item may add it.
     UNFAMILIAR = auto()  # It is from a library whose methods may all change it.

@@ -44,10 +44,14 @@ DISPLAYED = re.compile(f"{DISPLAY_MARK}{DISPLAY_KEY}([A-Za-z0-9+/=]+)\x1b\\\\(.*
 _DISPLAY_DATA = re.compile(f"{DISPLAY_MARK}[A-Za-z0-9+/=]*\x1b\\\\")
 
 
-def display_mark(forms: dict[str, str], text: str, key: str) -> str:
-    """Return the lines for a displayed value, given its forms by their media types, and its text."""
-    data = b64encode(json.dumps(forms).encode()).decode()
+def display_mark(forms: dict[str, object], text: str, key: str) -> str:
+    """Return the lines for a displayed value, given its forms by their media types or "metadata", and its text."""
+    data = _base64(json.dumps(forms, default=_base64).encode())
     return f"{DISPLAY_MARK}{key}{data}\x1b\\{text}{DISPLAY_MARK}\x1b\\"
+
+
+def _base64(data: bytes) -> str:
+    return b64encode(data).decode()
 
 
 def marked(text: str) -> str:
