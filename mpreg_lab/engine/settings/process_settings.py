@@ -6,11 +6,13 @@ Unlike those of `caller_context`, they belong to a whole process, and are sent o
 from __future__ import annotations
 
 import builtins
+import io
 import json
 import logging
 import re
 import sys
 import warnings
+from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable
 from types import FrameType
 from typing import Any
@@ -21,11 +23,14 @@ from mpreg_lab.patches import Patch, Patches, after_import
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import imported
+from mpreg_lab.values.packing.code_pickling import code_pickler
+from mpreg_lab.values.unpickling import load_with
 from mpreg_lab.workflow.steps.text import DISPLAY_KEY
 
 from . import unfinished_imports
 from .assignments import assignments
 
+_NO_FORMAT = "node processes cannot use display.float_format of pandas"
 _UNUSED_LEVEL = -7
 
 _last: tuple[object, str] = None, ""
@@ -45,7 +50,8 @@ def read() -> str:
     )
     imports = assignments.texts, len(unfinished_imports.withheld)
     of_jax = {} if imported("jax") is None else adapter("jax").options()
-    sources = list(warnings.filters), handlers, parameters, hasattr(builtins, "display"), imports, of_jax
+    float_format = None if imported("pandas") is None else adapter("pandas").float_format()
+    sources = list(warnings.filters), handlers, parameters, hasattr(builtins, "display"), imports, of_jax, float_format
     if not has_same_levels or sources != _last[0]:
         root.isEnabledFor(_UNUSED_LEVEL)
         settings = {
@@ -54,12 +60,25 @@ def read() -> str:
             "warnings": [_read_filter(*each) for each in sources[0]],
             "matplotlib": {} if matplotlib is None else adapter("matplotlib").changed_parameters(parameters),
             "jax": of_jax,
+            "float_format": _pickled_format(float_format),
             "display": sources[3] and DISPLAY_KEY,
             "assignments": assignments.texts,
             "withheld": unfinished_imports.withheld.copy(),
         }
         _last = sources, json.dumps(settings)
     return _last[1]
+
+
+def _pickled_format(function: object) -> str | None:
+    if function is None:
+        return None
+    file = io.BytesIO()
+    try:
+        code_pickler()(file).dump(function)
+    except Exception as error:  # noqa: BLE001  # It can refer to any object.
+        warnings.warn(f"{_NO_FORMAT}: {error}", RuntimeWarning, stacklevel=1)
+        return None
+    return b64encode(file.getvalue()).decode()
 
 
 def _read_loggers() -> dict[str, tuple[int, bool, list[Any] | None]]:
@@ -119,6 +138,7 @@ class Follower:
         self._of_jax: dict[str, Any] = {}
         # At once, because arrays lose their precision if they are unpickled before.
         after_import("jax", self._set_jax)
+        after_import("pandas", self._set_float_format)
         _filters_of_imports.hold(self)
 
     def apply(self, text: str) -> None:
@@ -140,6 +160,8 @@ class Follower:
             self._set_parameters(self._matplotlib)
         if self._jax is not None:
             self._set_jax(self._jax)
+        if now.get("float_format") != before.get("float_format") and (pandas := imported("pandas")) is not None:
+            self._set_float_format(pandas)
         painter.knows_caller = True
         if now["display"]:
             painter.display_key = now["display"]
@@ -150,6 +172,13 @@ class Follower:
         self._matplotlib, wanted = matplotlib, self._settings["matplotlib"]
         adapter("matplotlib").use_parameters(matplotlib, wanted, self._parameters)
         self._parameters = wanted
+
+    def _set_float_format(self, pandas: Any) -> None:
+        pickled = self._settings.get("float_format")
+        try:
+            pandas.set_option("display.float_format", pickled and load_with(b64decode(pickled), ()))
+        except Exception as error:  # noqa: BLE001  # Unpickling can import a module that is missing here.
+            sys.stderr.write(f"{_NO_FORMAT}: {error}\n")
 
     def _set_jax(self, jax: Any) -> None:
         self._jax = jax

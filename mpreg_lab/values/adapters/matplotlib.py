@@ -53,11 +53,20 @@ class _Png:
 # --- parameters -----------------------------------------------------------------------------------------------------
 
 _OF_THE_FRONTEND = ("backend", "backend_fallback", "interactive")
+_COLORS = "<colors>"
+_COLORMAP = "<colormap>"
+"""Like parameters, the meaning of colors such as "r", and the default colormap. The themes of seaborn set both."""
 
 
 def parameters() -> dict[str, Any]:
     """Return a copy of `rcParams`. Its own methods would choose a backend."""
-    return dict.copy(sys.modules["matplotlib"].rcParams)
+    matplotlib = sys.modules["matplotlib"]
+    found: dict[str, Any] = dict.copy(matplotlib.rcParams)
+    named = matplotlib.colors.get_named_colors_mapping()
+    found[_COLORS] = {
+        code: named[code] for code, color in matplotlib.colors.BASE_COLORS.items() if named[code] is not color
+    }
+    return found
 
 
 def changed_parameters(found: Mapping[str, Any]) -> dict[str, Any]:
@@ -67,11 +76,21 @@ def changed_parameters(found: Mapping[str, Any]) -> dict[str, Any]:
         with suppress(TypeError, ValueError):  # It is an object, such as a path effect.
             if name not in _OF_THE_FRONTEND and value != dict.get(defaults, name):
                 changed[name] = json.loads(json.dumps(repr(value) if name == "axes.prop_cycle" else value))
+    colormaps = getattr(sys.modules["matplotlib"], "colormaps", {})
+    if changed.get("image.cmap") in colormaps:
+        colormap = colormaps[changed["image.cmap"]]
+        changed[_COLORMAP] = colormap(range(colormap.N)).tolist()
     return changed
 
 
 def use_parameters(matplotlib: Any, wanted: Mapping[str, Any], before: Iterable[str]) -> None:
     """Apply the result of `changed_parameters`, and reset the other parameters that were set before."""
-    for name in {*before, *wanted}:
+    named = matplotlib.colors.get_named_colors_mapping()
+    for code, color in (matplotlib.colors.BASE_COLORS | wanted.get(_COLORS, {})).items():
+        named[code] = tuple(color) if isinstance(color, list) else color
+    if _COLORMAP in wanted and wanted["image.cmap"] not in matplotlib.colormaps:
+        # It is not registered, because its library may be imported later, and register it too.
+        wanted = {**wanted, "image.cmap": matplotlib.colors.ListedColormap(wanted[_COLORMAP], wanted["image.cmap"])}
+    for name in {*before, *wanted} - {_COLORS, _COLORMAP}:
         with suppress(KeyError, ValueError):  # A library that is not imported here has defined it.
             matplotlib.rcParams[name] = wanted[name] if name in wanted else matplotlib.rcParamsDefault[name]

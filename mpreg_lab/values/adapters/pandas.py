@@ -222,6 +222,12 @@ def options() -> Options:
     return changed
 
 
+def float_format() -> Any:
+    """Return the option `display.float_format`. It is a function, so it is not among the `options`."""
+    tree = getattr(sys.modules.get("pandas._config.config"), "_global_config", _NONE)
+    return tree.get("display", _NONE).get("float_format")
+
+
 def called_to_set_option() -> tuple[Any, str]:
     """Return the module and the name of a function that `set_option` calls, and `get_option` does not.
 
