@@ -10,7 +10,7 @@ from typing import Any
 
 from mpreg_lab.patches import Patch, Patches
 from mpreg_lab.values.inspection.libraries import imported
-from mpreg_lab.workflow.steps.text import DISPLAY_KEY, display_mark, figure_mark, whole
+from mpreg_lab.workflow.steps.text import DISPLAY_KEY, FIGURE, display_mark, figure_mark, whole
 
 from .figures import painter
 from .output import LIMIT, current_output, failure
@@ -33,10 +33,15 @@ def display(*values: Any, raw: bool = False, metadata: Mapping[str, Any] | None 
     figure = getattr(imported("matplotlib.figure"), "Figure", ())
     for value in values:
         if printed is not None and isinstance(value, figure):
-            printed.figures.shown.append(printed.figures.line_for(value))
-            printed.write(figure_mark(""))
-            continue
-        forms, details = (value, {}) if raw else _forms(value)
+            line = printed.figures.line_for(value)
+            if not (found := FIGURE.fullmatch(line)) or not found[1]:
+                sys.stdout.write(f"{value!r}\n" if found else line)
+                continue
+            forms, details = {"text/plain": repr(value), "image/png": found[1]}, dict[str, Any]()
+        elif raw:
+            forms, details = value, {}
+        else:
+            forms, details = _forms(value)
         is_rich = bool(forms.keys() - {"text/plain"})
         if not (is_rich and _add(forms, {**details, **(metadata or {})}, painter.display_key)):
             sys.stdout.write(f"{forms.get('text/plain', '')}\n")

@@ -12,7 +12,7 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.step_context import place_of_step
 from mpreg_lab.types import RunId
-from mpreg_lab.workflow.steps.text import MOST_FIGURES, figure_mark, whole
+from mpreg_lab.workflow.steps.text import FIGURE_MARK, MOST_FIGURES, OPEN_FIGURE_MARK, figure_mark, whole
 
 from .program import program
 
@@ -38,6 +38,8 @@ class Painter:
         """Return the line that stands for a figure in the output of a step."""
         if (self.knows_caller or program.is_here) and not hasattr(builtins, "display"):
             return figure_mark("")
+        if figure.get_children() == [figure.patch]:  # As after `plt.figure()` and `table.plot()`, which opens another.
+            return f"{figure!r}\n"
         with self._lock:
             if not self._is_among_first(run, key):
                 return figure_mark("")
@@ -107,4 +109,5 @@ class StepFigures:
         # The marks of the last ones are missing if the output was cut.
         parts += [""] * (len(self.shown) - len(parts))
         lines = [line + part for line, part in zip(self.shown, parts, strict=True)]
-        return "".join([first, *lines, *self.close()])
+        still_open = "".join(self.close()).replace(FIGURE_MARK, OPEN_FIGURE_MARK)
+        return "".join([first, *lines, still_open])

@@ -34,6 +34,7 @@ from mpreg_lab.view.formats.style import duration, line
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.cache_options import every_step, with_cache
 from mpreg_lab.workflow.cells.outcome import Outcome
+from mpreg_lab.workflow.cells.rewriting import import_ahead
 from mpreg_lab.workflow.cells.syntax import WITH_ITEMS
 from mpreg_lab.workflow.model import Keep, Ref, Workflow
 from mpreg_lab.workflow.notation import Draft, Nested, parse
@@ -177,6 +178,7 @@ class WorkflowCell:
 
     def _parse(self, *, assign: bool) -> Draft:
         names = self._notebook.names
+        import_ahead(self._text, names)
         mentioned = names_of_cell(self._text, names)
         self._earlier = cell_names(names).values_for(mentioned, self._used)
         self._out_of_order = (mentioned.assigned & mentioned.read) - self._earlier.keys()

@@ -12,7 +12,7 @@ from mpreg_lab.client.runs.run import Run
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.values import is_picture
 from mpreg_lab.workflow.record import RunStatus, StepStatus
-from mpreg_lab.workflow.steps.text import FIGURE, figure_mark, unmarked
+from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, OPEN_FIGURE_MARK, figure_mark, unmarked
 
 MOST_CHARACTERS = 100_000
 """How much text a cell shows. The notebook is saved with it."""
@@ -51,6 +51,8 @@ class StepOutput:
         self._places: list[tuple[int, int]] = []
         """The line and the key of the steps whose turn has not come, last first."""
         self._count = 0
+        self._open = ""
+        """The figures that steps have left open. As in Python, they wait for `plt.show()` or the end of the cell."""
 
     @contextmanager
     def following(self) -> Iterator[None]:
@@ -73,6 +75,7 @@ class StepOutput:
                 thread.join()
             for key in sorted(self._run.record.table.printed.copy(), key=self._place):
                 self._write(key)
+            self._show(self._open)
 
     def _place(self, key: int) -> tuple[int, int]:
         return line_of(self._run.record.table.names[key], self._run.cell[1]), key
@@ -115,6 +118,14 @@ class StepOutput:
         self._written.add(key)
         if self._is_figure_in_view(key):
             printed = FIGURE.sub("", printed)
+        printed, mark, figures = printed.partition(OPEN_FIGURE_MARK)
+        if FIGURE_MARK in printed:
+            printed = printed.replace(FIGURE_MARK, self._open + FIGURE_MARK, 1)
+            self._open = ""
+        self._open += mark + figures
+        self._show(printed)
+
+    def _show(self, printed: str) -> None:
         for position, part in enumerate(FIGURE.split(terminal.without_repeats(printed, self._notes))):
             if position % 2:
                 terminal.write(figure_mark(part))

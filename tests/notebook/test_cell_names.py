@@ -1,6 +1,7 @@
 """The names of a workflow cell in later cells."""
 
 import gc
+import sys
 import weakref
 
 import pytest
@@ -190,3 +191,13 @@ def test_a_list_holds_one_object_under_two_names_twice(shell):
 
 def test_a_change_does_not_reach_an_earlier_line_through_a_former_alias(shell):
     assert said(shell, "%%mpreg --assign\nb = a = load()\nprint(b)\nb = []\na += [7]") == "[3, 1, 2]\n"
+
+
+def test_a_module_is_read_the_first_time_that_a_cell_imports_it(shell, tmp_path, monkeypatch):
+    (tmp_path / "row_tools.py").write_text("def last(rows): return rows.pop()")
+    monkeypatch.syspath_prepend(tmp_path)
+
+    run(shell, "%%mpreg --assign\nfrom row_tools import last\nrows = load()\nn = last(rows)")
+    del sys.modules["row_tools"]
+
+    assert run(shell, "rows, n") == ([3, 1], 2)

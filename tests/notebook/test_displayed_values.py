@@ -5,10 +5,13 @@ from tests.notebook.real_kernel import WAIT_S, real_kernel
 SETUP = """
 %load_ext mpreg_lab
 %mpreg config view none
-import PIL.Image
+import sys
+import matplotlib.pyplot as plt, pandas as pd, PIL.Image, tqdm
 from IPython.display import JSON, Image, Markdown, clear_output
 from mpreg_lab import LocalCluster
 threads, processes = LocalCluster(1), LocalCluster(1, processes=True)
+import warnings
+warnings.filterwarnings("ignore", "Overwriting the cmap")
 picture = PIL.Image.new("L", (2, 2))
 """
 CELLS = [
@@ -23,6 +26,15 @@ display({"text/html": "<hr>"}, raw=True)
 """,
     "for text in 'ab':\n    clear_output()\n    display(Markdown(text))",
     "handle = display(Markdown('a'), display_id=True)\nhandle.update(Markdown('b'))",
+    "print('a', file=sys.stderr)",
+    "tqdm.tqdm.pandas(disable=True)\ns = pd.Series([-1])\nprint(s.progress_apply(abs))",
+    "pd.set_option('display.float_format', lambda v: f'{v:.1f}!')\ns = pd.Series([0.123])\nprint(s)",
+    "pd.reset_option('display.float_format')\nprint(s)",
+    "f = plt.figure(figsize=(1, 1))\nplt.plot([1])\nprint('a')\ndisplay(f)\nprint('b')",
+    "plt.figure()\nplt.show()",
+    "import matplotlib.colors as c\nc.ColorConverter.colors['r'] = (0, 0, 1)\nprint(c.to_hex('r'))",
+    "plt.colormaps.register(c.ListedColormap(['k', 'y'], 'own'), force=True)\nplt.rc('image', cmap='own')\n"
+    "m = plt.get_cmap()\nprint(c.to_hex(m(1.0)))",
 ]
 
 
@@ -34,6 +46,8 @@ def outputs_of(kernel, cell):
         kind, content = message["msg_type"], message["content"]
         if kind == "stream":
             found += [line for line in content["text"].splitlines() if line and "runs in the notebook" not in line]
+        elif content.get("data", {}).keys() == {"text/plain"}:
+            found.append(content["data"]["text/plain"])
         elif kind.endswith("display_data"):
             found.append((kind, content["data"] | {"text/plain": ""}, content["metadata"]))
         elif kind in ("error", "clear_output"):
@@ -42,8 +56,12 @@ def outputs_of(kernel, cell):
 
 
 def test_a_cell_displays_what_python_does():
+    wrong = {}
     with real_kernel(SETUP) as kernel:
         for cell in CELLS:
             expected = outputs_of(kernel, cell)
             for cluster in ("threads", "processes"):
-                assert outputs_of(kernel, f"%%mpreg --assign --cluster {cluster}\n{cell}") == expected, (cluster, cell)
+                found = outputs_of(kernel, f"%%mpreg --assign --cluster {cluster}\n{cell}")
+                if found != expected:
+                    wrong[cluster, cell] = found, expected
+    assert not wrong, "\n".join(f"{place}: {outputs}" for place, outputs in wrong.items())

@@ -27,6 +27,7 @@ changes_object = _names(
     load_(state_dict|weights) zero_grad add_(?!prefix|suffix).* optimize solve __next__ [a-z_]*[a-z]_"""
 )
 """Methods that change their object even if their result is used."""
+fits = _names("(partial_)?fit fit_(transform|predict)")
 clones_model = _names("clone cross_val(idate|_score|_predict) (learning|validation)_curve (Grid|Randomized)SearchCV")
 changes_first_argument = _names(
     """next shuffle heap(push|pop|ify|replace).* insort.* (set|del)attr fill_diagonal copyto put(mask)? place at
@@ -72,10 +73,14 @@ plain_attribute = _names("shape size ndim dtypes? name")
 indexer = _names("i?loc i?at flat")
 
 prints = _names("p?print.* display.* info summary help")
+added_by_tqdm = _names("progress_(apply(map)?|map|aggregate|transform)")
+"""Methods of pandas that exist only in the process that has called `tqdm.pandas`."""
 formats = _names("str repr format to_(string|html|latex) array2string (get|describe)_option")
 plots = _names(
     "plot(_.*)? .*_plot .*plot hist imshow scatter_matrix dendrogram draw(_.*)? from_(estimator|predictions)"
 )
+edits_figure = _names("set_(title|[xy](label|lim|ticks|ticklabels|scale)) legend suptitle savefig")
+"""Methods which show that their object is a figure, or a part of one."""
 opens_figure = _names("figure subplots subplot_mosaic (pair|joint|cat|rel|lm|dis)plot clustermap .*Grid")
 closes_figure = _names("show close")
 writes_file = _names(
@@ -88,7 +93,8 @@ lists_files = _names("[ri]?glob listdir iterdir scandir walk exists is_?(file|di
 seeds = _names("seed manual_seed(_all)? set_(random_)?seed seed_everything")
 draws = _names(
     """sample rvs shuffle resample .*rand.* train_test_split make_(?!pipeline|union|column|scorer).* permutation.*
-    bootstrap k_?means2? differential_evolution basinhopping dual_annealing mutual_info_(classif|regression)"""
+    bootstrap k_?means2? differential_evolution basinhopping dual_annealing mutual_info_(classif|regression)
+    stripplot"""
 )
 draws_later = _names(
     """.*(Random|Forest|Tree|Boost|Bagging|KMeans|MLP|SGD|TSNE|MDS|Mixture|PCA|SVD|NMF|ICA|Shuffle|SMOTE|LinearSV).*
@@ -102,7 +108,7 @@ random_option = re.compile("saga?|liblinear|random").fullmatch  # A cache would 
 # --- by the full name ---
 
 of_pyplot = _names(
-    r"""(matplotlib\.pyplot|pylab)\.(?!cm\.|get_cmap).* seaborn\.(?!.*(load_dataset|palette)).*
+    r"""(matplotlib\.)?(pyplot|pylab)\.(?!cm\.|get_cmap).* seaborn\.(?!.*(load_dataset|palette)).*
     .*\.plotting\..*"""
 )
 of_generator = _names(
@@ -114,6 +120,7 @@ is_familiar = _names(
 )
 """The packages whose methods follow the conventions above."""
 of_estimators = _names(r"sklearn(\..*)?")
+of_streams = _names(r"sys\.std(out|err)(\..*)?")
 of_numbers = _names("numpy")
 of_tables = _names(r"(numpy|pandas)\..*")
 returns_views = _names(r"numpy\.split")
@@ -123,17 +130,18 @@ of_file_system = _names(r"(shutil|subprocess)\..* (os|posix|nt)\.(remove|rename|
 of_clock = _names(r"time\.(time|perf_counter|monotonic)(_ns)? timeit\.default_timer datetime\.datetime\.now")
 of_widgets = _names(r"(ipywidgets|plotly|bokeh)\..*")
 of_frontend = _names(
-    r"getpass\..* (builtins|ipykernel.*)\.(raw_)?input .*\.get_ipython IPython\..*\.(clear_output|update_display)"
+    r"""getpass\..* (builtins|ipykernel.*)\.(raw_)?input .*\.get_ipython IPython\..*\.(clear_output|update_display)
+    (matplotlib\.)?(pyplot|pylab)\.(set_cmap|gray|jet|xkcd)"""
 )
 sets_context = _names(r".*\.(option_context|rc_context|style\.context|axes_style|catch_warnings|redirect_std...)")
 sets_style = _names(
     r"""(matplotlib|pylab)\.(.*\.)?(rc|rcdefaults|use|ion|ioff|rcParams.*|RcParams.*)
-    seaborn\.(.*\.)?(re)?set(_.*)? .*\.set_matplotlib_formats"""
+    seaborn\.(.*\.)?(re)?set(_.*)? .*\.set_matplotlib_formats matplotlib\..*colormaps\.register"""
 )
 sets_format = _names(r"pandas\..*((re)?set_option|options.*) .*\.set_printoptions polars\..*Config.* .*\.init_printing")
 sets_process = _names(
     r""".*warnings\.(filterwarnings|simplefilter|resetwarnings) logging\.(basicConfig|disable)
-    (os|posix|nt)\.(chdir|umask)
+    (os|posix|nt)\.(chdir|umask) tqdm\..*\.pandas
     .*\.(seterr|set_config|set_default_dtype|setrecursionlimit|load_dotenv) importlib\.reload"""
 )
 returns_settings = _names(r"decimal\.getcontext logging\.getLogger")

@@ -28,6 +28,7 @@ from .objects import (
     inherit,
     is_table,
     items,
+    mark,
     may_change,
     new,
     part,
@@ -467,7 +468,7 @@ class Reader:
         if conventions.plain_attribute(name):
             return new()
         is_own = any(name in each.code.methods for each in owner | items(owner) if each.code and each.code.methods)
-        if is_own or conventions.changes_container(name):  # As in `add = rows.append`.
+        if is_own or conventions.changes_container(name) or conventions.fits(name):  # As in `add = rows.append`.
             return part(owner) | {Object(parts=set(owner), method=name)}
         return owner if conventions.indexer(name) else part(owner)
 
@@ -554,7 +555,11 @@ class Reader:
         if call.is_setting():
             self._effects.settings.update(() if self._calls else [origin])
             return NOTHING
+        if not self._calls:
+            _learn_from(call)
         acts = set(call.acts())
+        if not acts and not self._calls and call.may_plot():
+            self._act(Act.MAY_PLOT)
         if Act.PLOTS in acts:
             self._effects.acts.discard(Act.CLOSES_FIGURE)
         if Act.PLOTS in self._effects.acts:
@@ -596,7 +601,9 @@ class Reader:
             elif "random." in each.origin and conventions.of_generator(each.origin):
                 self._act(Act.DRAWS)
             elif each.method:
-                self._own_method(frozenset(each.parts), each.method, args, keywords)
+                owner = frozenset(each.parts)
+                if not self._own_method(owner, each.method, args, keywords) and conventions.fits(each.method):
+                    self._change(owner, is_hidden=True)
 
     def _library_changes(self, call: LibraryCall, *, has_purpose: bool) -> None:
         name, owner = call.name, call.owner
@@ -720,6 +727,18 @@ class Reader:
             for act, matches in ACTS_BY_NAME.items():
                 if matches(name):
                     self._act(act)
+
+
+def _learn_from(call: LibraryCall) -> None:
+    """Note what a call shows about objects that have come from functions with unknown names."""
+    if conventions.edits_figure(call.name) and not has(call.owner, Trait.FIGURE):
+        mark(call.owner, Trait.FIGURE)
+    first = union(call.args[:1])
+    if len(first) == 1:
+        if call.name.startswith("add_") and has(call.owner, Trait.FIGURE) and has(first, Trait.INSTANCE):
+            mark(first, Trait.FIGURE)  # As in `ax.add_patch(circle)`.
+        if call.origin == "builtins.next" and not has(first, Trait.ITERATOR):
+            mark(first, Trait.ADVANCED)
 
 
 def _is_selection(index: ast.expr) -> bool:

@@ -259,7 +259,7 @@ class Flow:
             objects = [each for each in reach(self._before(name)) if each.traits]
             if version is not None and has(objects, Trait.FIGURE):
                 statement.figures.add(version.maker)
-            if has(objects, Trait.LOCAL):
+            if has(objects, Trait.LOCAL) or (is_free and has(objects, Trait.ADVANCED)):
                 if version is not None:
                     self._join(statement, version.maker)
                 elif is_free or (has(self._before(name), Trait.FIGURE) and Act.PLOTS in statement.effects.acts):

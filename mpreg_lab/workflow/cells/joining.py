@@ -30,7 +30,10 @@ def link(flow: Flow, namespace: Mapping[str, object]) -> None:
 
 
 def _join_figures(statements: Sequence[Statement], *, is_notation: bool) -> None:
-    plotting = [each for each in statements if Act.PLOTS in each.effects.acts]
+    drawing = {Act.PLOTS}
+    if any(Act.PLOTS in each.effects.own_acts for each in statements):
+        drawing.add(Act.MAY_PLOT)
+    plotting = [each for each in statements if each.effects.acts & drawing]
     is_one = any(Act.SELECTS_FIGURE in each.effects.own_acts for each in plotting)
     last_edit = max((each.position for each in plotting if Act.OPENS_FIGURE not in each.effects.acts), default=-1)
     for each in statements:
@@ -43,7 +46,7 @@ def _join_figures(statements: Sequence[Statement], *, is_notation: bool) -> None
             if previous is not None and (is_one or Act.CLOSES_FIGURE not in previous.effects.acts):
                 each.joined.add(previous)
             # All items draw in one figure.
-            is_open = not is_notation and Act.CLOSES_FIGURE not in acts
+            is_open = not is_notation and Act.PLOTS in acts and Act.CLOSES_FIGURE not in acts
             each.is_block |= each.written.is_fan_out and (is_open or Act.PLOTS in each.effects.own_acts)
         previous = each
 

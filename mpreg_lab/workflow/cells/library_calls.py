@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import ast
+import inspect
 import itertools
 import re
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import cached_property
+from types import FunctionType
+from typing import Any
 
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
@@ -22,6 +26,7 @@ class Act(Enum):
     PRINTS = auto()
     FORMATS = auto()
     PLOTS = auto()
+    MAY_PLOT = auto()  # It is there for an effect that its name does not tell.
     OPENS_FIGURE = auto()  # Before it plots anything.
     CLOSES_FIGURE = auto()  # After all that it plots.
     SELECTS_FIGURE = auto()
@@ -68,6 +73,29 @@ class LibraryCall:
     given: Value
     is_unused: bool
 
+    @cached_property
+    def _function(self) -> Any:
+        """The function itself. None for a method, and before its module is imported."""
+        module, _, _ = self.origin.rpartition(".")
+        return attribute_of(sys.modules.get(module), self.name)
+
+    def _takes(self, *parameters: str) -> bool:
+        """Whether the function is known to have one of these parameters."""
+        function = self._function
+        code = attribute_of(inspect.unwrap(function), "__code__") if type(function) is FunctionType else None
+        if code is None:
+            return False
+        return not set(parameters).isdisjoint(code.co_varnames[: code.co_argcount + code.co_kwonlyargcount])
+
+    def may_plot(self) -> bool:
+        """Whether it is there for its effect, and its library may have functions that draw."""
+        if not self.is_unused or conventions.changes_object(self.name):
+            return False
+        package = self.origin.partition(".")[0]
+        if not package:
+            return has(self.owner, Trait.UNFAMILIAR)
+        return package not in sys.stdlib_module_names and not conventions.is_familiar(package)
+
     def is_on(self, keyword: str) -> bool:
         """Whether a keyword argument is given, and may be something else than False or None."""
         values = [each.value for each in self.node.keywords if each.arg == keyword]
@@ -75,8 +103,7 @@ class LibraryCall:
 
     def outputs(self) -> Value:
         """Return the arrays that it writes its result to. A ufunc also takes them by position, after its inputs."""
-        module = sys.modules.get(self.origin.rpartition(".")[0])
-        function = attribute_of(module, self.name)
+        function = self._function
         inputs = attribute_of(function, "nin") if type(function).__name__ == "ufunc" else len(self.args)
         return union(self.args[inputs:]).union(self.keywords.get("out", ()))
 
@@ -99,7 +126,7 @@ class LibraryCall:
         edits_figure = has(self.owner, Trait.FIGURE) and not name.startswith(("save", "get_"))
         edits_figure |= has(self.keywords.get("ax", ()), Trait.FIGURE)
         accessor = getattr(getattr(self.node.func, "value", None), "attr", "")
-        if conventions.of_pyplot(origin) or accessor == "plot" or edits_figure:
+        if conventions.of_pyplot(origin) or accessor == "plot" or edits_figure or self._takes("ax"):
             yield Act.PLOTS
             if name == "figure" and (self.args or "num" in self.keywords):
                 yield Act.SELECTS_FIGURE
@@ -122,6 +149,10 @@ class LibraryCall:
             yield Act.RUNS_ALONE
         if conventions.of_frontend(origin) or self._makes_widget() or has(self.given, Trait.WIDGET):
             yield Act.NEEDS_FRONTEND
+        if conventions.added_by_tqdm(name):
+            yield Act.NEEDS_FRONTEND
+        if conventions.of_streams(origin):
+            yield Act.PRINTS
         if name == "backward" or ".autograd." in origin:
             yield Act.DIFFERENTIATES
 
@@ -134,9 +165,10 @@ class LibraryCall:
     def _draws(self) -> bool:
         if self._has_seed() or has(self.owner, Trait.ITERATOR):
             return False
-        if conventions.of_generator(self.origin) or conventions.draws(self.name):
+        if conventions.of_generator(self.origin) or conventions.draws(self.name) or self._takes("random_state"):
             return True
-        return has(reach(self.owner | self.given), Trait.RANDOM) and not conventions.only_reads(self.name)
+        may_draw = self.name == "split" or not conventions.only_reads(self.name)
+        return may_draw and has(reach(self.owner | self.given), Trait.RANDOM)
 
     def result(self, *, plots: bool) -> Value:
         """Return its result, with what that shares with the arguments."""

@@ -44,6 +44,7 @@ class Trait(IntEnum):
     INSTANCE = auto()  # A method of an object that contains it may change it, as a pipeline fits its stages.
     ITERATOR = auto()  # Each use changes it.
     LOCAL = auto()  # A copy of it is of no use, so the statements that use it run together.
+    ADVANCED = auto()  # It was given to `next`, so it may be a generator.
     FIGURE = auto()
     WIDGET = auto()  # Its methods need the notebook.
     TABLE = auto()  # It is known to be a table or an array, whose arithmetic changes no item in place.
@@ -157,6 +158,13 @@ def has(value: Iterable[Object], trait: Trait) -> bool:
     return any(trait in each.traits for each in value)
 
 
+def mark(value: Value, trait: Trait) -> None:
+    """Give objects a trait that only their use has shown."""
+    for each in value:
+        if Trait.CONSTANT not in each.traits and each.code is None:
+            each.traits.add(trait)
+
+
 def is_table(value: Value) -> bool:
     """Whether a value is certain to be a table or an array."""
     return bool(value) and all(Trait.TABLE in each.traits for each in value)
@@ -262,7 +270,8 @@ class Existing:
             made.traits.add(Trait.TABLE)
         if defines(kind, "default_factory"):
             made.traits.add(Trait.GROWS)
-        if conventions.draws_later(kind.__name__) and attribute_of(real, "random_state") is None:
+        shuffles = package == "sklearn" and attribute_of(real, "shuffle") is True
+        if (shuffles or conventions.draws_later(kind.__name__)) and attribute_of(real, "random_state") is None:
             made.traits.add(Trait.RANDOM)
         if package == "numpy" and type(base := attribute_of(real, "base")).__name__ == "ndarray":
             made.traits.add(Trait.VIEW)

@@ -9,6 +9,7 @@ import math
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from types import ModuleType
 from typing import Any
@@ -88,6 +89,15 @@ def statements_of(source: Source, namespace: Mapping[str, object]) -> list[Writt
         rest = source.lines[(last.end_lineno or 0) - 1].encode()[last.end_col_offset :]
         found[-1].has_value = not rest.lstrip().startswith(b";")
     return found
+
+
+def import_ahead(text: str, namespace: Mapping[str, object]) -> None:
+    """Import the modules with which a cell begins, so that their functions can be read. It assigns no variable."""
+    with suppress(Exception):  # The cell raises it again, with its line.
+        for each in statements_of(Source(text, namespace), namespace) if "import" in text else ():
+            if not isinstance(each.node, ast.Import | ast.ImportFrom):
+                break  # Any other line can decide what a later import does.
+            exec(compile(ast.Module([each.node], []), FILENAME, "exec"), {"__name__": "__main__"})  # noqa: S102
 
 
 def _refuse_await(source: Source, statement: ast.stmt) -> None:

@@ -32,6 +32,7 @@ from mpreg_lab.workflow.steps.blocks import (
 )
 from mpreg_lab.workflow.steps.step_options import option_name
 
+from . import conventions
 from .effects import position_of
 from .flow import Flow, Rules, Statement, Version, flow_of
 from .joining import Groups, link, shows
@@ -236,6 +237,8 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
         for each in (*call.args, *(keyword.value for keyword in call.keywords)):
             if isinstance(each, ast.GeneratorExp) and (not has_result(each) or ast.unparse(call.func) == "next"):
                 return True
+            if isinstance(each, ast.Attribute) and conventions.of_streams(ast.unparse(each)):
+                return True  # The stream of the notebook cannot be sent.
             if each in effects.local or (has_result(each) and not isinstance(each, ast.BinOp) and is_misread(each)):
                 return True
         return False
@@ -699,7 +702,8 @@ def _why_not_apart(statement: Statement, group: Sequence[Statement]) -> str:
         return ""
     if written.options:
         return "depend on each other"
-    if statement.changed and (effects.called or has(effects.changes, Trait.INSTANCE)):
+    is_stored = isinstance(written.node, ast.Assign) and not effects.assigns  # That is the change, as in `df["a"] =`.
+    if statement.changed and (effects.called or (has(effects.changes, Trait.INSTANCE) and not is_stored)):
         return f"may change {statement.changed[0]!r}"
     if effects.called and Act.DRAWS in effects.acts and any(each.seeded is not None for each in group):
         return "draw from one seeded generator"

@@ -26,7 +26,9 @@ MARKED = re.compile(f"{re.escape(ERROR_MARK)}([^\n]*?(?:\n|(?={re.escape(END_MAR
 
 FIGURE_MARK = "\x1b_3"
 """In the output of a step, it begins a figure: see `figure_mark`."""
-FIGURE = re.compile(f"{FIGURE_MARK}([A-Za-z0-9+/=]*)\x1b\\\\\n")
+OPEN_FIGURE_MARK = f"{FIGURE_MARK}!"
+"""It begins a figure that was still open at the end of its step. These are the end of the output."""
+FIGURE = re.compile(f"{FIGURE_MARK}!?([A-Za-z0-9+/=]*)\x1b\\\\\n")
 MOST_FIGURES = 100
 """How many figures of one loop a notebook shows."""
 

@@ -176,6 +176,11 @@ CELLS = {
         "import re\np = re.compile('a.')\nm = p.search('cab')\nx = m.group()",
         "table().to_html('t.html')\nPath('t.html').rename('u.html')\nx = Path('u.html').read_text()",
     ],
+    "iterators": ["t = table()\ni = t.items()\na = next(i)\nx = next(i)"],
+    "methods as arguments": [
+        "from sklearn.preprocessing import LabelEncoder\ne = LabelEncoder()\na = table().apply(e.fit_transform)\n"
+        "x = e.classes_"
+    ],
     "definitions": [
         "import xml.dom.minidom\nx = xml.dom.minidom.parseString('<a/>').firstChild.tagName",
         "from math import *\nx = floor(heavy(old) + pi)",
@@ -676,3 +681,54 @@ def test_a_seed_counts_in_a_cell_that_is_not_plain_python(cluster, notebook, ear
     script = script_of("x = np.random.rand()", notebook, assigns=True)
 
     assert cluster.run(script.workflow)["x"] == np.random.RandomState(3).rand()
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "import matplotlib.pylab as pl\npl.bar([1], [2])\npl.title('a')",
+        "from matplotlib.patches import Circle\nc = Circle((0, 0))\nplt.gca().add_patch(c)\nc.set_color('k')",
+        "charts.bars(old)\nplt.title('a')",
+        "a = charts.bars(old)\na.set_title('a')",
+        "a = charts.dots(old)",
+    ],
+)
+def test_lines_draw_one_figure_whatever_their_functions_are_named(cluster, notebook, charts, lines):
+    text = f"{lines}\nplt.savefig('a.png', dpi=20)\nplt.close()"
+    execute("import charts, matplotlib.pyplot as plt", notebook)
+    execute(text.replace("a.png", "b.png"), dict(notebook))
+
+    cluster.run(script_of(text, notebook).workflow)
+
+    assert Path("a.png").read_bytes() == Path("b.png").read_bytes()
+
+
+@pytest.fixture
+def charts(tmp_path, monkeypatch):
+    """A library whose functions draw."""
+    folder = tmp_path / "site-packages"
+    folder.mkdir()
+    (folder / "charts.py").write_text(
+        "import matplotlib.pyplot as plt\ndef bars(v): return plt.bar(v, v)[0].axes\ndef dots(v, ax=None): bars(v)"
+    )
+    monkeypatch.syspath_prepend(folder)
+    yield
+    sys.modules.pop("charts", None)
+
+
+@pytest.mark.parametrize("call", ["list(folds.split(a))", "list(KFold(2, shuffle=True).split(a))", "cluster_of(a, 3)"])
+def test_a_library_that_takes_a_seed_follows_the_global_one_without_it(cluster, notebook, call):
+    execute("from sklearn.model_selection import KFold\nfolds = KFold(2, shuffle=True)\na = np.eye(30)", notebook)
+    execute("from sklearn.cluster import kmeans_plusplus as cluster_of", notebook)
+    text = f"import math\nnp.random.seed(0)\nx = repr({call})\ny = np.random.rand()"
+    expected = execute(text, dict(notebook))
+
+    run = cluster.run(script_of(text, notebook).workflow)
+
+    assert (run["x"], run["y"]) == (expected["x"], expected["y"])
+
+
+def test_a_list_for_a_column_gets_no_message(notebook):
+    execute("t = table()", notebook)
+
+    assert parse("a = pd.DataFrame(t)\na.columns = [str(k) for k in (1, 2)]", notebook).doubts == ()
