@@ -4,6 +4,7 @@ import math
 import pickle
 
 import numpy as np
+import pandas as pd
 
 from mpreg_lab.values.packing.moved_values import LocalPickle
 from mpreg_lab.values.packing.nans import dump_plain
@@ -30,3 +31,20 @@ def test_a_constant_can_be_anywhere_at_the_end_of_a_frame():
     for padding in range((1 << 16) - 50, 1 << 16):
         values = [bytes(padding), np.nan, math.nan, "end"]
         assert loads((dump_plain(values), ())) == values, padding
+
+
+def test_a_table_with_texts_is_pickled_once():
+    pickled = []
+
+    class Counted:
+        def __reduce__(self):
+            pickled.append(self)
+            return int, ()
+
+    table = pd.DataFrame({"shop": ["north", "south"], "note": pd.array(["a", None], dtype="string")})
+
+    found, _ = loads(pack_value((table, Counted())))
+
+    assert len(pickled) == 1
+    pd.testing.assert_frame_equal(found, table)
+    assert getattr(found["shop"].dtype, "na_value", np.nan) is np.nan

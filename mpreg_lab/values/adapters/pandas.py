@@ -27,6 +27,7 @@ def rules_for(kind: type) -> Rules | None:
     is_table = kind in (pandas.DataFrame, pandas.Series)
     is_constant = kind in (pandas.Timestamp, pandas.Timedelta, pandas.Period, type(pandas.NA), type(pandas.NaT))
     return Rules(
+        reduce=_reduce_text_dtype if kind is pandas.StringDtype else None,
         copy=_copy_frame if is_table else share if is_constant else None,
         contents=_contents,
         size=_size,
@@ -35,6 +36,18 @@ def rules_for(kind: type) -> Rules | None:
         is_container=hasattr(kind, "__len__"),
         is_reliable=True,
     )
+
+
+def _reduce_text_dtype(dtype: Any) -> Any:
+    """Keep its NaN out of the pickle, which would then be made a second time: see `nans.py`. Most tables have texts."""
+    if type(dtype.na_value) is not float:
+        return NotImplemented
+    return type(dtype), (dtype.storage, _Nan())  # The dtype replaces any NaN by that of NumPy.
+
+
+class _Nan:
+    def __reduce__(self) -> tuple[Any, ...]:
+        return float, ("nan",)
 
 
 def rows_of(table: Any) -> Iterator[Any]:
