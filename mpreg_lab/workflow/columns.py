@@ -43,7 +43,7 @@ def fill(column: list[Any] | Column[Any], keys: Sequence[int], value: Any) -> No
 def are_all(column: Sequence[T], keys: Sequence[int], value: T) -> bool:
     """Whether all these rows have a value."""
     if type(column) is Column and type(keys) is range:
-        return all(values.count(value) == len(values) for _, values in column.pieces(keys))
+        return column.are_all(keys, value)
     return read(column, keys).count(value) == len(keys)
 
 

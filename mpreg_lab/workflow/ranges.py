@@ -255,6 +255,14 @@ class Column(Sequence[T]):
             yield range(single, start), Same(self[single], 1)
         yield from self._of_spans(start, keys.stop)
 
+    def are_all(self, keys: range, value: object) -> bool:
+        """Whether all these rows have a value."""
+        if keys and not within(keys, self._single):
+            span = self._span_at(keys.start)
+            if keys.stop <= span.stop and type(span.values) is Same:  # As for the items between two failures.
+                return bool(span.values.value == value)
+        return all(values.count(value) == len(values) for _, values in self.pieces(keys))
+
     def _of_spans(self, start: int, stop: int) -> Iterator[tuple[range, Sequence[T]]]:
         while start < stop:
             span = self._span_at(start)

@@ -287,6 +287,15 @@ class Turn:
             Context().run(user_line(frame).warn, _DEADLOCK.format(_STUCK_S))
 
     def _take(self) -> None:
+        if _holder.get(None) is not self:  # Otherwise, it has kept the turn since the last item of its batch.
+            self._wait()
+        for name in _LIBRARIES:
+            if name in self._found:
+                self.use(name, sys.modules[name])
+            elif name in sys.modules:
+                self.use(name, importlib.import_module(name))  # It waits if another thread is importing it.
+
+    def _wait(self) -> None:
         began_s = runtime.monotonic()
         pause_s = _FIRST_PAUSE_S
         while _holder.setdefault(None, self) is not self:
@@ -298,11 +307,6 @@ class Turn:
             if _lending and (holder := _holder.get(None)) is not None:
                 holder.warn_if_stuck()
         _waiting.discard(self)
-        for name in _LIBRARIES:
-            if name in self._found:
-                self.use(name, sys.modules[name])
-            elif name in sys.modules:
-                self.use(name, importlib.import_module(name))  # It waits if another thread is importing it.
 
     def _pass_on(self) -> None:
         if _holder.get(None) is not self:

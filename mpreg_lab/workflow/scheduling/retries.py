@@ -18,11 +18,11 @@ LONGEST_DELAY_S = 86_400.0
 """If it asks for more than this, its step is not retried. The header may be a time since 1970."""
 _MOST_CAUSES = 4
 _MOST_DOUBLINGS = 60
-_PLACES: tuple[Callable[[Any], Any], ...] = (
-    lambda error: error.retry_after,
-    lambda error: _header(error.headers),  # urllib, aiohttp
-    lambda error: _header(error.response.headers),  # requests, httpx, and clients that use them
-)
+_PLACES: dict[str, Callable[[Any], Any]] = {
+    "retry_after": lambda value: value,
+    "headers": lambda headers: _header(headers),  # urllib, aiohttp
+    "response": lambda response: _header(response.headers),  # requests, httpx, and clients that use them
+}
 
 
 def kinds_of(kind: type) -> tuple[str, ...]:
@@ -75,9 +75,10 @@ def asked_delay_s(error: BaseException, now: float) -> float | None:
     """
     cause: Any = error
     for _ in range(_MOST_CAUSES):
-        for find in _PLACES:
+        for name, find in _PLACES.items():
             with suppress(Exception):  # attributes of a user's exception
-                if math.isfinite(found_s := _seconds(find(cause), now)):
+                attribute = getattr(cause, name, None)
+                if attribute is not None and math.isfinite(found_s := _seconds(find(attribute), now)):
                     return max(0.0, found_s)
         if (cause := cause.__cause__) is None:
             break

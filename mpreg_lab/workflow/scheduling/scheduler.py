@@ -404,7 +404,8 @@ class RunScheduler:
         if self.attempts.node[keys[-1]] == POOL and event.worker is not None:
             self.attempts.batch_taken_from_pool(keys, event.worker)
         node = self.attempts.node[keys[0]]
-        step = self._steps[keys[0]]
+        common = self.rows.common_step(keys) if type(keys) is range else None
+        step = common or self._steps[keys[0]]
         is_late = step.timeout_s is not None and max(map(sub, event.ended_s, event.started_s)) > step.timeout_s
         if node is None or self._batcher is None or is_late or not self._can_end_together(node, keys):
             self._return_singly(event)
@@ -433,7 +434,7 @@ class RunScheduler:
         # Batches from before the steps became slower would hide that, because they have thousands of brief ones.
         is_recent = (table.sent_s[keys[0]] or 0.0) >= self._policy.slowed_s
         self._batcher.ended_many(node, step, keys, event.total_s if is_recent else None)
-        if type(keys) is range and self.rows.common_step(keys) is not None:
+        if type(keys) is range and common is not None:
             self.results.items_ended(keys, can_repeat=step.retries > 0)
         elif self.results.counts:
             for key in keys:
