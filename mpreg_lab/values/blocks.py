@@ -51,6 +51,9 @@ class BlockKind(StrEnum):
     Each reader makes a shallow copy of it."""
 
 
+_OF_OBJECTS = (BlockKind.OBJECTS, BlockKind.REFERRING)
+
+
 class Block(msgspec.Struct, frozen=True, array_like=True):
     """Consecutive items."""
 
@@ -176,29 +179,38 @@ def items_in(block: Block, numbered: Sequence[Any] = ()) -> Sequence[Item]:
     Args:
         numbered: The values that it refers to.
     """
-    payload = block.value
-    if block.kind is BlockKind.REFERRING:
-        return list(map(ToCopy, load_referring(payload, numbered)))
-    # Not the value that the payload would keep: within a process, the run has it until its end.
-    items: Sequence[Item] = payload.value() if payload.is_loaded else payload.copy()
-    return list(map(ToCopy, items)) if block.kind is BlockKind.OBJECTS else items
+    items = _loaded(block, numbered)
+    return list(map(ToCopy, items)) if block.kind in _OF_OBJECTS else items
 
 
 def items_for_calls(block: Block, numbered: Sequence[Any] = ()) -> Sequence[Item]:
     """Same as `items_in`, for a node that usually reads each item of a packed block once."""
-    if block.kind is not BlockKind.OBJECTS:
-        return items_in(block, numbered)
-    items = block.value.copy()
-    return _SeparateItems(block, items) if owns_parts(items) else list(map(ToCopy, items))
+    items = _loaded(block, numbered)
+    if block.kind not in _OF_OBJECTS:
+        return items
+    if owns_parts(items):
+        return _SeparateItems(items, partial(items_in, block, numbered))
+    return list(map(ToCopy, items))
+
+
+def _loaded(block: Block, numbered: Sequence[Any]) -> Sequence[Item]:
+    payload = block.value
+    items: Sequence[Item]
+    if block.kind is BlockKind.REFERRING:
+        items = load_referring(payload, numbered)
+    else:
+        # Not the value that the payload would keep: within a process, the run has it until its end.
+        items = payload.value() if payload.is_loaded else payload.copy()
+    return items
 
 
 class _SeparateItems(Sequence[Item]):
     """Loaded items that have no part in common. Each is given away without a copy, and is then no longer here."""
 
-    def __init__(self, block: Block, items: list[tuple[Any, ...]]) -> None:
-        self._count = block.count
+    def __init__(self, items: Sequence[Item], load_again: Callable[[], Sequence[Item]]) -> None:
+        self._count = len(items)
         self._unused = dict(enumerate(items))
-        self._originals = cache(partial(items_in, block))
+        self._originals = cache(load_again)
 
     def __len__(self) -> int:
         return self._count

@@ -204,7 +204,8 @@ def _texts(values: Sequence[Any]) -> tuple[ParameterValue, ...] | None:
     found: list[ParameterValue] = []
     known: dict[int, ParameterValue] = {}
     meanings: dict[ParameterValue, Hashable] = {}
-    for value in [_without_numpy(value) for value in values]:  # A list, because objects are identified by their id.
+    alive = []  # Objects are identified by their id.
+    for value in map(_without_numpy, values):
         if _is_simple(value):
             found.append(value)
             continue
@@ -213,13 +214,17 @@ def _texts(values: Sequence[Any]) -> tuple[ParameterValue, ...] | None:
             if len(known) == _MOST_OBJECTS or meanings.setdefault(text, meaning) != meaning:
                 return None
             known[id(value)] = text
+            alive.append(value)
         found.append(known[id(value)])
     return tuple(found)
 
 
 def _numbers(values: Sequence[Any]) -> tuple[int, ...]:
     """Number the different values."""
-    few = len(set(map(id, values))) <= _MOST_OBJECTS
+    count = len(set(map(id, values)))
+    few = count <= _MOST_OBJECTS
+    if not few and count == len(values):
+        return tuple(range(count))
     numbers: dict[Hashable, int] = {}
     return tuple([numbers.setdefault(_described(v)[1] if few else id(v), len(numbers)) for v in values])
 

@@ -104,7 +104,7 @@ def snapshot_of(items: list[tuple[Any, ...]], *, is_pickled: bool) -> Payload | 
         None if the calls need rows of their own: they are large, or depend on other steps. Also if they cannot be
         sent, because adding a row names the argument.
     """
-    if futures_in(items) or find(items, Ref):
+    if find(items, (CallFuture, Ref)):
         return None
     try:
         if is_pickled:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import FunctionType
 from typing import Any
 
-from mpreg_lab.values.blocks import LARGEST_BYTES, Block, BlockKind
+from mpreg_lab.values.blocks import LARGEST_BYTES, Block, BlockKind, size_of
 from mpreg_lab.values.copies.copying import IMMUTABLE, SubmittedMemo, copied
 from mpreg_lab.values.copies.repeats import Repeat, repeats_in
 from mpreg_lab.values.items import FlatArguments
@@ -23,13 +24,16 @@ _FEWEST_USES = 3
 """In pairs of neighbours, each value occurs twice. No node needs all of them."""
 _OF_SOME_BYTES = 64 << 20
 """Each node receives all repeated values. Those that only some items have may take this much together."""
+_CODE_BYTES = 16 << 10
+"""A class or function is pickled with the variables that it uses. A larger one would crowd the items out of blocks."""
 
 
 class ItemPacker:
     """Makes the blocks for some calls. See `blocks.Packer`.
 
     Args:
-        prepare: Sends the classes of items before they are packed. Returns False if they need rows of their own.
+        prepare: Sends the classes of items before they are packed. Returns the classes and functions in all items,
+            or None if they need rows of their own.
         is_pickled: Whether the nodes are in other processes.
         is_cached: Whether the calls use the cache.
         finds_repeats: Whether repeated values may be kept out of the blocks.
@@ -37,7 +41,7 @@ class ItemPacker:
 
     def __init__(
         self,
-        prepare: Callable[[list[tuple[Any, ...]]], bool],
+        prepare: Callable[[list[tuple[Any, ...]]], tuple[Any, ...] | None],
         *,
         is_pickled: bool,
         is_cached: bool,
@@ -47,6 +51,7 @@ class ItemPacker:
         self._is_pickled = is_pickled
         self._is_cached = is_cached
         self._finds_repeats = finds_repeats
+        self._finds_code = finds_repeats and is_pickled
         self._searched = 0
         self._of_some_bytes = 0
         self._repeated: dict[int, Any] = {}
@@ -78,13 +83,24 @@ class ItemPacker:
 
     def block(self, items: list[tuple[Any, ...]]) -> Block | None:
         """Return a snapshot of the arguments of some calls. None: they are too large, or need rows of their own."""
-        if not self._prepare(items):
+        code = self._prepare(items)
+        if code is None:
             return None
+        block = self._block(items)
+        if self._finds_code and (block is None or size_of(block) > _CODE_BYTES * len(items)):
+            self._finds_code = False
+            large = {id(each): each for each in code if _is_large_code(each)}
+            if large:
+                self._repeated |= large
+                return self._block(items)
+        return block
+
+    def _block(self, items: list[tuple[Any, ...]]) -> Block | None:
         if not self._repeated:
             value = snapshot_of(items, is_pickled=self._is_pickled)
             return None if value is None else Block(len(items), value, BlockKind.OBJECTS)
         new = [value for address, value in self._repeated.items() if address not in self._parts]
-        if any(find((items, new), kind, skipped=self._numbers) for kind in (CallFuture, Ref)):
+        if find((items, new), (CallFuture, Ref), skipped=self._numbers):
             return None
         try:
             for value in new:
@@ -102,7 +118,8 @@ class ItemPacker:
         parts = {id(value): value}
 
         def note(part: Any) -> None:
-            if type(part) not in IMMUTABLE and type(part) is not tuple:
+            is_marker = type(part) is object
+            if is_marker or (type(part) not in IMMUTABLE and type(part) is not tuple):
                 parts[id(part)] = part
 
         if self._is_pickled:
@@ -125,12 +142,29 @@ class ItemPacker:
         if not self._repeated:
             return None
         numbered = [self._parts[address] for address in self._numbers]
-        whole = [value for value in numbered if id(value) in self._repeated]
+        whole = [value for value in numbered if id(value) in self._repeated and not _is_code(value)]
         if not self._is_pickled:
             return Payload(copied((numbered, whole), self._memo))
         payload = Payload.packed(*pack_value((numbered, whole)))
         is_shared = may_share and payload.size_bytes >= SHARED_BYTES and payload.share()
         return payload if is_shared else payload.snapshot()
+
+
+def _is_code(value: Any) -> bool:
+    """Whether a value is a class or a function of the top level. Each item can have a closure of its own."""
+    if type(value) is FunctionType:
+        return "<" not in value.__qualname__
+    return issubclass(type(value), type)
+
+
+def _is_large_code(value: Any) -> bool:
+    if not _is_code(value):
+        return False
+    try:
+        head, buffers = pack_value(value)
+    except CannotTravelError:  # Adding a row names the argument.
+        return False
+    return len(head) + sum(map(len, buffers)) > _CODE_BYTES
 
 
 class _LocalItems(Payload):

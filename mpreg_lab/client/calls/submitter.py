@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import weakref
 from collections import deque
 from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
@@ -35,6 +36,7 @@ from mpreg_lab.protocol.messages import Each, NewSteps, OfLoop, SharedArgument
 from mpreg_lab.step_context import has_seed, is_in_step
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.values.blocks import Block, TableBlocks, blocks_of, blocks_of_parts
+from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.copies.copying import SubmittedMemo, copied_arguments, is_handle_class
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.payload import CannotTravelError, Payload
@@ -430,15 +432,17 @@ class Submitter:
         is_pickled = self.pickles_arguments()
 
         @cache
-        def send_classes() -> None:
-            objects = calls.source if isinstance(calls, TableBlocks) else calls.values
-            self._prepare((replace(step, args=(*step.args, objects)),), uses_earlier=False, doing="map()")
+        def send_classes() -> tuple[Any, ...]:
+            found = only_references(calls.source if isinstance(calls, TableBlocks) else calls.values)
+            # Their code stands in for the items, which `_prepare` would search up to four times.
+            code = (*found.references, *map(sys.modules.get, found.libraries))
+            self._prepare((replace(step, args=(*step.args, code)),), uses_earlier=False, doing="map()")
+            return found.references
 
-        def prepare(items: list[tuple[Any, ...]]) -> bool:
+        def prepare(items: list[tuple[Any, ...]]) -> tuple[Any, ...] | None:
             if self.needs_rows is not None and self.needs_rows({type(value) for item in items for value in item}):
-                return False
-            send_classes()
-            return True
+                return None
+            return send_classes()
 
         packer = ItemPacker(prepare, is_pickled=is_pickled, is_cached=bool(step.cache), finds_repeats=finds_repeats)
         if isinstance(calls, TableBlocks):

@@ -27,7 +27,7 @@ from mpreg_lab.engine.settings.seeds import Turn, seed_of
 from mpreg_lab.errors import MpregError
 from mpreg_lab.node.functions import Function
 from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, CallFailed, CallReturned, Chain, spans_of
-from mpreg_lab.step_context import set_step
+from mpreg_lab.step_context import enter_step, set_step
 from mpreg_lab.system import after_fork
 from mpreg_lab.values.blocks import Block, BlockKind, Blocks, InBlock, arguments_of, for_call, items_in
 from mpreg_lab.values.copies.copying import (
@@ -70,6 +70,8 @@ class BatchCalls(Sequence[Call]):
 
     Attributes:
         caching: The cache options of the calls that are items.
+        line: The name of the loop whose items they are. None: they are rows of their own.
+        others: The calls that are no items, by their positions.
         todo: The positions of the calls that have not begun. Threads take from it without a lock.
         done: The key, start, end and result of each call that has not been reported, in one flat list. A tuple for
             each would keep the garbage collector busy.
@@ -100,6 +102,8 @@ class BatchCalls(Sequence[Call]):
         self._blocks = Blocks(batch.blocks)
         self._is_of_loop = not batch.names  # Otherwise, its block was made for this batch alone.
         self._calls = dict(batch.calls)
+        self.others = {} if self._is_of_loop else batch.calls
+        self.line = batch.line if self._is_of_loop else None
 
     def __len__(self) -> int:
         return len(self.keys)
@@ -244,15 +248,24 @@ def make_batch(
         make_call: Makes one call like any other.
         put: Stores the outcome of the current call.
     """
-    others = calls.batch.calls
+    others = calls.others
     can_be_quick = function is not None and job.unfetched is None and not caller.shares_values
     if calls.caching is not None:
         can_be_quick = False
         job.ahead = LookAhead(job.run, job.origin, calls.caching, partial(calls.following, job, caller))
     calls.began_s = runtime.monotonic()
     position: int | None = next(calls.todo, None)
+    is_set_up = can_be_quick and calls.line is not None and caller.latest_loop.is_set_up(job.run, calls.line)
+    if is_set_up and position is not None:
+        enter_step(job.run, calls.steps[position], 1, caller.node, job.printed)
+        calls.load(job, caller)
     while position is not None:
-        # The first call is made like any other: it is measured, and sets up what the others use.
+        if is_set_up and position not in others and not caller.memory.is_tight:
+            assert function is not None
+            position = _make_quick_calls(job, calls, position, function, caller, journal, put)
+            if position is None:
+                break
+        # The first call of a loop is made like any other: it is measured, and sets up what the others use.
         job.position = position
         call = calls[position]
         if job.unfetched is not None:
@@ -263,10 +276,7 @@ def make_batch(
             # After the first call, which has imported what the items need as part of a step.
             calls.load(job, caller)
         position = next(calls.todo, None)
-        is_set_up = can_be_quick and job.printed.place is not None  # A call that was dropped has set up nothing.
-        if position is not None and position not in others and is_set_up and not caller.memory.is_tight:
-            assert function is not None
-            position = _make_quick_calls(job, calls, position, function, caller, journal, put)
+        is_set_up = can_be_quick and call.key not in job.dropped  # A call that was dropped has set up nothing.
     job.ahead = None
 
 
@@ -298,7 +308,8 @@ def _make_quick_calls(
         calls.steps = list(calls.steps)
     keys = calls.keys
     steps = calls.steps
-    others = calls.batch.calls
+    others = calls.others
+    are_rows = calls.line is None  # The pickled items of a loop are plain data.
     todo = calls.todo
     printed = job.printed
     state = caller.process_state
@@ -318,12 +329,14 @@ def _make_quick_calls(
     entered = calls.without_arguments(position)
     shares = caller.shares(entered)
     bound = None if sent is None else sent.originals
-    repeated = None if shares else calls.repeated
+    repeated = None if shares or calls.repeated is None or not calls.repeated.values else calls.repeated
     copies = None
     if bound is not None or repeated or (not shares and compares_with_markers(called)):
         # Only loops have the option that the notice names.
         copies = _Copies(called, bound, repeated, None if entered.loop is None else costs_of(caller.node, run))
-    classes = KnownClasses() if job.pack else None
+    classes = None
+    if job.pack:
+        classes = KnownClasses(None if calls.line is None else caller.latest_loop.begin_batch(run, calls.line))
     result_bytes = 0 if entered.loop is None else entered.loop.result_bytes
     submitted = entered.submitted
     context = None
@@ -373,7 +386,7 @@ def _make_quick_calls(
                     args = first + item
                     kwargs = no_keywords
                     has_objects = False
-                elif has_objects := may_have_objects(item):
+                elif has_objects := type(item) is ToCopy or (are_rows and may_have_objects(item)):
                     args, kwargs = received(_arguments, item, first)
                 else:
                     args, kwargs = arguments_in(item, *first)

@@ -64,6 +64,7 @@ from .cached_call import CachedCall
 from .copy_costs import costs_of, notice_of_copies
 from .hand_over import Captured, capture
 from .jobs import Job
+from .latest_loop import LatestLoop
 from .loading import LoadedBlocks
 from .module_copies import modules
 from .process_state import ProcessState
@@ -131,6 +132,7 @@ class Caller:
         self._process = os.getpid()  # A function can fork it.
         self._sent: WeakKeyDictionary[Payload, dict[object, SentFunction]] = WeakKeyDictionary()
         self.blocks = LoadedBlocks()
+        self.latest_loop = LatestLoop()
         self.repeated = RepeatedOnNode()
         self._call_on_loop = partial(awaiting.call_on_loop, asyncio.get_running_loop())
         self.node = node

@@ -225,6 +225,7 @@ class NodeCalls:
             self._origins.pop(run, None)
             self._received.pop(run, None)
             self.executor.caller.blocks.forget(run)
+            self.executor.caller.latest_loop.forget(run)
             forget_run(run)
             self._return_memory_soon()
 

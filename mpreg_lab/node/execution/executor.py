@@ -361,6 +361,7 @@ class Executor:
         if type(calls := job.calls) is BatchCalls:
             function, is_async = self.find(calls.function) or (None, False)
             if not is_async:
+                job.printed.place = self.node_values, calls.keys[0], 0
                 make_batch(job, calls, function, self.caller, self.journal, self._make_call, self._put)
                 with self._lock:
                     self._take_done(job, calls)

@@ -37,7 +37,7 @@ from types import (
 from typing import Any, ForwardRef, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
 
 from mpreg_lab.values.copies.class_rules import rules_of
-from mpreg_lab.values.copies.copying import is_plain_class
+from mpreg_lab.values.copies.copying import OPEN_CONTAINERS, is_plain_class
 from mpreg_lab.values.copies.reducers import (
     NAMED_SENTINEL,
     exception_parts,
@@ -508,6 +508,8 @@ def _reducer_of(kind: type) -> Callable[[Any], Any] | None:
 
 def _parts_with_code(items: list[Any], kind: type) -> list[Any] | None:
     """Return the parts of many objects that can lead to code, without pickle's slow protocol. None: it is needed."""
+    if kind in OPEN_CONTAINERS:
+        return gc.get_referents(*items)
     if is_library(module_of(kind)):
         is_data = module_of(kind).startswith("pathlib") and issubclass(kind, PurePath)
         return [] if is_data or (module_of(kind) == "numpy" and all(map(rules_of(kind).is_flat, items))) else None

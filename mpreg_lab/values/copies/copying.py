@@ -11,7 +11,7 @@ import gc
 import operator
 import re
 import sys
-from collections import deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone
@@ -32,6 +32,7 @@ from types import (
     MethodType,
     ModuleType,
     NotImplementedType,
+    SimpleNamespace,
     TracebackType,
     UnionType,
 )
@@ -558,16 +559,20 @@ def is_plain_class(kind: type) -> bool:
 
 def _shows_parts(kind: Any) -> bool:
     """Whether the garbage collector knows all parts of an object. Classes with hidden parts define their pickling."""
-    return bool(
+    return kind in OPEN_CONTAINERS or bool(
         kind.__reduce_ex__ is object.__reduce_ex__
         and kind.__reduce__ is object.__reduce__
-        # That of a model of pydantic returns its slots.
-        and (kind.__getstate__ is object.__getstate__ or module_of(kind.__getstate__) == "pydantic.main")
+        # Those of pydantic's models and of frozen dataclasses return their slots.
+        and (
+            kind.__getstate__ is object.__getstate__ or module_of(kind.__getstate__) in ("pydantic.main", "dataclasses")
+        )
         and (issubclass(kind, tuple) or not hasattr(kind, "__getnewargs__"))
     )
 
 
 _DEEPEST = 50
+OPEN_CONTAINERS = frozenset((Counter, defaultdict, deque, SimpleNamespace))
+"""They define their pickling, but have no hidden parts."""
 
 
 def _references(value: Any) -> int:

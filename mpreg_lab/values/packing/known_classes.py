@@ -26,6 +26,8 @@ from .pickling import is_inline, pack_by_value
 
 WithClasses = tuple[bytes, bytes]
 """The definitions of classes, and a pickle that needs them."""
+PackedClasses = dict[int, tuple[type, bytes, bytes]]
+"""Classes with their digests and pickles, by their addresses."""
 
 MOST_CLASS_BYTES = 1 << 20
 """The journal of a node must hold the definitions. They include the global variables that methods use."""
@@ -36,10 +38,14 @@ _loaded: WeakValueDictionary[bytes, type] = WeakValueDictionary()
 
 
 class KnownClasses:
-    """Packs the results of one batch, on one thread. Their classes stay as they were when each was first packed."""
+    """Packs the results of one batch, on one thread.
 
-    def __init__(self) -> None:
-        self._classes = _Classes()
+    Args:
+        packed: The classes that earlier batches of the loop have packed. They stay as they were then.
+    """
+
+    def __init__(self, packed: PackedClasses | None = None) -> None:
+        self._classes = _Classes({} if packed is None else packed)
         self._pickler = _Pickler(self._classes)
         self._for_nans = _NanPickler(self._classes)
         self._had_nan = False
@@ -99,9 +105,9 @@ class _Classes:
         used: The pickles of those in the current value, by their digests.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, packed: PackedClasses) -> None:
         self.used: dict[bytes, bytes] = {}
-        self._packed: dict[int, tuple[type, bytes, bytes]] = {}
+        self._packed = packed
         self._definitions: dict[tuple[bytes, ...], bytes] = {}
 
     def reduce(self, kind: type) -> Any:

@@ -40,8 +40,10 @@ def is_container(value: object) -> bool:
     return not _BASES.isdisjoint(type(value).__mro__)
 
 
-def find(containers: Iterable[Any], kind: type, max_depth: float = math.inf, skipped: Iterable[int] = ()) -> list[Any]:
-    """Return the objects of a type in some containers, level by level. Each container is searched once.
+def find(
+    containers: Iterable[Any], kind: type | tuple[type, ...], max_depth: float = math.inf, skipped: Iterable[int] = ()
+) -> list[Any]:
+    """Return the objects of these types in some containers, level by level. Each container is searched once.
 
     Args:
         skipped: The addresses of containers that are not searched.
@@ -50,6 +52,7 @@ def find(containers: Iterable[Any], kind: type, max_depth: float = math.inf, ski
         TooDeepError: If a container can only be reached through more than `max_depth` levels.
     """
     found: list[Any] = []
+    wanted = {kind} if isinstance(kind, type) else set(kind)
     seen = set(skipped)
     level, depth = list(containers), 1
     while level:
@@ -59,9 +62,9 @@ def find(containers: Iterable[Any], kind: type, max_depth: float = math.inf, ski
         seen.update(by_address)
         items = _items_of_all(by_address.values())
         kinds = set(map(type, items))
-        if kind in kinds:
-            found += [item for item in items if type(item) is kind]
-            kinds.discard(kind)
+        if not kinds.isdisjoint(wanted):
+            found += [item for item in items if type(item) in wanted]
+            kinds -= wanted
         inner = {each for each in kinds - ATOMS if not _BASES.isdisjoint(each.__mro__)}
         level = [item for item in items if type(item) in inner] if inner else []
         depth += 1
