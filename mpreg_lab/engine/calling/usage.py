@@ -58,6 +58,8 @@ class Meter:
 
     def large_growth(self, now_s: float, *, alone: bool) -> int | None:
         """Return how much the process has grown since the last reading, if that is large. Measure anew from now on."""
+        if alone and self._alone and _process is not None and _process.cpu_s() < FILLING_S:
+            return None  # The items have waited. Reading the memory would take longer than all else that they need.
         grown_bytes = self.usage(0.0, alone=alone).memory_bytes or 0
         self.read(now_s, alone=alone)
         return grown_bytes if grown_bytes >= LARGE_BYTES else None
@@ -75,9 +77,13 @@ class _Process:
         self._cpu_s = runtime.process_time()
         self._memory.begin()
 
+    def cpu_s(self) -> float:
+        """Return the processor time since the last call of `read`."""
+        return runtime.process_time() - self._cpu_s
+
     def usage(self) -> Usage:
         """Return the usage since the last call of `read`."""
-        usage = Usage(runtime.process_time() - self._cpu_s)
+        usage = Usage(self.cpu_s())
         usage.memory_bytes = self._memory.growth_bytes()
         return usage
 

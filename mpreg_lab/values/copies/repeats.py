@@ -37,6 +37,8 @@ def repeats_in(arguments: Sequence[Any], known: Container[int]) -> Iterator[Repe
     level = arguments
     for _ in range(_LEVELS):
         kinds = set(map(type, level)) - _SMALL
+        if not kinds or (kinds <= _TEXTS and len(set(map(id, level))) == len(level)):
+            return
         level = list(compress(level, map(kinds.__contains__, map(type, level))))
         level = [value for value in level if type(value) not in _TEXTS or len(value) >= _REPEATED_BYTES]
         uses = Counter(map(id, level))
