@@ -16,6 +16,8 @@ from mpreg_lab.values.comparing.parts import variables_of
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.reducers import CarefulPickler
 from mpreg_lab.values.inspection.libraries import is_importable, is_library, module_of, unimportable
+from mpreg_lab.workflow.steps.attributes import signature_of
+from mpreg_lab.workflow.steps.wrappers import contents_of
 
 from .code_pickling import code_pickler
 
@@ -230,7 +232,8 @@ def _children(value: Any) -> Iterator[tuple[str, Any]]:
     elif isinstance(value, (staticmethod, classmethod)):
         yield "", value.__func__
     elif isinstance(value, partial):
-        yield from ((f".{name}", getattr(value, name)) for name in ("func", "args", "keywords"))
+        yield ".func", value.func
+        yield from _arguments_of(value)
     elif isinstance(value, type):
         # Python's own attributes, such as `_abc_impl`, are not pickled.
         yield from ((f".{name}", item) for name, item in vars(value).copy().items() if name[0] != "_" or callable(item))
@@ -243,6 +246,19 @@ def _children(value: Any) -> Iterator[tuple[str, Any]]:
             state = value.__getstate__()
         for name, item in (state if type(state) is dict else vars(value)).copy().items():
             yield f".{name}", item
+
+
+def _arguments_of(function: partial[Any]) -> Iterator[tuple[str, Any]]:
+    names = []
+    # The parameters of this package's own wrappers mean nothing to the user.
+    if contents_of(function)[0] is function.func:
+        with suppress(ValueError):
+            parameters = signature_of(function.func).parameters.values()
+            names = [each.name for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD]
+    for position, item in enumerate(function.args):
+        yield f"'s argument {names[position]!r}" if position < len(names) else f".args[{position}]", item
+    for name, item in function.keywords.items():
+        yield f"'s argument {name!r}", item
 
 
 _NOUNS = {

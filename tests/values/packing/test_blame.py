@@ -1,6 +1,8 @@
 """The error about a value that cannot be sent names the part that is the cause."""
 
 import threading
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,3 +19,15 @@ def test_an_attribute_of_a_function_is_named():
         check_serialisable(fetch, "fetch")
 
     assert (raised.value.path, raised.value.culprit) == ("fetch.guard", "a lock (_thread.lock)")
+
+
+def test_what_a_partial_function_binds_is_named_by_its_parameter():
+    def get(base, client, url):
+        pass
+
+    client = SimpleNamespace(lock=threading.Lock())
+
+    for function in (partial(get, "/", client), partial(get, client=client)):
+        with pytest.raises(CannotTravelError) as raised:
+            check_serialisable(function, "get")
+        assert raised.value.path == "get's argument 'client'.lock"
