@@ -19,6 +19,7 @@ from mpreg_lab import runtime
 from mpreg_lab.values.comparing.fingerprint import LARGE, Fingerprint, ReadOnce, fingerprint
 from mpreg_lab.values.comparing.parts import CODE, Parts, State
 from mpreg_lab.values.comparing.snapshots import Snapshots
+from mpreg_lab.values.copies.closures import state_of
 from mpreg_lab.values.copies.reducers import restored_generators
 from mpreg_lab.values.stand_in import as_buffers
 from mpreg_lab.values.unpickling import Packed, loads
@@ -69,15 +70,18 @@ class Copy:
         parts = parts_of_values(self.values, ReadOnce(snapshots))
         snapshots.end()
         self.effort = sum(part.fingerprint.effort for part in parts.found if part.attribute != CODE)
+        if any(part.fingerprint.unknown for part in parts.found):
+            return (object(),)  # Loading has created a part that can change unseen, such as an open file.
         return parts.state()
 
 
 class _BoundCopy(Copy):
-    """Values that all use the same functions and classes, whose variables may change."""
+    """A function and a list of its closures. Copies share classes and global variables, which may change."""
 
     def _read(self) -> State:
         self._snapshots = snapshots = Snapshots(self._snapshots)
-        found = fingerprint(self.values[0], snapshots)
+        function, closures = self.values
+        found = fingerprint((function, *map(state_of, closures)), snapshots)
         snapshots.end()
         self.effort = found.effort
         return (object(),) if found.unknown else (found.digest, *map(id, found.references))
@@ -129,7 +133,7 @@ def take(token: bytes, python: str, head: Any, *buffers: Any) -> Copy:
 
 
 def take_bound(token: bytes, packed: Packed) -> Any:
-    """Return a copy that no call uses of a function, which this process has packed in a list without its code."""
+    """Return a copy that no call uses of a function, which this process has packed without its code."""
     copy = _take(token, partial(loads, packed), _BoundCopy)
     return lend(copy, copy.values[0])
 

@@ -32,6 +32,7 @@ from mpreg_lab.system import after_fork
 from mpreg_lab.values.blocks import Block, BlockKind, Blocks, InBlock, arguments_of, for_call, items_in
 from mpreg_lab.values.copies.copying import (
     Memo,
+    StepMemo,
     copied,
     copied_arguments,
     copied_result,
@@ -472,26 +473,46 @@ class _Copies:
         self._values = [] if repeated is None else repeated.values
         self._repeated = repeated
         self._costs = costs if bound is not None or repeated else None
+        self._finds_markers = compares_with_markers(called)
+        # Copies that can cause no warning need no `received`, which takes longer than most of them.
+        is_plain = bound is not None and bound.are_prepared and not bound.generator_count
+        self._plain = bound if is_plain and not self._finds_markers else None
         self._are_brief = False
+        self._uncounted_s = 0.0
 
     def arguments(self, item: Item, first: tuple[Any, ...], printed: Printed) -> Arguments:
         # Reading the processor time takes as long as a brief copy, which cannot have waited for another thread anyway.
         before_s = None if self._are_brief else runtime.thread_time()
         began_s = runtime.monotonic()
-        arguments = received(self._copied, item, first)
-        ended_s = runtime.monotonic()
-        self._are_brief = ended_s - began_s < _BRIEF_COPY_S
-        processor_s = min(ended_s - began_s, _BRIEF_COPY_S) if before_s is None else runtime.thread_time() - before_s
-        if self._costs is not None and self._costs.add(began_s, ended_s, processor_s):
-            printed.add_notice(notice_of_copies(self._called, self._values))
+        arguments: Arguments
+        if self._plain is not None and type(item) is tuple:
+            arguments = (self._plain.copy_of(self._called, StepMemo()), *item), {}
+        elif self._plain is not None and not may_have_objects(item):
+            arguments = arguments_in(item, self._plain.copy_of(self._called, StepMemo()))
+        else:
+            arguments = received(self._copied, item, first, finds_markers=self._finds_markers)
+        took_s = runtime.monotonic() - began_s
+        if before_s is None and self._uncounted_s + took_s < _BRIEF_COPY_S:
+            self._uncounted_s += took_s
+        else:
+            self._count(began_s, took_s, before_s, printed)
         return arguments
 
-    def _copied(self, memo: Memo, item: Item, first: tuple[Any, ...]) -> Arguments:
+    def _count(self, began_s: float, took_s: float, before_s: float | None, printed: Printed) -> None:
+        self._are_brief = took_s < _BRIEF_COPY_S
+        processor_s = min(took_s, _BRIEF_COPY_S) if before_s is None else runtime.thread_time() - before_s
+        earlier_s = self._uncounted_s
+        self._uncounted_s = 0.0
+        if self._costs is not None and self._costs.add(began_s - earlier_s, began_s + took_s, processor_s + earlier_s):
+            printed.add_notice(notice_of_copies(self._called, self._values))
+
+    def _copied(self, memo: StepMemo, item: Item, first: tuple[Any, ...]) -> Arguments:
+        if self._bound is not None:
+            first = (self._bound.copy_of(self._called, memo),)
+            # The guards of the batch watch those of the original, from which nothing draws.
+            memo.bound_generators = self._bound.generator_count
         if self._repeated is not None and type(item) is ToCopy:
             self._repeated.begin_copy(memo, item)
-        if self._bound is not None:
-            self._bound.begin_copy(memo)
-            first = (copied(self._called, memo),)
         return _arguments(memo, item, first)
 
 

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from types import FunctionType, ModuleType
+from functools import cached_property
+from types import CellType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakValueDictionary
 
 from mpreg_lab.engine.lent_values import parts_of_values, take_bound
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.hashing import digest_of
+from mpreg_lab.values.copies.class_rules import rules_of
+from mpreg_lab.values.copies.originals import IsShared, needs_no_copy
 from mpreg_lab.values.packing.moved_values import LocalPickle
 from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.steps.wrappers import user_function
 
 _Buffers = Sequence[bytes | memoryview]
 
@@ -21,15 +25,26 @@ class BoundValues:
     """A loaded function, packed again so that its code stays in memory. Raises any exception if that is not possible.
 
     Args:
-        code: The function of the user that it calls.
         sent: The payload from which it was loaded.
 
     Attributes:
         payload: Each load gives a copy of the function, as long as this object exists.
     """
 
-    def __init__(self, function: Any, code: object, sent: Payload) -> None:
-        pickled = LocalPickle([function], shared=code)
+    def __init__(self, function: Any, is_shared: IsShared, sent: Payload) -> None:
+        closures: list[Any] = []
+
+        def is_copied(part: Any) -> bool:
+            # An array only stays in memory if it maps a file, which each of its copies would map too.
+            if needs_no_copy(part) or rules_of(type(part)).is_container or is_shared(part):
+                return False
+            if type(part) is not FunctionType:
+                raise TypeError("only loading it again gives a separate copy")
+            closures.append(part)
+            return True
+
+        # The second list is complete by the time that it is pickled.
+        pickled = LocalPickle([function, closures], is_copied)
         self._kept = pickled.kept
         self._packed = b"".join(pickled.head), _as_sent(pickled.buffers, sent.pack()[1])
         self._token = os.urandom(16)
@@ -46,6 +61,23 @@ _by_token: WeakValueDictionary[bytes, BoundValues] = WeakValueDictionary()
 
 def _copy(token: bytes) -> Any:
     return take_bound(token, _by_token[token]._packed)
+
+
+class SharedFunctions:
+    """The functions that belong to the node although a callable binds them: its own code, and global variables."""
+
+    def __init__(self, function: Any) -> None:
+        self._function = function
+
+    def has(self, function: Any) -> bool:
+        """Whether a function is one of them."""
+        return function is user_function(self._function) or id(function) in self._in_variables
+
+    @cached_property
+    def _in_variables(self) -> set[int]:
+        parts = parts_of_values([self._function], only_references)
+        variables = [part for part in parts.found if part.is_variable and type(part.owner) is not CellType]
+        return {id(each) for part in variables for each in (part.value, *part.fingerprint.references)}
 
 
 def has_variables(function: Any) -> bool:

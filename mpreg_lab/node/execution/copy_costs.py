@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import lru_cache, partial
-from types import FunctionType, MethodType
+from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any
 
 from mpreg_lab.types import NodeName, RunId
@@ -17,6 +17,7 @@ from mpreg_lab.workflow.steps.wrappers import layers_of, name_of
 _LEAST_S = 0.15
 """Copies that have taken less processor time on a node are not worth a notice."""
 _SHARE = 0.25
+_METHODS = (BuiltinFunctionType, MethodType)
 
 
 class CopyCosts:
@@ -53,6 +54,8 @@ def costs_of(_node: NodeName, _run: RunId) -> CopyCosts:
 def notice_of_copies(function: Any, arguments: Sequence[Any]) -> Notice:
     """Return the notice that names the largest of the values that a function binds, and of these arguments."""
     values = [*_bound_by(function), *[("in its arguments", value) for value in arguments]]
+    # With a method such as `words.get`, its object is copied.
+    values = [(name, value.__self__ if type(value) in _METHODS else value) for name, value in values]
     copied = [(name, value) for name, value in values if type(value) not in IMMUTABLE]
     name, value = max(copied, key=lambda named: estimated_bytes(named[1]), default=("itself", function))
     text = (

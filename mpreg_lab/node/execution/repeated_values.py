@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 import weakref
 from collections.abc import Mapping, Sequence
+from itertools import combinations
 from typing import Any
 
 from msgspec.structs import replace
@@ -39,25 +41,37 @@ class RepeatedValues:
         self._numbered, self.values = payload.copy() if self._is_packed else payload.value()
         self.blocks = LoadedBlocks(self._numbered)
         self._addresses = frozenset(map(id, self.values))
-        self._originals: dict[frozenset[int], Originals | None] = {}
+        self._originals: dict[frozenset[int], list[Originals] | None] = {}
 
     def begin_copy(self, memo: Memo, arguments: Sequence[Any]) -> None:
         """Put copies into a memo for the arguments of a call, as far as that is faster or more exact than `copied`."""
         used = addresses_in(arguments, self._addresses)
-        if used not in self._originals:
-            self._originals[used] = self._examined(used)
-        if (originals := self._originals[used]) is not None:
-            originals.begin_copy(memo)
+        if (found := self._originals_of(used)) is not None:
+            for originals in found:
+                originals.begin_copy(memo)
         elif (payload := self._payload()) is not None:
             memo.update(zip(map(id, self._numbered), payload.copy()[0], strict=True))
 
-    def _examined(self, used: frozenset[int]) -> Originals | None:
+    def _originals_of(self, used: frozenset[int]) -> list[Originals] | None:
         """Return what copies some of the values. None: each call loads all of them again."""
-        if self._is_mapped:
-            return None
-        originals = Originals([value for value in self.values if id(value) in used])
-        is_slow = used == self._addresses and originals.object_count >= _MANY_OBJECTS
-        return None if self._is_packed and (is_slow or not originals.are_separable) else originals
+        if used not in self._originals:
+            self._originals[used] = None if self._is_mapped else self._examined(used)
+        return self._originals[used]
+
+    def _examined(self, used: frozenset[int]) -> list[Originals] | None:
+        are_all = used == self._addresses
+        if len(used) > 1 and not are_all:
+            # In a product of two lists, each item has another pair. Examining it takes longer than copying it.
+            singles = [each for address in used for each in self._originals_of(frozenset((address,))) or ()]
+            if len(singles) < len(used):
+                return None
+            if all(one.addresses.isdisjoint(other.addresses) for one, other in combinations(singles, 2)):
+                return singles
+        values = [value for value in self.values if id(value) in used]
+        most_objects = _MANY_OBJECTS if are_all and self._is_packed else sys.maxsize
+        originals = Originals(values, were_packed=self._is_packed, most_objects=most_objects)
+        originals.try_copy()
+        return None if self._is_packed and not originals.are_prepared else [originals]
 
     def with_item(self, run: RunId, call: Call) -> Call:
         """Return a call with its item in `arguments`, which copies it with `begin_copy`."""

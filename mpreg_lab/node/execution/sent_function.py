@@ -7,23 +7,27 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from types import BuiltinFunctionType, FunctionType, MethodDescriptorType, MethodType, ModuleType, WrapperDescriptorType
+from types import FunctionType, MethodDescriptorType, MethodType, WrapperDescriptorType
 from typing import Any
 
-from mpreg_lab.values.comparing.fingerprint import method_of_class, with_generators
-from mpreg_lab.values.copies.copying import are_immutable, is_handle_class
-from mpreg_lab.values.copies.originals import Originals
+from mpreg_lab import runtime
+from mpreg_lab.values.comparing.fingerprint import method_of_class
+from mpreg_lab.values.copies.copying import CopiedBy
+from mpreg_lab.values.copies.originals import IsShared, Originals, needs_no_copy
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.payload import Handed, Payload
-from mpreg_lab.workflow.steps.wrappers import user_function
 
-from .bound_values import BoundValues, has_variables
+from .bound_values import BoundValues, SharedFunctions, has_variables
 
 _UFUNC = "numpy", "ufunc"
 _COPIED_BYTES = 4 << 20
 """Larger values are loaded for each call, which maps their arrays instead of copying them."""
+_MOST_OBJECTS = 500
+"""Unpickling more objects is faster than copying them, although each call then leaves the quick loop."""
 _REBUILT_BYTES = 64 << 10
 """A larger model is not rebuilt for each call: `lent_values` uses its copy again if that is unchanged."""
+_REBUILT_S = 0.002
+"""The same for a model that seems small, but takes longer than this to rebuild."""
 
 
 class SentFunction:
@@ -73,27 +77,40 @@ class SentFunction:
 
     def for_call(self) -> Payload | None:
         """Return what replaces the payload among the inputs of a call."""
+        if self.originals is not None:
+            return Payload(CopiedBy(partial(self.originals.copy_of, self.function)))
         if self.function is not None:
-            return Handed(self.function) if self.originals is None else Payload(self.function)
+            return Handed(self.function)
         return None if self._bound is None else self._bound.payload
 
     def _prepare_copies(self, function: Any, payload: Payload, *, is_local: bool) -> None:
         is_large = estimated_bytes(function) > _COPIED_BYTES
         if is_large and (is_local or not has_variables(function)):
             return
-        inner = user_function(function)
-        code = inner if type(inner) is FunctionType else None
-        originals = Originals([function], code)
-        if not (is_local or originals.are_separable):
-            return
-        is_model = originals.have_own_loading and not is_local and payload.size_bytes > _REBUILT_BYTES
-        # The guards of a batch would watch the generators of the original, from which nothing draws.
-        if not (is_large or is_model or with_generators(function)[1]):
+        is_shared = SharedFunctions(function).has
+        originals = None if is_large else _originals_of(function, payload, is_shared)
+        if originals is not None:
             self.function = function
             self.originals = originals
         elif not is_local and (is_large or has_variables(function)):
             with suppress(Exception):  # It runs code of the values' classes. Each call then loads the whole function.
-                self._bound = BoundValues(function, code, payload)
+                self._bound = BoundValues(function, is_shared, payload)
+
+
+def _originals_of(function: Any, payload: Payload, is_shared: IsShared) -> Originals | None:
+    """Return what copies a function. None: it must be loaded for each call, or that is faster."""
+    originals = Originals(
+        [function], were_packed=not payload.is_loaded, is_shared=is_shared, most_objects=_MOST_OBJECTS
+    )
+    may_be_model = originals.have_own_loading and not payload.is_loaded and payload.size_bytes > _REBUILT_BYTES
+    if may_be_model and estimated_bytes(function) > _REBUILT_BYTES:
+        return None
+    # Most of the payload is then global variables, or the model has its data where the estimate does not see it.
+    began_s = runtime.thread_time()
+    originals.try_copy()
+    if may_be_model and runtime.thread_time() - began_s > _REBUILT_S:
+        return None
+    return originals if originals.are_prepared or payload.is_loaded else None
 
 
 def _with_methods_of_classes(function: Any) -> Any:
@@ -107,23 +124,14 @@ def _with_methods_of_classes(function: Any) -> Any:
     return function
 
 
-def _has_no_state(function: object) -> bool:
-    """Whether a copy of a callable would be the same object. A built-in method, such as `[].append`, has its object."""
-    kind = type(function)
-    if kind is FunctionType:
+def _has_no_state(value: object) -> bool:
+    """Whether the calls can share a callable, or a value that a partial function binds."""
+    kind = type(value)
+    if type(value) is partial:
+        return all(map(_has_no_state, (value.func, *value.args, *value.keywords.values())))
+    if kind in (FunctionType, MethodDescriptorType, WrapperDescriptorType):
         return True
-    if type(function) is partial:
-        values = (*function.args, *function.keywords.values())
-        return _has_no_state(function.func) and all(map(_is_own_copy, values))
-    if kind is BuiltinFunctionType:
-        return isinstance(getattr(function, "__self__", None), ModuleType | type | None)
-    return (
-        issubclass(kind, (type, MethodDescriptorType, WrapperDescriptorType))
-        or (kind.__module__, kind.__name__) == _UFUNC
-    )
-
-
-def _is_own_copy(value: object) -> bool:
-    if type(value) in (BuiltinFunctionType, partial):
-        return _has_no_state(value)
-    return are_immutable((value,)) or is_handle_class(type(value))
+    try:
+        return (kind.__module__, kind.__name__) == _UFUNC or needs_no_copy(value)
+    except RecursionError:
+        return False

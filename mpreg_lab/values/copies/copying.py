@@ -23,7 +23,6 @@ from pathlib import PurePath
 from pickle import PickleBuffer
 from types import (
     BuiltinFunctionType,
-    CellType,
     CodeType,
     EllipsisType,
     FunctionType,
@@ -44,6 +43,7 @@ from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.model import Ref
 
 from .class_rules import Registration, derived, package_of, rules_of
+from .closures import bound_to_copies
 from .handles import has_finalizer, is_resource_class, is_shared_ctypes
 from .reducers import library_generators, reducer_of, set_chain, set_state
 
@@ -85,9 +85,18 @@ class StepMemo(Memo):
 
     Attributes:
         uncopied: The objects that are shared because they cannot be copied, each with the reason.
+        bound_generators: How many of the first random generators an earlier item of the loop has received too.
     """
 
     uncopied: tuple[tuple[Any, str], ...] = ()
+    bound_generators = 0
+
+
+class CopiedBy:
+    """Stands for a value whose copies a function makes. `copied` returns the result of that function for its memo."""
+
+    def __init__(self, copy: Callable[[Memo], Any]) -> None:
+        self.copy = copy
 
 
 IMMUTABLE: frozenset[type] = frozenset(
@@ -120,7 +129,7 @@ def copied(value: Any, memo: Memo | None = None) -> Any:
     if type(value) in IMMUTABLE:
         return value
     memo = {} if memo is None else memo
-    memo.setdefault(_ORIGINALS, []).append(value)
+    memo.setdefault(ORIGINALS, []).append(value)
     size = len(memo)
     try:
         return _copy(value, memo)
@@ -262,6 +271,7 @@ _COPIERS: dict[type, _Copier] = {
     PickleBuffer: _copy_buffer,
     memoryview: _copy_view,
     MethodType: _copy_method,
+    CopiedBy: lambda value, memo: value.copy(memo),
     re.Match: share,
     **dict.fromkeys((CodeType, GenericAlias, UnionType, TracebackType, property, classmethod, staticmethod), share),
 }
@@ -365,7 +375,7 @@ def _parts_of(containers: list[Any], kind: type) -> Iterable[Any]:
 
 _INSIDE = 0
 """A key of the memo, and no address. It exists while the parts of an object are copied."""
-_ORIGINALS = 1
+ORIGINALS = 1
 """A key of the memo. Its list keeps temporary objects alive, so that no other object gets their address."""
 _MEANT_TO_BE_SHARED = frozenset(
     ("_thread", "threading", "_queue", "queue", "_asyncio", "asyncio", "concurrent", "multiprocessing")
@@ -399,7 +409,13 @@ def _uncopied(value: Any, memo: Memo, size: int, reason: str) -> Any:
     return value
 
 
-def _reduce(value: Any) -> Any:
+def is_rebuilt(kind: type) -> bool:
+    """Whether the objects of a class are copied as pickle would, and not by a rule of their own."""
+    return _copier_of(kind) is copy_object
+
+
+def reduce_object(value: Any) -> Any:
+    """Return what `__reduce_ex__` returns, or the reducer that replaces it."""
     kind = type(value)
     reducer = _VIEWS.get(kind) or reducer_of(kind) or copyreg.dispatch_table.get(kind)
     reduced = NotImplemented if reducer is None else reducer(value)
@@ -417,27 +433,24 @@ _VIEWS: dict[type, Callable[[Any], Any]] = {
 
 def _rebuild(value: Any, memo: Memo) -> Any:
     """Do what pickling and unpickling do. The steps are those of `pickle._Pickler.save_reduce`."""
-    reduced = _reduce(value)
+    reduced = reduce_object(value)
     if isinstance(reduced, str):
         return value  # It is pickled by name.
     make, args, state, items, pairs, set_own_state = reduced + (None,) * (6 - len(reduced))
     items, pairs = items and list(items), pairs and list(pairs)
-    memo[_ORIGINALS].append((value, reduced, items, pairs))
+    memo[ORIGINALS].append((value, reduced, items, pairs))
     make, args = copy_item(memo, make), _copy_tuple(args, memo)
     if id(value) in memo:
         return memo[id(value)]  # It is one of its own arguments.
     made = memo[id(value)] = make(*args)
-    if items and hasattr(type(made), "extend"):
-        made.extend(_copy_list(items, memo))
-    elif items:
-        for item in _copy_list(items, memo):
-            made.append(item)
+    if items:
+        add_items(made, _copy_list(items, memo))
     for key, item in pairs or ():
         made[copy_item(memo, key)] = copy_item(memo, item)
     if state is not None:
         state = _copy(state, memo) if type(state) not in IMMUTABLE else state
         if type(state) is dict:
-            _bind_closures(state, value, made)
+            bind_functions(state, memo)
         (set_own_state or set_state)(made, state)
     if isinstance(value, BaseException) and made is not value:
         causes = copy_item(memo, value.__cause__), copy_item(memo, value.__context__)
@@ -445,25 +458,35 @@ def _rebuild(value: Any, memo: Memo) -> Any:
     return made
 
 
-def _bind_closures(parts: Any, original: Any, made: Any, *, is_state: bool = True) -> None:
-    """Let functions in the attributes of a copy refer to it: `self.predict = lambda x: self.rate * x`."""
+def add_items(made: Any, items: list[Any]) -> None:
+    """Give an object its items as pickle does."""
+    if items and hasattr(type(made), "extend"):
+        made.extend(items)
+    else:
+        for item in items:
+            made.append(item)
+
+
+_MODIFYING = frozenset(
+    (
+        *("add", "append", "appendleft", "extend", "extendleft", "insert", "setdefault", "update", "write"),
+        *("clear", "discard", "pop", "popitem", "popleft", "remove", "reverse", "rotate", "sort"),
+    )
+)
+
+
+def bind_functions(parts: Any, memo: Memo, *, is_state: bool = True) -> None:
+    """Let functions in the attributes of a copy refer to it and its parts: `self.predict = lambda x: self.rate * x`."""
     for key, item in parts.items() if type(parts) is dict else enumerate(parts):
-        if type(item) is FunctionType and item.__closure__:
-            cells = [CellType(made) if _holds(cell, original) else cell for cell in item.__closure__]
-            if any(map(operator.is_not, cells, item.__closure__)):
-                bound = FunctionType(item.__code__, item.__globals__, item.__name__, item.__defaults__, tuple(cells))
-                bound.__kwdefaults__, bound.__qualname__ = item.__kwdefaults__, item.__qualname__
-                vars(bound).update(vars(item))
-                parts[key] = bound
-        elif is_state and type(item) in (list, dict) and len(item) <= _FEW:
-            _bind_closures(item, original, made, is_state=False)
-
-
-def _holds(cell: CellType, value: Any) -> bool:
-    try:
-        return cell.cell_contents is value
-    except ValueError:  # It is empty.
-        return False
+        kind = type(item)
+        if kind is FunctionType:
+            parts[key] = bound_to_copies(item, memo)
+        elif kind is BuiltinFunctionType:
+            # Cache keys are made from submitted copies. Those of objects with `self.get = self.words.get` must stay.
+            if type(memo) is StepMemo or item.__name__ in _MODIFYING:
+                parts[key] = bound_to_copies(item, memo)
+        elif is_state and (kind is list or kind is dict) and len(item) <= _FEW:
+            bind_functions(item, memo, is_state=False)
 
 
 def _copy_ctypes(value: Any, memo: Memo) -> Any:

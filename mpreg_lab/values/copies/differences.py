@@ -31,11 +31,12 @@ OWN_GENERATOR = (
 _Arguments = tuple[Any, dict[str, Any]]
 
 
-def received(make: Callable[..., _Arguments], *given: Any) -> _Arguments:
+def received(make: Callable[..., _Arguments], *given: Any, finds_markers: bool = True) -> _Arguments:
     """Return the arguments of the current step, and note what `check_arguments` needs to know about them.
 
     Args:
         make: Copies or loads the arguments. It is called with a memo and the other values.
+        finds_markers: Can be false unless the function `compares_with_markers`.
     """
     memo = StepMemo()
     generators: list[Any] = []
@@ -46,16 +47,21 @@ def received(make: Callable[..., _Arguments], *given: Any) -> _Arguments:
         restored_generators.reset(token)
     if memo.uncopied:
         warn_of_uncopied(memo)
-    markers = [
+    markers = _markers_in((*args, *kwargs.values()), memo) if finds_markers else []
+    if generators or markers:
+        states = [(generator, generator_state(generator)) for generator in generators]
+        _watched.set(_Watched(states, markers, memo.bound_generators))
+    return args, kwargs
+
+
+def _markers_in(values: tuple[Any, ...], memo: StepMemo) -> list[tuple[type, Any]]:
+    return [
         (type(value), state)
-        for value in (*args, *kwargs.values())
+        for value in values
         if type(value) not in _NO_MARKERS
         and memo.get(id(value)) is not value
         and (state := _marker_state(value)) is not None
     ]
-    if generators or markers:
-        _watched.set(_Watched([(generator, generator_state(generator)) for generator in generators], markers))
-    return args, kwargs
 
 
 def warn_of_uncopied(memo: StepMemo) -> None:
@@ -84,8 +90,10 @@ def check_arguments(function: Callable[..., Any], run: str, step: str) -> None:
     if watched is None:
         return
     _watched.set(None)
-    for generator, before in watched.generators:
-        if generator_state(generator) != before and _first(run, before, step) != step:
+    for position, (generator, before) in enumerate(watched.generators):
+        if generator_state(generator) == before:
+            continue
+        if position < watched.bound_generators or _first(run, before, step) != step:
             warn_of_repeats(function, run)
     function = function.__func__ if type(function) is MethodType else function
     if watched.markers and type(function) is FunctionType:
@@ -222,6 +230,7 @@ class _Watched(NamedTuple):
     generators: list[tuple[Any, bytes]]
     """Each with its state before the step."""
     markers: list[tuple[type, Any]]
+    bound_generators: int
 
 
 _watched: ContextVar[_Watched | None] = ContextVar("mpreg_watched", default=None)

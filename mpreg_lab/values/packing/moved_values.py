@@ -6,14 +6,16 @@ stay in memory. A value therefore comes back as a copy within the process would 
 
 from __future__ import annotations
 
+import operator
 import pickle
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count
 from types import FunctionType, MethodType, ModuleType, SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakMethod, WeakValueDictionary
 
 from mpreg_lab.values.copies.class_rules import package_of, rules_of
+from mpreg_lab.values.copies.closures import reduce_function
 from mpreg_lab.values.copies.handles import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
 from mpreg_lab.values.inspection.libraries import is_of_library
 from mpreg_lab.values.mappings import Region, place_of
@@ -139,7 +141,8 @@ class LocalPickle:
     """A value that is pickled for this process. Raises any exception if it cannot be pickled.
 
     Args:
-        shared: A function that stays in memory even if it is a closure.
+        is_copied: Is asked about each function or object that would stay in memory. If it returns True for a
+            function, only its code and global variables stay. None: closures cannot be pickled.
 
     Attributes:
         head: The parts of the pickle. Long strings of bytes are not copied.
@@ -147,17 +150,17 @@ class LocalPickle:
         is_reliable: Whether it is certain that the value can be unpickled.
     """
 
-    def __init__(self, value: Any, shared: object = None) -> None:
+    def __init__(self, value: Any, is_copied: Callable[[Any], bool] | None = None) -> None:
         self.head: list[bytes | memoryview] = []
         self.buffers: list[bytes | memoryview] = []
         self._has_nan = False
         pickler = _LocalPickler(SimpleNamespace(write=self._write), 5, buffer_callback=self._add_buffer)
-        pickler.shared = shared
+        pickler.is_copied = is_copied
         pickler.dump(value)
         if self._has_nan:
             self.head, self.buffers = [], []
             pickler = _WithNans(SimpleNamespace(write=self._write), 5, buffer_callback=self._add_buffer)
-            pickler.shared = shared
+            pickler.is_copied = is_copied
             pickler.dump(value)
             self.head = [with_names(b"".join(self.head))]
         self.kept, self.is_reliable = pickler.kept, pickler.is_reliable
@@ -170,24 +173,33 @@ class LocalPickle:
         self.buffers.append(buffer.raw())
 
 
+class _InMemory(NamedTuple):
+    """Unpickling it gives the same value again."""
+
+    value: Any
+
+
 class _LocalPickler(ValuePickler):
     kept: Kept | None = None
-    shared: object = None
+    is_copied: Callable[[Any], bool] | None = None
     is_reliable = True
 
     def reducer_override(self, obj: Any) -> Any:
         kind = type(obj)
-        if obj is self.shared:
-            return self._keep(obj)
-        if kind is MethodType and self.shared is not None:  # Its name can lead to another function.
-            return _method, (obj.__func__, obj.__self__)
-        if kind is FunctionType or issubclass(kind, type):
-            if is_of_library(obj):
-                return NotImplemented
-            if kind is FunctionType and obj.__closure__:
-                raise TypeError("a closure may refer to the object that contains it")
-            return self._keep(obj)
-        if _stands_for_something(obj):
+        if kind is _InMemory:
+            return self._keep(obj.value)
+        if kind is MethodType and self.is_copied is not None:  # Its name can lead to another function.
+            return _method, (_InMemory(obj.__func__), obj.__self__)
+        is_code = kind is FunctionType or issubclass(kind, type)
+        if is_code and is_of_library(obj):
+            return NotImplemented
+        if is_code or _stands_for_something(obj):
+            if self.is_copied is None:
+                if kind is FunctionType and obj.__closure__:
+                    raise TypeError("a closure may refer to the object that contains it")
+            elif self.is_copied(obj):
+                make, _, *rest = reduce_function(obj)
+                return operator.call, (_InMemory(make),), *rest
             return self._keep(obj)
         if package_of(kind) not in _RELIABLE and not rules_of(kind).is_reliable:
             self.is_reliable = False
