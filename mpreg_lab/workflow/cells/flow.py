@@ -12,7 +12,16 @@ from . import conventions
 from .effects import Effects, Reader
 from .library_calls import Act
 from .objects import NOTHING, Existing, Object, Trait, Value, has, reach, union
-from .refitting import forgets_fits, kept_fit, makes_forgetful, only_fits, takes_learned
+from .refitting import (
+    forgets_fits,
+    is_bare_fit,
+    kept_fit,
+    makes_forgetful,
+    only_fits,
+    parameters_in,
+    parameters_of,
+    takes_learned,
+)
 from .rewriting import Written, is_definition, names_in
 from .syntax import root_of
 
@@ -307,8 +316,9 @@ class Flow:
                         f"{name!r} keeps its own fit, because later lines fit copies. In Python, they would change it "
                         "too. For that, add --assign"
                     )
-            if statement.changed:
-                statement.changed = []
+            was_used = bool(statement.changed)
+            statement.changed = []
+            if was_used and not is_bare_fit(statement.node):
                 return
         if not statement.changed:
             for name in seeing:
@@ -370,19 +380,20 @@ class Flow:
 
     def _is_refitted(self, name: str, statement: Statement) -> bool:
         """Whether a variable is a model that is only fitted anew from here on, so that no line sees this fit."""
-        if not only_fits(statement.node, name, self._namespace, may_keep=bool(kept_fit(statement.node))):
-            return False
         if name in self.latest:
             maker = self.latest[name].maker
             known = {each: self._namespace[each] for each in maker.inputs.keys() & self._namespace.keys()}
             if maker.changed or any(maker.inputs.values()) or not makes_forgetful(maker.node, known):
                 return False
-        elif not forgets_fits(self._namespace.get(name)):
+            parameters = parameters_in(maker.node, known)
+        elif forgets_fits(self._namespace.get(name)):
+            parameters = parameters_of(self._namespace[name])
+        else:
             return False
         if name in statement.late or self._is_in_later_code(name, statement):
             return False
-        later = self._written[statement.position + 1 : self._last_use[name][0] + 1]
-        return all(only_fits(each.node, name, self._namespace, may_keep=True) for each in later)
+        nodes = [each.node for each in self._written[statement.position :]]
+        return only_fits(nodes, name, self._namespace, parameters)
 
     def _is_in_later_code(self, name: str, statement: Statement) -> bool:
         later = [other for other, (at, _) in self._last_use.items() if at > statement.position]

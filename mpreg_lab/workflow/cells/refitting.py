@@ -3,18 +3,48 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
+from functools import reduce
 from types import FunctionType, ModuleType
+
+from mpreg_lab.workflow.steps.attributes import attribute_of
 
 from . import conventions
 from .syntax import root_of
 
 
-def only_fits(statement: ast.stmt, name: str, known: Mapping[str, object], *, may_keep: bool) -> bool:
-    """Whether each use of a variable fits it anew, or fits clones of it.
+def only_fits(
+    statements: Sequence[ast.stmt], name: str, known: Mapping[str, object], parameters: Collection[str]
+) -> bool:
+    """Whether the first statement fits a model anew, and the others would not notice if it had a copy.
 
     Args:
         known: The variables of the notebook.
+        parameters: See `parameters_of`.
+    """
+    first, *later = statements
+    harmless = _harmless_uses(first, known, parameters, may_keep=bool(kept_fit(first)) or is_bare_fit(first))
+    for statement in later:
+        harmless |= _harmless_uses(statement, known, parameters, may_keep=True)
+    nodes = [node for statement in statements for node in ast.walk(statement)]
+    uses = [node for node in nodes if isinstance(node, ast.Name) and node.id == name]
+    settings = []
+    for node in harmless:
+        match node:
+            case ast.Call(ast.Attribute(ast.Name(model), "set_params"), [], keywords) if model == name:
+                settings.append(frozenset(each.arg for each in keywords))
+    if len(settings) == len(uses) and len(set(settings)) == 1:
+        # Each use replaces what the one before it has set.
+        return settings[0] <= {*parameters} - {"warm_start", "random_state"}
+    return harmless.issuperset(uses)
+
+
+def _harmless_uses(
+    statement: ast.stmt, known: Mapping[str, object], parameters: Collection[str], *, may_keep: bool
+) -> set[ast.expr]:
+    """Return the expressions that are fitted anew or cloned, or of which only parameters are read.
+
+    Args:
         may_keep: Whether the statement may keep the model that `fit` returns, which a later fit would change.
     """
     fitted: set[ast.expr] = set()
@@ -23,13 +53,43 @@ def only_fits(statement: ast.stmt, name: str, known: Mapping[str, object], *, ma
             case ast.Call(ast.Name(called) | ast.Attribute(attr=called)) if conventions.clones_model(called):
                 if _is_of_sklearn(known.get(getattr(root_of(node.func), "id", ""))):
                     fitted.update(node.args[:1], (each.value for each in node.keywords if each.arg == "estimator"))
+            case ast.Call(ast.Name("print" | "repr" | "str" | "type" as called), args) if called not in known:
+                fitted.update(args)
+            case ast.Attribute(model, used) if used in parameters or (parameters and used == "get_params"):
+                fitted.add(model)
             case ast.Call(ast.Attribute(model, method)):
                 if method in ("fit_transform", "fit_predict") or (method == "fit" and may_keep):
                     fitted.add(model)
             case ast.Attribute(ast.Call(ast.Attribute(model, "fit")), used):
                 if used.startswith(("score", "predict", "transform", "decision_function")) or used.endswith("_"):
                     fitted.add(model)
-    return all(node in fitted for node in ast.walk(statement) if isinstance(node, ast.Name) and node.id == name)
+    return fitted
+
+
+def parameters_of(model: object) -> Collection[str]:
+    """Return the parameters of a model that `forgets_fits`. Empty if they contain models, which a fit can change."""
+    values = {name: attribute_of(model, name) for name in _signature(type(model))}
+    return values.keys() if all(map(_is_plain, values.values())) else ()
+
+
+def parameters_in(maker: ast.stmt, known: Mapping[str, object]) -> Collection[str]:
+    """Like `parameters_of`, for the model of a statement that `makes_forgetful`."""
+    call, *inner = [node for node in ast.walk(maker) if isinstance(node, ast.Call)]
+    first, *attributes = ast.unparse(call.func).split(".")
+    return () if inner else _signature(reduce(attribute_of, attributes, known.get(first)))
+
+
+def _signature(kind: object) -> Collection[str]:
+    code = attribute_of(attribute_of(kind, "__init__"), "__code__")
+    return () if code is None else tuple(code.co_varnames[1 : code.co_argcount + code.co_kwonlyargcount])
+
+
+def is_bare_fit(statement: ast.stmt) -> bool:
+    """Whether a statement is such as `model.fit(X)`."""
+    match statement:
+        case ast.Expr(ast.Call(ast.Attribute(ast.Name(), "fit"))):
+            return True
+    return False
 
 
 def kept_fit(statement: ast.stmt) -> str:

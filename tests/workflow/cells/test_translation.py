@@ -732,3 +732,32 @@ def test_a_list_for_a_column_gets_no_message(notebook):
     execute("t = table()", notebook)
 
     assert parse("a = pd.DataFrame(t)\na.columns = [str(k) for k in (1, 2)]", notebook).doubts == ()
+
+
+FIT = "m.fit(matrix, [1, 2])\n"
+TUNED = "a = m.set_params(alpha=0.2).fit(matrix, [1, 2]).coef_\n"
+
+
+@pytest.mark.parametrize("in_cell", [False, True])
+@pytest.mark.parametrize(
+    ("model", "text", "is_apart"),
+    [
+        ("Lasso(0.1)", FIT + "x = m.get_params()", True),
+        ("Lasso(0.1)", KEPT + "x = abs(m.alpha)", True),
+        ("Lasso(0.1)", FIT + "x = m.fit(matrix, [3, 9]).coef_", True),
+        ("Lasso(0.1)", TUNED + "x = m.set_params(alpha=0.3).fit(matrix, [3, 9]).coef_", True),
+        ("make_pipeline(Lasso())", KEPT + "x = repr(m)", True),
+        ("make_pipeline(Lasso())", FIT + "x = m.get_params()['lasso'].coef_", False),
+        ("Lasso(0.1)", FIT + "x = abs(m.coef_)", False),
+        ("Lasso(0.1)", TUNED + "x = m.set_params(tol=0.01).fit(matrix, [3, 9]).coef_", False),
+        ("Lasso(0.1)", TUNED + "x = abs(m.alpha)", False),
+    ],
+)
+def test_a_fit_stays_a_line_if_later_ones_see_only_parameters(cluster, notebook, model, text, is_apart, in_cell):
+    made = f"m = {model}\n"
+    execute(MODELS if in_cell else MODELS + made, notebook)
+    expected = execute(made + text, dict(notebook))["x"]
+    source = Source(made + text if in_cell else text)
+
+    assert (translate(source, notebook, assigns=False, earlier=()).flow is None) == is_apart
+    assert repr(cluster.run(script_of(source.text, notebook).workflow)["x"]) == repr(expected)
