@@ -27,6 +27,7 @@ display({"text/html": "<hr>"}, raw=True)
     "for text in 'ab':\n    clear_output()\n    display(Markdown(text))",
     "handle = display(Markdown('a'), display_id=True)\nhandle.update(Markdown('b'))",
     "print('a', file=sys.stderr)",
+    "sys.stdout.write('a')\nsys.stdout.flush()",
     "tqdm.tqdm.pandas(disable=True)\ns = pd.Series([-1])\nprint(s.progress_apply(abs))",
     "pd.set_option('display.float_format', lambda v: f'{v:.1f}!')\ns = pd.Series([0.123])\nprint(s)",
     "pd.reset_option('display.float_format')\nprint(s)",

@@ -143,6 +143,7 @@ class Flow:
         self.needed = set(self._last_use)
         self.needed.update(name for each in written for _, option in each.options for name in names_in(option))
         self._used_by_steps: set[str] = set()
+        self._views: list[Statement] = []
         self._makers: dict[Object, Statement] = {}
         self._existing = Existing(namespace)
         self._reader = Reader(self._existing, self._last_use, rules.skipped)
@@ -236,11 +237,28 @@ class Flow:
             return False
         if effects.settings:
             return not hasattr(node, "body") and not any(map(self._affects_steps, effects.settings))
+        if self._takes_view(statement):
+            self._views.append(statement)
+            return True
         computes = any(
             isinstance(each, ast.operator | ast.unaryop | ast.cmpop | ast.Attribute | ast.For)
             for each in ast.walk(node)
         )
         return is_definition(node, self._is_small if computes else lambda _: True)
+
+    def _takes_view(self, statement: Statement) -> bool:
+        """Whether a statement names a part of a variable, which later cells may change. A step would return a copy."""
+        node = statement.node
+        if not self.rules.assigns or not isinstance(node, ast.Assign) or statement.effects.changes:
+            return False
+        methods = [getattr(each.func, "attr", "") for each in ast.walk(node) if isinstance(each, ast.Call)]
+        whole = node.value
+        while isinstance(whole, ast.Subscript | ast.Attribute | ast.Call):
+            whole = whole.func if isinstance(whole, ast.Call) else whole.value
+        if whole is node.value or not isinstance(whole, ast.Name) or whole.id in self._values:
+            return False
+        has_views = type(self._namespace.get(whole.id)).__name__ in ("ndarray", "list", "dict")
+        return has_views and all(map(conventions.makes_view, methods))
 
     def _is_small(self, name: str) -> bool:
         return name in self.made_here or all(Trait.CONSTANT in each.traits or each.code for each in self._before(name))
@@ -329,6 +347,9 @@ class Flow:
                     )
             return
         statement.is_block = True
+        for each in self._views:
+            if not changes.isdisjoint(reach(union(map(self._before, each.effects.assigns)))):
+                self._join(statement, each)  # In the step, a copy of the view would not be a view of the copy.
         self._read(statement, statement.changed)
         names = [name for name in seeing if name in statement.inputs]
         if len(names) > 1 or not self.rules.is_notation:

@@ -216,6 +216,11 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
         return True
     if effects.assigns.keys() - effects.certain:
         return True
+    of_modules = (
+        each for each in ast.walk(node) if isinstance(each, ast.Attribute) and isinstance(each.value, ast.Name)
+    )
+    if any(conventions.of_streams(ast.unparse(each)) for each in of_modules):
+        return True  # It means the stream of its step. That of the notebook cannot be sent.
     prints_twice = isinstance(node, ast.Expr) and Act.PRINTS in effects.own_acts and len(effects.printing) > 1
     if prints_twice and not (flow.rules.is_notation and effects.called):
         # As in `print(table.info())`, an argument would print before its turn. `print(train(a))` keeps its steps.
@@ -237,8 +242,6 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
         for each in (*call.args, *(keyword.value for keyword in call.keywords)):
             if isinstance(each, ast.GeneratorExp) and (not has_result(each) or ast.unparse(call.func) == "next"):
                 return True
-            if isinstance(each, ast.Attribute) and conventions.of_streams(ast.unparse(each)):
-                return True  # The stream of the notebook cannot be sent.
             if each in effects.local or (has_result(each) and not isinstance(each, ast.BinOp) and is_misread(each)):
                 return True
         return False

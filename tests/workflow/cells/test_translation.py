@@ -143,6 +143,8 @@ CELLS = {
         "old.append(2)\nx = len(same)",
         "large[0] = 4\nx = holder['large'].sum()",
         "corner[1] = 4\nx = matrix.sum()",
+        "v = matrix[0]\nv[1] = 4\nx = matrix.sum()",
+        "x = matrix[0]\nmatrix[0, 1] = 4",
         "a = load()\nb = a\nx = a is b",
         "a = load()\nadd = a.append\nadd(1)\nx = len(a)",
         "from collections import defaultdict\nd = defaultdict(list)\nn = len(d[1])\nx = len(d)",
@@ -761,3 +763,12 @@ def test_a_fit_stays_a_line_if_later_ones_see_only_parameters(cluster, notebook,
 
     assert (translate(source, notebook, assigns=False, earlier=()).flow is None) == is_apart
     assert repr(cluster.run(script_of(source.text, notebook).workflow)["x"]) == repr(expected)
+
+
+@pytest.mark.parametrize("value", ["matrix.reshape(4)", "matrix[:, 0]", "matrix.T[0]", "holder['large']"])
+def test_an_assigned_view_of_a_variable_is_a_view_in_later_cells(cluster, notebook, value):
+    script = script_of(f"v = {value}\nn = len(v)", notebook, assigns=True)
+
+    script.outcome.variables(cluster.run(script.workflow).__getitem__)[0]["v"][0] = 7
+
+    assert eval(value, notebook)[0] == 7
