@@ -65,6 +65,8 @@ Task = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 
 _MOST_DESCRIBED = 32
 """Larger batches have brief tasks. Describing their arguments for views would take longer than running them."""
+_SENDING_FACTOR = 8
+"""Each job has two batches under way, and sending them should take at most a quarter of the time."""
 _in_task = ContextVar("mpreg_joblib_task", default=False)
 
 
@@ -148,6 +150,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
                 "its share of the processors. To change that, set variables such as OMP_NUM_THREADS before it starts"
             )
             warn_caller(message, repeats=False)
+        self._jobs = jobs
         self._is_limited = jobs < self._cluster._max_workers
         if self._is_limited:
             # By default, joblib submits twice as many tasks, and relies on the backend to run only `n_jobs` at once.
@@ -164,6 +167,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         self._loop = PushedLoop(client.submitter, self._context)
         self._function: Callable[..., Any] | None = None
         self._calls = _Calls()
+        self._allow_for(0.0)
         self.reset_batch_stats()  # A batch of an aborted call can end after `stop_call`.
 
     def stop_call(self) -> None:
@@ -180,9 +184,12 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         calls.add(tasks)
         try:
             self._cluster._client.submitter.check_accepts_calls()
+            began_s = runtime.thread_time()
             tasks.items = self._add_items(func.items, large)
             if tasks.items is None:
                 self._add_calls(func.items, large, tasks.calls)
+            else:
+                self._allow_for(runtime.thread_time() - began_s)
         except Exception as error:  # noqa: BLE001  # joblib would lose it on the thread of a callback, and never return
             tasks.cancel()
             tasks.error = error
@@ -210,6 +217,15 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         # wait for another Parallel call.
         tasks.on_end(runtime.Thread(target=copy_context().run, args=(go_on,), daemon=True).start)
         return tasks
+
+    def _allow_for(self, sending_s: float) -> None:
+        """Let batches grow until sending them is a small part of their time.
+
+        joblib counts the wait for the other batches that are being sent. Brief tasks with a large function or argument
+        would seem slow, and go on travelling singly.
+        """
+        wanted_s = min(_SENDING_FACTOR * self._jobs * sending_s, self.MAX_IDEAL_BATCH_DURATION / 4)
+        self.MIN_IDEAL_BATCH_DURATION = max(type(self).MIN_IDEAL_BATCH_DURATION, wanted_s)
 
     def _add_items(self, tasks: list[Task], large: list[_Large]) -> PushedRange | None:
         """Add tasks as a range of items. None: they need calls of their own. `large` keeps what was sent."""

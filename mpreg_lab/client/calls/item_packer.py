@@ -36,7 +36,6 @@ class ItemPacker:
             or None if they need rows of their own.
         is_pickled: Whether the nodes are in other processes.
         is_cached: Whether the calls use the cache.
-        finds_repeats: Whether repeated values may be kept out of the blocks.
     """
 
     def __init__(
@@ -45,13 +44,11 @@ class ItemPacker:
         *,
         is_pickled: bool,
         is_cached: bool,
-        finds_repeats: bool,
     ) -> None:
         self._prepare = prepare
         self._is_pickled = is_pickled
         self._is_cached = is_cached
-        self._finds_repeats = finds_repeats
-        self._finds_code = finds_repeats and is_pickled
+        self._finds_code = is_pickled
         self._searched = 0
         self._of_some_bytes = 0
         self._repeated: dict[int, Any] = {}
@@ -64,7 +61,9 @@ class ItemPacker:
 
     def has_repeats(self, calls: FlatArguments, start: int) -> bool:
         """Search the calls from this position on. Return whether any so far have repeated a value."""
-        if self._finds_repeats and start >= self._searched:
+        if len(calls) < _FEWEST_USES:
+            self._finds_code = False
+        if start >= self._searched:
             self._searched = start + _SEARCHED_ITEMS
             some = calls[start : self._searched]
             for repeat in repeats_in(some.values, self._repeated):

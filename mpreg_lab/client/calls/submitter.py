@@ -415,14 +415,11 @@ class Submitter:
             return session.sends_bytes
         return functions.by_code or (session.is_connected and session.sends_bytes)
 
-    def pack_items(
-        self, step: Step, calls: FlatArguments | TableBlocks, *, finds_repeats: bool = False
-    ) -> PackedItems | None:
+    def pack_items(self, step: Step, calls: FlatArguments | TableBlocks) -> PackedItems | None:
         """Pack the arguments of the calls of a loop as they are now. None: each call needs a row of its own.
 
         Args:
             step: What the calls have in common. Its only own argument is a function that is sent.
-            finds_repeats: Whether repeated values are packed apart. `add_items` then needs `loop`.
         """
         self.loop.check_not_here("map()")
         self._prepare((step,), uses_earlier=False, doing="map()")
@@ -444,7 +441,7 @@ class Submitter:
                 return None
             return send_classes()
 
-        packer = ItemPacker(prepare, is_pickled=is_pickled, is_cached=bool(step.cache), finds_repeats=finds_repeats)
+        packer = ItemPacker(prepare, is_pickled=is_pickled, is_cached=bool(step.cache))
         if isinstance(calls, TableBlocks):
             send_classes()
             blocks = blocks_of_parts(calls, is_pickled=is_pickled)

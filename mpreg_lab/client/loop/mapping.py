@@ -461,7 +461,7 @@ class Mapping:
             return False  # It may be a function of an MPREG server, which takes no blocks.
         with noting_generators(self._notes):
             function = self._client.offered(self._function)
-        packed = self._client.pack_items(self._step(function), calls, finds_repeats=True)
+        packed = self._client.pack_items(self._step(function), calls)
         if packed is None:
             return False
         # Objects are shown and debugged as the caller has them. Their copies may be made for another process.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import CancelledError
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -14,6 +15,7 @@ from mpreg_lab.client.calls.submitter import Submitter
 from mpreg_lab.client.runs.items import Items
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.engine.settings.caller_context import CallerContext
+from mpreg_lab.protocol.messages import OfLoop
 from mpreg_lab.values.blocks import Blocks
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.workflow.model import Step
@@ -60,7 +62,11 @@ class PushedLoop:
                 run = shown_in
                 names = run.names_of_items(step.name, len(calls))
             items = Items(step, names, Blocks(packed.blocks), calls.width, stays_whole=stays_whole)
-            keys = self._runs.add(run, items, batch_size=len(calls))
+            loop = None
+            if packed.repeated is not None:
+                items = replace(items, originals=calls, repeated=packed.repeated)
+                loop = OfLoop(offers_sharing=False)
+            keys = self._runs.add(run, items, batch_size=len(calls), loop=loop)
         if keys is None:
             return None
         run.queue.flush()

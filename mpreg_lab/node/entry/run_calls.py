@@ -71,6 +71,8 @@ _TOO_BRIEF_S = 0.00005
 """A faster step has no time to fill much memory, so its result is not measured."""
 _MANY_USERS = 4
 """A pool runs fewer steps where their list is, instead of sending items to them."""
+_LONGEST_REPORT_S = 0.015
+"""A large result may mostly be its class, which a batch sends once. Only a small batch can show that."""
 _NO_ARGUMENTS = Payload(((), {}))
 _NOT_SENT = -math.inf, NOT_SENT
 
@@ -465,6 +467,7 @@ class RunCalls:
                 self._arguments[key] = _NO_ARGUMENTS
         started_s, printed = ended_s - outcome.ran_s, outcome.printed
         report_s = 0.0 if outcome.value is None else outcome.value.packed_bytes / RESULT_BYTES_PER_S
+        report_s = min(report_s, _LONGEST_REPORT_S)
         return Returned(
             now_s, key, outcome.attempt, started_s, ended_s, value, printed, known_s, outcome.cached, usage, report_s
         )

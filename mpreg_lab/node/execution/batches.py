@@ -333,8 +333,8 @@ def _make_quick_calls(
     repeated = None if shares or calls.repeated is None or not calls.repeated.values else calls.repeated
     copies = None
     if bound is not None or repeated or (not shares and compares_with_markers(called)):
-        # Only loops have the option that the notice names.
-        copies = _Copies(called, bound, repeated, None if entered.loop is None else costs_of(caller.node, run))
+        offers_sharing = entered.loop is not None and entered.loop.offers_sharing
+        copies = _Copies(called, bound, repeated, costs_of(caller.node, run) if offers_sharing else None)
     classes = None
     if job.pack:
         classes = KnownClasses(None if calls.line is None else caller.latest_loop.begin_batch(run, calls.line))

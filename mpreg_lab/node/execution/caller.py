@@ -344,7 +344,7 @@ class Caller:
         self, job: Job, call: Call, function: Function, printed: Printed, cached: CachedCall | None, how: Invocation
     ) -> Arguments:
         results = self._inputs(job, call) if call.refers else None
-        if call.loop is None or results is None or self.shares(call):
+        if call.loop is None or not call.loop.offers_sharing or results is None or self.shares(call):
             arguments = call.arguments.arguments(results, self.shares(call))
         else:
             began_s = runtime.monotonic()

@@ -1,10 +1,12 @@
 """A class of the notebook travels with the variables that its methods use. A loop sends these once."""
 
 import os
+import time
 from collections import Counter, defaultdict, deque
 from types import SimpleNamespace
 
 import pytest
+from joblib import Parallel, delayed
 
 from mpreg_lab import LocalCluster
 from mpreg_lab.values.blocks import BLOCK_BYTES, LARGEST_BYTES
@@ -113,3 +115,39 @@ def test_calls_do_not_share_the_common_part_of_containers(cluster, kind):
         return len(part_of(item))
 
     assert list(cluster.map(tag, items, chunksize=COUNT)) == [1] * COUNT
+
+
+def test_joblib_loads_a_class_and_a_repeated_value_once_for_each_of_its_batches(tmp_path, recwarn):
+    cell = notebook(tmp_path / "log", BLOCK_BYTES)
+    tags = ["tag"] * BLOCK_BYTES
+    describe = delayed(lambda order: order.describe())
+
+    with LocalCluster(1, processes=True, slots=2):
+        parallel = Parallel(2, backend="mpreg", batch_size=COUNT // 2, pre_dispatch="all")
+        found = parallel(describe(cell.Order(n, tags)) for n in range(COUNT))
+
+    assert found == [(number, BLOCK_BYTES, len(tags) + 1, True) for number in range(COUNT)]
+    assert cell.WORDS.log.read_text().count("loaded") == 2
+    assert not [each for each in recwarn if "share_values" in str(each.message)]
+
+
+class SlowToSend:
+    def __getstate__(self):
+        until_s = time.thread_time() + 0.02
+        while time.thread_time() < until_s:
+            pass
+
+    def __call__(self, number):
+        return number
+
+
+def test_joblib_does_not_take_the_time_for_sending_for_that_of_the_tasks():
+    def next_size_after(function, duration_s):
+        with Parallel(2, backend="mpreg") as parallel:
+            assert parallel([delayed(function)(1)]) == [1]
+            parallel._backend.batch_completed(1, duration_s)
+            return parallel._backend.compute_batch_size()
+
+    with LocalCluster(2):
+        assert next_size_after(SlowToSend(), 0.3) == 2
+        assert next_size_after(SlowToSend(), 0.6) == 1

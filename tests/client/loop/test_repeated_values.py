@@ -139,7 +139,7 @@ def test_a_closure_in_the_value_is_separate_in_other_processes(processes, no_row
 @pytest.mark.parametrize("value", [large(), "x" * 2 * LARGEST_BYTES, (0.5,) * 100_000], ids=["array", "text", "tuple"])
 def test_the_blocks_leave_the_value_out(processes, value):
     calls = FlatArguments([(number, value) for number in range(10_000)], 1)
-    packed = processes.submitter.pack_items(Step("s", SENT_FUNCTION, (len,)), calls, finds_repeats=True)
+    packed = processes.submitter.pack_items(Step("s", SENT_FUNCTION, (len,)), calls)
     assert sum(map(size_of, packed.blocks)) < 20 * len(calls)
     assert LARGEST_BYTES < packed.repeated.size_bytes < 3 * LARGEST_BYTES
 
@@ -148,7 +148,7 @@ def test_the_blocks_leave_the_value_out(processes, value):
 def test_not_every_node_gets_the_values_that_few_items_have(processes, monkeypatch, uses, most_bytes, are_rows):
     monkeypatch.setattr(item_packer, "_OF_SOME_BYTES", most_bytes)
     calls = FlatArguments(list(product([large(), large(), large()], range(uses))), 1)
-    packed = processes.submitter.pack_items(Step("s", SENT_FUNCTION, (len,)), calls, finds_repeats=True)
+    packed = processes.submitter.pack_items(Step("s", SENT_FUNCTION, (len,)), calls)
     assert (packed is None) == are_rows
 
 
