@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import numpy as np
 import pandas as pd
 
+from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.copies.copying import copied
 from mpreg_lab.values.copies.originals import Originals, needs_no_copy
 
@@ -87,6 +88,28 @@ def test_arrays_and_tables_of_objects_are_prepared():
     for value in (table, table["lists"], table.index, np.array([Thing()]), np.ma.array([1]), ValueError([])):
         assert Originals([value], were_packed=True).are_prepared, value
     assert not Originals([pd.Series([[].append])], were_packed=True).are_prepared
+
+
+def test_the_copy_of_a_structured_array_has_its_own_equal_fields():
+    fields = [("a", "u1"), ("b", ">f8")]
+    with_gap = {"names": ["a", "b"], "formats": ["i8", "?"], "offsets": [8, 0], "itemsize": 64}
+    for dtype in (
+        fields,
+        np.dtype(fields, align=True),
+        (np.record, fields),
+        with_gap,
+        "f8,f8",
+        [("a", fields), ("b", "U2")],
+    ):
+        array = np.ones(2, dtype)
+
+        made = copy_of(array, Originals([array]))
+
+        assert (repr(made.dtype), made.tolist()) == (repr(array.dtype), array.tolist())
+        assert fingerprint(made).digest == fingerprint(array).digest
+        assert fingerprint(made.dtype).digest == fingerprint(array.dtype).digest
+        made.dtype.names = "x", "y"
+        assert "x" not in array.dtype.names
 
 
 def drawn_graph(rng):
