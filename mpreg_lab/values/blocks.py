@@ -195,9 +195,8 @@ def items_for_calls(block: Block, numbered: Sequence[Any] = ()) -> Sequence[Item
 
 def _loaded(block: Block, numbered: Sequence[Any]) -> Sequence[Item]:
     payload = block.value
-    items: Sequence[Item]
     if block.kind is BlockKind.REFERRING:
-        items = load_referring(payload, numbered)
+        items: Sequence[Item] = load_referring(payload, numbered)
     else:
         # Not the value that the payload would keep: within a process, the run has it until its end.
         items = payload.value() if payload.is_loaded else payload.copy()

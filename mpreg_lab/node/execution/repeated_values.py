@@ -45,6 +45,8 @@ class RepeatedValues:
 
     def begin_copy(self, memo: Memo, arguments: Sequence[Any]) -> None:
         """Put copies into a memo for the arguments of a call, as far as that is faster or more exact than `copied`."""
+        if not self.values:  # The items repeat only code, which belongs to the node.
+            return
         used = addresses_in(arguments, self._addresses)
         if (found := self._originals_of(used)) is not None:
             for originals in found:

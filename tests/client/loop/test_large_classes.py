@@ -5,6 +5,7 @@ import time
 from collections import Counter, defaultdict, deque
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
 from joblib import Parallel, delayed
 
@@ -39,7 +40,7 @@ class Words:
     """Notes each time that it is loaded or pickled on a node."""
 
     def __init__(self, log, size_bytes):
-        self.log, self.text, self.owner = log, "x" * size_bytes, os.getpid()
+        self.log, self.text, self.owner = log, np.zeros(size_bytes, "u1"), os.getpid()
 
     def note(self, event):
         if os.getpid() != self.owner:
