@@ -32,17 +32,18 @@ class Meter:
         self._alone = False
         self._cpu_s = 0.0
 
-    def read(self, now_s: float, *, alone: bool) -> None:
+    def read(self, now_s: float, *, alone: bool, only_large: bool = False) -> None:
         """Measure the usage from now on.
 
         Args:
             now_s: The current time.
             alone: Whether no other step is running in this process.
+            only_large: Whether only a growth of LARGE_BYTES matters, as for the later items of a batch.
         """
         self.due_s, self._alone, self._cpu_s = now_s + MEASURED_S, alone, runtime.thread_time()
         # Otherwise, a thread that computes could delay this one, which releases the GIL to read files.
         if alone and _process is not None:
-            _process.read()
+            _process.read(only_large=only_large)
 
     def usage(self, ran_s: float, *, alone: bool) -> Usage:
         """Return the usage of a step that has just ended, and has taken at least `MEASURED_S`.
@@ -58,10 +59,8 @@ class Meter:
 
     def large_growth(self, now_s: float, *, alone: bool) -> int | None:
         """Return how much the process has grown since the last reading, if that is large. Measure anew from now on."""
-        if alone and self._alone and _process is not None and _process.cpu_s() < FILLING_S:
-            return None  # The items have waited. Reading the memory would take longer than all else that they need.
         grown_bytes = self.usage(0.0, alone=alone).memory_bytes or 0
-        self.read(now_s, alone=alone)
+        self.read(now_s, alone=alone, only_large=True)
         return grown_bytes if grown_bytes >= LARGE_BYTES else None
 
 
@@ -71,21 +70,29 @@ class _Process:
     def __init__(self) -> None:
         self._cpu_s = 0.0
         self._memory = PeakMemory()
+        self._memory_due_s = 0.0
+        """The processor time from which the memory may have grown by much."""
+        self._only_large = False
 
-    def read(self) -> None:
+    def read(self, *, only_large: bool) -> None:
         """Measure the usage from now on."""
         self._cpu_s = runtime.process_time()
-        self._memory.begin()
-
-    def cpu_s(self) -> float:
-        """Return the processor time since the last call of `read`."""
-        return runtime.process_time() - self._cpu_s
+        self._only_large = only_large
+        if self._needs_memory(self._cpu_s):
+            self._memory.begin()
+            self._memory_due_s = self._cpu_s + FILLING_S
 
     def usage(self) -> Usage:
         """Return the usage since the last call of `read`."""
-        usage = Usage(self.cpu_s())
-        usage.memory_bytes = self._memory.growth_bytes()
+        cpu_s = runtime.process_time()
+        usage = Usage(cpu_s - self._cpu_s)
+        if self._needs_memory(cpu_s):
+            usage.memory_bytes = self._memory.growth_bytes()
         return usage
+
+    def _needs_memory(self, cpu_s: float) -> bool:
+        """Reading the memory takes longer than all else that an item needs if it waits, or is in the cache."""
+        return not self._only_large or cpu_s >= self._memory_due_s
 
 
 _process: _Process | None = None

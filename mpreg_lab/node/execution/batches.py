@@ -344,7 +344,7 @@ def _make_quick_calls(
     each_variables: Iterator[Context] = iter(())
     meter, job.meter = job.meter, None  # Reading it takes longer than a brief call. The first call was measured.
     assert meter is not None
-    meter.read(now(), alone=caller.was_alone(now()))
+    meter.read(now(), alone=caller.was_alone(now()), only_large=True)
     filling_s = math.inf if state is None else FILLING_S
     grown_bytes = None
     following: int | None = position

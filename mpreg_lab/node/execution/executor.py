@@ -385,7 +385,7 @@ class Executor:
         if (began_s := self._begin(job, call)) is None:
             return False
         if began_s >= meter.due_s:
-            meter.read(began_s, alone=self._used == 1)
+            meter.read(began_s, alone=self._used == 1, only_large=job.position > 0 and _is_batch(job))
         printed.place = self.node_values, call.key, call.submitted
         # Not in a variable: an exception refers to this frame, and would keep itself and all arguments alive.
         return self._put(job, self.caller.call(job, call, function, began_s, printed))
