@@ -42,6 +42,8 @@ def display(*values: Any, raw: bool = False, metadata: Mapping[str, Any] | None 
             forms, details = value, {}
         else:
             forms, details = _forms(value)
+        if _WIDGET in forms:
+            sys.stderr.write("a node process cannot display a widget. Create it in a cell without the magic\n")
         is_rich = bool(forms.keys() - {"text/plain"})
         if not (is_rich and _add(forms, {**details, **(metadata or {})}, painter.display_key)):
             sys.stdout.write(f"{forms.get('text/plain', '')}\n")

@@ -22,3 +22,11 @@ def test_a_broken_form_is_named_and_the_text_is_still_shown(capsys):
     (message,) = shown.err.splitlines()
     assert "Report._repr_html_" in message
     assert "KeyError: 'title'" in message
+
+
+def test_a_widget_gets_a_message(capsys):
+    display({"text/plain": "Slider()", "application/vnd.jupyter.widget-view+json": {}}, raw=True)
+
+    shown = capsys.readouterr()
+    assert shown.out == "Slider()\n"
+    assert "widget" in shown.err

@@ -201,3 +201,11 @@ def test_a_module_is_read_the_first_time_that_a_cell_imports_it(shell, tmp_path,
     del sys.modules["row_tools"]
 
     assert run(shell, "rows, n") == ([3, 1], 2)
+
+
+def test_an_assigned_generator_or_connection_works_in_the_next_cell(shell):
+    run(shell, "%%mpreg --assign\nrows = (k for k in load())\nrows")
+    assert run(shell, "next(rows)") == 3
+
+    run(shell, "%%mpreg --assign\nimport sqlite3\ndb = sqlite3.connect(':memory:')\ndb.execute('create table t(a)')")
+    assert run(shell, "db.execute('select * from t').fetchall(), db.close()") == ([], None)

@@ -65,4 +65,6 @@ def test_a_cell_displays_what_python_does():
                 found = outputs_of(kernel, f"%%mpreg --assign --cluster {cluster}\n{cell}")
                 if found != expected:
                     wrong[cluster, cell] = found, expected
+        outputs_of(kernel, "%%mpreg -o run --cluster threads\nfig, ax = plt.subplots()\ndisplay(fig)\nplt.close(fig)")
+        assert outputs_of(kernel, "print(list(run.shown_results()))") == ["[]"], "the view repeats the figure"
     assert not wrong, "\n".join(f"{place}: {outputs}" for place, outputs in wrong.items())

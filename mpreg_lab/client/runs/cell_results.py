@@ -6,7 +6,7 @@ from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.values import is_picture
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.steps.blocks import Missing, variable
-from mpreg_lab.workflow.steps.text import FIGURE_MARK
+from mpreg_lab.workflow.steps.text import DISPLAY_MARK, FIGURE_MARK
 
 
 def is_worth_showing(record: RunRecord, name: str, value: object) -> bool:
@@ -27,4 +27,5 @@ def is_worth_showing(record: RunRecord, name: str, value: object) -> bool:
     for each in todo:
         todo += set(table.needs[each]) - sources
         sources.update(table.needs[each])
-    return not any(FIGURE_MARK in table.printed.get(each, "") for each in sources)
+    outputs = [table.printed.get(each, "") for each in sources]
+    return not any(FIGURE_MARK in output or DISPLAY_MARK in output for output in outputs)

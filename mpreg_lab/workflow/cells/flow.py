@@ -279,8 +279,7 @@ class Flow:
             self._run_here(statement, "needs the notebook itself")
         if self.rules.assigns and isinstance(statement.node, ast.Assign) and not statement.written.options:
             for name in filter(str.isidentifier, statement.effects.assigns):
-                is_for_later_cells = self._last_use[name][0] == statement.position
-                if is_for_later_cells and has(self._reader.variable(name), Trait.LOCAL):
+                if has(self._reader.variable(name), Trait.LOCAL) and self._is_for_later_cells(name, statement):
                     self._run_here(statement, f"makes {name!r}, which a node cannot send back")
         for name, version in statement.inputs.items():
             objects = [each for each in reach(self._before(name)) if each.traits]
@@ -298,6 +297,15 @@ class Flow:
                     self._run_here(statement, f"belongs to line {plots[-1].node.lineno}")
                 elif plots[-1].is_here:
                     self._join(statement, plots[-1])
+
+    def _is_for_later_cells(self, name: str, statement: Statement) -> bool:
+        """Whether the rest of the cell only looks at a variable, or leaves a connection in it open."""
+        later = [each.node for each in self._written[statement.position + 1 :]]
+        uses = {ast.unparse(node) for node in later if name in names_in(node)}
+        match statement.node:
+            case ast.Assign(value=ast.Call(ast.Name(made) | ast.Attribute(attr=made))) if conventions.connects(made):
+                return not uses or not any(".close()" in ast.unparse(node) for node in later)
+        return uses <= {name, f"print({name})", f"type({name})"}
 
     def _run_here(self, statement: Statement, reason: str) -> None:
         if statement.position >= self.rules.here:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
@@ -21,12 +22,25 @@ def link(flow: Flow, namespace: Mapping[str, object]) -> None:
     _join_figures(flow.steps, is_notation=flow.rules.is_notation)
     _join_draws(flow, namespace)
     _order(flow)
+    _doubt_formatter(flow)
     for each in flow.steps:
         if each.effects.is_incomplete:
             flow.doubts.append(
                 f"line {each.node.lineno} reaches more functions of your modules than can be examined. If one of them "
                 "changes a value in place, later lines may not see that. Return the value instead"
             )
+
+
+def _doubt_formatter(flow: Flow) -> None:
+    """Of the print options of NumPy, other processes only receive plain values."""
+    printing = [each for each in flow.steps if Act.PRINTS in each.effects.acts]
+    options = getattr(sys.modules.get("numpy"), "get_printoptions", dict)()
+    settings = [ast.unparse(each.node) for each in flow.here if each.effects.settings]
+    if printing and (options.get("formatter") or any("formatter=" in text for text in settings)):
+        flow.doubts.append(
+            f"line {printing[0].node.lineno}: on processes, arrays are printed without the formatter of "
+            "np.set_printoptions. Its other options hold"
+        )
 
 
 def _join_figures(statements: Sequence[Statement], *, is_notation: bool) -> None:

@@ -772,3 +772,13 @@ def test_an_assigned_view_of_a_variable_is_a_view_in_later_cells(cluster, notebo
     script.outcome.variables(cluster.run(script.workflow).__getitem__)[0]["v"][0] = 7
 
     assert eval(value, notebook)[0] == 7
+
+
+def test_a_formatter_of_numpy_gets_a_message(notebook):
+    setting = "np.set_printoptions(formatter={'float': str})\n"
+    with np.printoptions():
+        in_cell = parse(f"{setting}print(matrix)", notebook).doubts
+        earlier = parse("print(matrix)", execute(setting, notebook)).doubts
+
+    assert "formatter" in in_cell[0]
+    assert "formatter" in earlier[0]
