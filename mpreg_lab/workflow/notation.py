@@ -422,9 +422,9 @@ class _Evaluation:
                 item, count = Ref(made.items, (EACH,)), len(line.variables)
                 local[ITEM] = (item,) if count == 1 else tuple([item[i] for i in range(count)])
             value: Any = self._evaluate(line.code, local)
-            calls = list(islice(value, MAX_FAN_OUT + 1)) if line.is_group else [((), value)]
-            steps = self._calls + len(self._made) + len(calls) * (1 + line.inner_steps)
-            if line.whole is not None and line.is_group and steps > MAX_STEPS:
+            calls: list[Any] = list(islice(value, MAX_FAN_OUT + 1)) if line.is_group else [((), value)]
+            total = self._calls + len(self._made) + len(calls) * (1 + line.inner_steps)
+            if line.whole is not None and line.is_group and total > MAX_STEPS:
                 all_items = [values[0] if len(values) == 1 else values for values, _ in chain(calls, value)]
         if line.whole is not None and all_items is not None:
             return self._add_line(_LineSteps(line.whole), all_items)

@@ -74,7 +74,7 @@ def test_views_leave_out_the_none_of_a_print(shell, printed):  # noqa: F811
 
 @pytest.mark.slow
 @pytest.mark.parametrize("start", ["", "%mpreg start 2 --processes"])
-def test_a_kernel_shows_warnings_and_figures_between_the_prints(start):
+def test_a_kernel_shows_warnings_between_the_prints_and_open_figures_last(start):
     def shown(cell):
         outputs = []
         reply = kernel.execute_interactive(cell, output_hook=lambda m: outputs.append(m["content"]), timeout=WAIT_S * 3)
@@ -84,7 +84,7 @@ def test_a_kernel_shows_warnings_and_figures_between_the_prints(start):
     draw = "import matplotlib.pyplot as plt\ndef draw(): return plt.plot([1, 2])[0].axes"
     with real_kernel(f"{SETUP}{start}\n{draw}") as kernel:
         text = shown("%%mpreg -o run\nprint(1)\nfits = [fit(x) for x in range(4)]\nax = draw()\nprint(2);")
-        assert re.fullmatch("1\n.*UserWarning: no convergence\n(  .*\n)?<figure>2\n", text)
+        assert re.fullmatch("1\n.*UserWarning: no convergence\n(  .*\n)?2\n<figure>", text)  # as in Python
         marks = shown("from mpreg_lab.view.drawing.graph import *\nprint(svg(page_scene(run.record), run.record))")
         assert set(re.findall(r"<title>(\w+)[^<]* has warned", marks)) == {"fits"}
         assert "<figure>" not in shown("%%mpreg\nax = draw()")  # The view has it.

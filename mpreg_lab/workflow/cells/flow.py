@@ -285,7 +285,8 @@ class Flow:
             objects = [each for each in reach(self._before(name)) if each.traits]
             if version is not None and has(objects, Trait.FIGURE):
                 statement.figures.add(version.maker)
-            if has(objects, Trait.LOCAL) or (is_free and has(objects, Trait.ADVANCED)):
+            may_be_generator = has(objects, Trait.ADVANCED) and (is_free or name in statement.changed)
+            if has(objects, Trait.LOCAL) or may_be_generator:
                 if version is not None:
                     self._join(statement, version.maker)
                 elif is_free or (has(self._before(name), Trait.FIGURE) and Act.PLOTS in statement.effects.acts):
@@ -355,9 +356,9 @@ class Flow:
                     )
             return
         statement.is_block = True
-        for each in self._views:
-            if not changes.isdisjoint(reach(union(map(self._before, each.effects.assigns)))):
-                self._join(statement, each)  # In the step, a copy of the view would not be a view of the copy.
+        for view in self._views:
+            if not changes.isdisjoint(reach(union(map(self._before, view.effects.assigns)))):
+                self._join(statement, view)  # In the step, a copy of the view would not be a view of the copy.
         self._read(statement, statement.changed)
         names = [name for name in seeing if name in statement.inputs]
         if len(names) > 1 or not self.rules.is_notation:

@@ -34,7 +34,7 @@ def link(flow: Flow, namespace: Mapping[str, object]) -> None:
 def _doubt_formatter(flow: Flow) -> None:
     """Of the print options of NumPy, other processes only receive plain values."""
     printing = [each for each in flow.steps if Act.PRINTS in each.effects.acts]
-    options = getattr(sys.modules.get("numpy"), "get_printoptions", dict)()
+    options: dict[str, object] = getattr(sys.modules.get("numpy"), "get_printoptions", dict)()
     settings = [ast.unparse(each.node) for each in flow.here if each.effects.settings]
     if printing and (options.get("formatter") or any("formatter=" in text for text in settings)):
         flow.doubts.append(
