@@ -9,7 +9,6 @@ from functools import wraps
 from typing import Any
 
 from mpreg_lab.patches import Patch, Patches
-from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.workflow.steps.text import DISPLAY_KEY, FIGURE, display_mark, figure_mark, whole
 
 from .figures import painter
@@ -30,9 +29,9 @@ _WIDGET = "application/vnd.jupyter.widget-view+json"
 def display(*values: Any, raw: bool = False, metadata: Mapping[str, Any] | None = None, **_: object) -> None:
     """Take the place of `display` in node processes. Only the first values of a run are more than text."""
     printed = current_output()
-    figure = getattr(imported("matplotlib.figure"), "Figure", ())
     for value in values:
-        if printed is not None and isinstance(value, figure):
+        is_figure = hasattr(type(value), "savefig") and hasattr(type(value), "get_children")
+        if printed is not None and is_figure:
             line = printed.figures.line_for(value)
             if not (found := FIGURE.fullmatch(line)) or not found[1]:
                 sys.stdout.write(f"{value!r}\n" if found else line)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import ast
 import re
-import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 
 from .flow import Flow, Statement, Version
 from .library_calls import Act
+from .objects import has_array_formatter
 from .seeds import SEEDED, seeded_before
 
 _PATH = re.compile(r"\S*\.[A-Za-z]\w*")
@@ -34,9 +34,8 @@ def link(flow: Flow, namespace: Mapping[str, object]) -> None:
 def _doubt_formatter(flow: Flow) -> None:
     """Of the print options of NumPy, other processes only receive plain values."""
     printing = [each for each in flow.steps if Act.PRINTS in each.effects.acts]
-    options: dict[str, object] = getattr(sys.modules.get("numpy"), "get_printoptions", dict)()
     settings = [ast.unparse(each.node) for each in flow.here if each.effects.settings]
-    if printing and (options.get("formatter") or any("formatter=" in text for text in settings)):
+    if printing and (has_array_formatter() or any("formatter=" in text for text in settings)):
         flow.doubts.append(
             f"line {printing[0].node.lineno}: on processes, arrays are printed without the formatter of "
             "np.set_printoptions. Its other options hold"

@@ -330,6 +330,12 @@ def _leads_to_notebook(definition: Object) -> bool:
     return definition.code is not None and (definition.code.module is None or bool(definition.parts))
 
 
+def has_array_formatter() -> bool:
+    """Whether the print options of NumPy have a formatter."""
+    read = attribute_of(sys.modules.get("numpy"), "get_printoptions")
+    return read is not None and bool(read()["formatter"])
+
+
 def defines(kind: type, name: str) -> bool:
     """Like `hasattr` for a class, but without asking its metaclass."""
     return any(name in vars(base) for base in kind.__mro__)
