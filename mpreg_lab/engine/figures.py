@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 import io
+import sys
 from base64 import b64encode
 from bisect import bisect_right
 from collections import OrderedDict
@@ -19,17 +20,25 @@ from .program import program
 _MOST_RUNS = 64
 
 
+def is_in_kernel() -> bool:
+    """Whether this process is a kernel of Jupyter."""
+    application = getattr(sys.modules.get("ipykernel.kernelapp"), "IPKernelApp", None)
+    return application is not None and bool(application.initialized())
+
+
 class Painter:
     """Renders figures for a caller who will see them.
 
     Attributes:
         knows_caller: Whether this process follows the settings of the program, which give it `display` in a notebook.
         display_key: The `DISPLAY_KEY` of that program.
+        is_for_kernel: Whether that program is a kernel, and not a shell in a terminal.
     """
 
     def __init__(self) -> None:
         self.knows_caller = False
         self.display_key = ""
+        self.is_for_kernel = False
         self._keys: OrderedDict[RunId, list[int]] = OrderedDict()
         """For each of the latest runs, the sorted keys of the steps of its first figures."""
         self._lock = runtime.Lock()  # The text layout of matplotlib is not thread-safe.
@@ -38,7 +47,8 @@ class Painter:
         """Return the line that stands for a figure in the output of a step."""
         if (self.knows_caller or program.is_here) and not hasattr(builtins, "display"):
             return figure_mark("")
-        if figure.get_children() == [figure.patch]:  # As after `plt.figure()` and `table.plot()`, which opens another.
+        is_empty = figure.get_children() == [figure.patch]  # As after `plt.figure()` and `table.plot()`.
+        if is_empty and (self.is_for_kernel or is_in_kernel()):  # Other callers must be told where their figure went.
             return f"{figure!r}\n"
         with self._lock:
             if not self._is_among_first(run, key):

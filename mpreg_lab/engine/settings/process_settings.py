@@ -18,7 +18,7 @@ from types import FrameType
 from typing import Any
 
 from mpreg_lab.engine.displays import display
-from mpreg_lab.engine.figures import painter
+from mpreg_lab.engine.figures import is_in_kernel, painter
 from mpreg_lab.patches import Patch, Patches, after_import
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.values.copies.class_rules import adapter
@@ -62,6 +62,7 @@ def read() -> str:
             "jax": of_jax,
             "float_format": _pickled_format(float_format),
             "display": sources[3] and DISPLAY_KEY,
+            "kernel": is_in_kernel(),
             "assignments": assignments.texts,
             "withheld": unfinished_imports.withheld.copy(),
         }
@@ -163,6 +164,7 @@ class Follower:
         if now.get("float_format") != before.get("float_format") and (pandas := imported("pandas")) is not None:
             self._set_float_format(pandas)
         painter.knows_caller = True
+        painter.is_for_kernel = now.get("kernel", False)
         if now["display"]:
             painter.display_key = now["display"]
             vars(builtins).setdefault("display", display)
