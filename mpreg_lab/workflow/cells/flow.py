@@ -143,7 +143,7 @@ class Flow:
         self.needed = set(self._last_use)
         self.needed.update(name for each in written for _, option in each.options for name in names_in(option))
         self._used_by_steps: set[str] = set()
-        self._views: list[Statement] = []
+        self._views: list[tuple[Statement, Value]] = []
         self._makers: dict[Object, Statement] = {}
         self._existing = Existing(namespace)
         self._reader = Reader(self._existing, self._last_use, rules.skipped)
@@ -238,7 +238,7 @@ class Flow:
         if effects.settings:
             return not hasattr(node, "body") and not any(map(self._affects_steps, effects.settings))
         if self._takes_view(statement):
-            self._views.append(statement)
+            self._views.append((statement, union(self._reader.variables[name] for name in effects.assigns)))
             return True
         computes = any(
             isinstance(each, ast.operator | ast.unaryop | ast.cmpop | ast.Attribute | ast.For)
@@ -356,8 +356,8 @@ class Flow:
                     )
             return
         statement.is_block = True
-        for view in self._views:
-            if not changes.isdisjoint(reach(union(map(self._before, view.effects.assigns)))):
+        for view, viewed in self._views:
+            if not changes.isdisjoint(reach(viewed)):
                 self._join(statement, view)  # In the step, a copy of the view would not be a view of the copy.
         self._read(statement, statement.changed)
         names = [name for name in seeing if name in statement.inputs]

@@ -782,3 +782,12 @@ def test_a_formatter_of_numpy_gets_a_message(notebook):
 
     assert "formatter" in in_cell[0]
     assert "formatter" in earlier[0]
+
+
+def test_a_change_through_a_view_arrives_after_its_first_name_was_assigned_again(cluster, notebook):
+    notebook["a"] = np.arange(4)
+    script = script_of("v = a[:2]\nw = v\nv = None\nw += 1", notebook, assigns=True)
+
+    notebook.update(script.outcome.variables(cluster.run(script.workflow).__getitem__)[0])
+
+    assert notebook["a"].tolist() == [1, 2, 2, 3]
