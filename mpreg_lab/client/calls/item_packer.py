@@ -8,6 +8,7 @@ from typing import Any
 
 from mpreg_lab.values.blocks import LARGEST_BYTES, Block, BlockKind, size_of
 from mpreg_lab.values.copies.copying import IMMUTABLE, SubmittedMemo, copied
+from mpreg_lab.values.copies.originals import needs_no_copy
 from mpreg_lab.values.copies.repeats import Repeat, repeats_in
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.packing.pickling import pack_value
@@ -150,9 +151,9 @@ class ItemPacker:
 
 
 def _is_code(value: Any) -> bool:
-    """Whether a value is a class or a function of the top level. Each item can have a closure of its own."""
+    """Whether a value is a class, or a function of the top level without state. Items can have their own closures."""
     if type(value) is FunctionType:
-        return "<" not in value.__qualname__
+        return "<" not in value.__qualname__ and needs_no_copy(value)
     return issubclass(type(value), type)
 
 

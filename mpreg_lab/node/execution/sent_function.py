@@ -16,6 +16,7 @@ from mpreg_lab.values.copies.copying import CopiedBy
 from mpreg_lab.values.copies.originals import IsShared, Originals, needs_no_copy
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.payload import Handed, Payload
+from mpreg_lab.workflow.steps.wrappers import contents_of
 
 from .bound_values import BoundValues, SharedFunctions, has_variables
 
@@ -128,6 +129,8 @@ def _has_no_state(value: object) -> bool:
     """Whether the calls can share a callable, or a value that a partial function binds."""
     kind = type(value)
     if type(value) is partial:
+        if partial in map(type, contents_of(value)[1:]):  # The call receives it, and can change its keywords.
+            return False
         return all(map(_has_no_state, (value.func, *value.args, *value.keywords.values())))
     if kind in (FunctionType, MethodDescriptorType, WrapperDescriptorType):
         return True

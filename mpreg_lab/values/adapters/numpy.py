@@ -45,6 +45,8 @@ def rules_for(kind: type) -> Rules | None:
     if not issubclass(kind, numpy.ndarray):
         is_constant = issubclass(kind, numpy.generic) and not issubclass(kind, numpy.void)
         copy, is_container = share if is_constant else None, hasattr(kind, "__len__")
+        if kind.__name__ == "VoidDType":
+            return Rules(copy=_copy_fields, is_flat=is_flat, is_container=is_container, is_reliable=True)
         return Rules(copy=copy, is_flat=is_flat, is_container=is_container, is_reliable=True) if is_own else None
     masked = next((base for base in kind.__mro__ if base.__name__ == "MaskedArray"), None)
     has_own_pickling = overrides(kind, masked or numpy.ndarray, PICKLING) or kind in copyreg.dispatch_table
@@ -112,6 +114,15 @@ def _copy_array(value: Any, memo: Memo) -> Any:
         with suppress(OSError):  # From the second call on, steps and other processes map the copy.
             known = _submitted[id(value)] = _like(known, written([_bytes_of(known)]).read())
     return known
+
+
+def _copy_fields(dtype: Any, memo: Memo) -> Any:
+    """Copy a structured dtype. Rebuilding it would be most of the time for copying a tree of scikit-learn."""
+    if dtype.names and dtype.metadata is None:
+        fields = [field[0] for field in dtype.fields.values()]
+        if all(field.kind in "biufc" and field.metadata is None for field in fields):
+            return dtype.newbyteorder("|")  # It keeps the order, and returns a new object.
+    return copy_object(dtype, memo)
 
 
 def _bytes_of(array: Any) -> memoryview:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable
 from contextlib import suppress
-from types import BuiltinFunctionType, CellType, FunctionType
+from types import BuiltinFunctionType, CellType, FunctionType, MethodType
 from typing import Any
 
 from mpreg_lab.values.inspection.annotations import ARE_DEFERRED
@@ -83,3 +83,11 @@ def bound_to_copies(function: Any, memo: dict[int, Any]) -> Callable[..., Any]:
     keywords = keywords and {name: copy_of(value) for name, value in keywords.items()}
     _set_state(made, ({}, defaults, keywords, attributes))
     return made
+
+
+def has_own_function(method: MethodType) -> bool:
+    """Whether the function of a method was bound to one object, and is no part of its class."""
+    function = method.__func__
+    owner = method.__self__
+    kind = owner if isinstance(owner, type) else type(owner)
+    return type(function) is FunctionType and not hasattr(kind, function.__name__)

@@ -299,8 +299,6 @@ def _find_copier(kind: type) -> _Copier:
         return share
     if any(base.__module__ == "_ctypes" for base in kind.__mro__):
         return _copy_ctypes
-    if (package, kind.__name__) == ("numpy", "VoidDType"):
-        return _copy_fields
     return rules_of(kind).copy or copy_object
 
 
@@ -489,15 +487,6 @@ def bind_functions(parts: Any, memo: Memo, *, is_state: bool = True) -> None:
                 parts[key] = bound_to_copies(item, memo)
         elif is_state and (kind is list or kind is dict) and len(item) <= _FEW:
             bind_functions(item, memo, is_state=False)
-
-
-def _copy_fields(dtype: Any, memo: Memo) -> Any:
-    """Copy a structured dtype. Rebuilding it would be most of the time for copying a tree of scikit-learn."""
-    if dtype.names and dtype.metadata is None:
-        fields = [field[0] for field in dtype.fields.values()]
-        if all(field.kind in "biufc" and field.metadata is None for field in fields):
-            return dtype.newbyteorder("|")  # It keeps the order, and returns a new object.
-    return copy_object(dtype, memo)
 
 
 def _copy_ctypes(value: Any, memo: Memo) -> Any:

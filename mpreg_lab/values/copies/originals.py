@@ -22,7 +22,7 @@ from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_importable
 
 from .class_rules import package_of, rules_of
-from .closures import reduce_function, state_of
+from .closures import has_own_function, reduce_function, state_of
 from .copying import (
     IMMUTABLE,
     ORIGINALS,
@@ -228,6 +228,9 @@ class _Planner:
             return self._add_all(parts) and self._add_call(value, partial(_collect, kind), parts)
         if needs_no_copy(value):
             return False
+        if kind is MethodType and has_own_function(value):
+            parts = value.__func__, value.__self__
+            return self._add_all(parts) and self._add_call(value, MethodType, parts)
         if kind is MethodType:
             bind = partial(MethodType, value.__func__)
             return self.add(value.__self__) and self._add_call(value, bind, (value.__self__,))

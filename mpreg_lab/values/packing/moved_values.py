@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from weakref import WeakMethod, WeakValueDictionary
 
 from mpreg_lab.values.copies.class_rules import package_of, rules_of
-from mpreg_lab.values.copies.closures import reduce_function
+from mpreg_lab.values.copies.closures import has_own_function, reduce_function
 from mpreg_lab.values.copies.handles import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
 from mpreg_lab.values.inspection.libraries import is_of_library
 from mpreg_lab.values.mappings import Region, place_of
@@ -189,7 +189,8 @@ class _LocalPickler(ValuePickler):
         if kind is _InMemory:
             return self._keep(obj.value)
         if kind is MethodType and self.is_copied is not None:  # Its name can lead to another function.
-            return _method, (_InMemory(obj.__func__), obj.__self__)
+            function = obj.__func__ if has_own_function(obj) else _InMemory(obj.__func__)
+            return _method, (function, obj.__self__)
         is_code = kind is FunctionType or issubclass(kind, type)
         if is_code and is_of_library(obj):
             return NotImplemented

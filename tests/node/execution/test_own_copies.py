@@ -154,3 +154,35 @@ def test_one_late_draw_from_a_bound_generator_causes_a_warning(node):
 
 def test_the_notice_names_the_object_of_a_bound_built_in_method():
     assert "the dict 'key'" in notice_of_copies(partial(sorted, key={"a": 1}.get), []).text
+
+
+def test_a_closure_that_was_made_a_method_is_copied_with_its_object(node):
+    source = """
+import types
+def as_method(owner):
+    seen = []
+    return types.MethodType(lambda self, x: seen.append(x) or len(seen), owner)
+"""
+    for large in ("None", "np.ones(600_000)"):
+        work = evaluate(f"functools.partial(bound, value=Holder(as_method, {large}))", source)
+
+        assert {count for count, _ in node.map(work, range(12))} == {1}, large
+
+
+def test_a_bound_partial_function_is_copied(node):
+    source = """
+def change(function, item):
+    found = function()
+    function.keywords["a"] = item + 10
+    return found["a"]
+"""
+    work = evaluate("functools.partial(change, functools.partial(dict, a=1))", source)
+
+    assert set(node.map(work, range(12))) == {1}
+
+
+def test_items_do_not_share_the_defaults_of_a_large_function(node):
+    source = "LARGE = bytes(200_000)\ndef count(seen=[]): return seen.append(LARGE) or len(seen)"
+    work, items = evaluate("in_item, [(n, count) for n in range(5)]", source)
+
+    assert set(node.map(work, items)) == {1}
