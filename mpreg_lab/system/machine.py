@@ -15,10 +15,15 @@ from pathlib import Path, PurePosixPath
 from .library import psutil
 from .mappings import c_library
 
+if sys.platform != "win32" and sys.platform != "emscripten":
+    import resource
+
 _NETWORK_SYSTEMS = ("nfs", "cifs", "smb", "lustre", "gpfs", "beegfs", "ceph", "panfs", "wekafs", "afs", "9p", "fuse")
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _OWN_MAPPING_BYTES = 32 << 20
 """Smaller blocks of memory are used again, so the system need not clear their pages. Older glibc allows no more."""
+_HUGE_PAGE_BYTES = 512 * mmap.PAGESIZE * (mmap.PAGESIZE // 4096)
+"""The most that one page fault gives a process."""
 _YOUNG_OBJECTS = 20_000
 """With Python's 700, a step that builds a list of dicts spends up to half of its time in the garbage collector."""
 
@@ -84,6 +89,7 @@ class PeakMemory:
 
     def __init__(self) -> None:
         self._size_bytes = 0
+        self._faults = 0
         self._files: tuple[int, ...] = ()
         """They stay open, because opening them takes longer than reading them."""
         if sys.platform == "linux":
@@ -97,6 +103,11 @@ class PeakMemory:
             clear, size, _ = self._files
             os.write(clear, b"5")  # Resets the maximum size to the current one.
             self._size_bytes = int(os.pread(size, 100, 0).split()[1]) * mmap.PAGESIZE
+            self._faults = _page_faults()
+
+    def may_have_grown_by(self, size_bytes: int) -> bool:
+        """Whether `growth_bytes` can be that much. This takes a fiftieth of its time."""
+        return bool(self._files) and (_page_faults() - self._faults) * _HUGE_PAGE_BYTES >= size_bytes
 
     def growth_bytes(self) -> int | None:
         """Return by how much the largest size since `begin` exceeds the size at that time. None if that is unknown."""
@@ -104,6 +115,13 @@ class PeakMemory:
             most_kb = os.pread(self._files[2], 4096, 0).partition(b"VmHWM:")[2].split(maxsplit=1)[0]
             return max(0, int(most_kb) * 1024 - self._size_bytes)
         return None
+
+
+def _page_faults() -> int:
+    if sys.platform != "linux":
+        return 0
+    usage = resource.getrusage(resource.RUSAGE_SELF)
+    return usage.ru_minflt + usage.ru_majflt
 
 
 def return_freed_memory() -> None:
@@ -129,8 +147,6 @@ def allow_open_files(more: int) -> int | None:
     """Raise the soft limit of open files if that many more would come near it. Return the limit if it stays too low."""
     if sys.platform == "win32" or sys.platform == "emscripten":
         return None
-    import resource
-
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return None

@@ -91,8 +91,10 @@ class _Process:
         return usage
 
     def _needs_memory(self, cpu_s: float) -> bool:
-        """Reading the memory takes longer than all else that an item needs if it waits, or is in the cache."""
-        return not self._only_large or cpu_s >= self._memory_due_s
+        """Reading the memory takes longer than all else that an item needs."""
+        if not self._only_large:
+            return True
+        return cpu_s >= self._memory_due_s and self._memory.may_have_grown_by(LARGE_BYTES)
 
 
 _process: _Process | None = None

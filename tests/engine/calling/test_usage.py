@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import mmap
+import sys
 import threading
 import time
 
@@ -12,6 +14,7 @@ import pytest
 from mpreg_lab import DaskCluster, LocalCluster, Ref, Run, Step, Workflow
 from mpreg_lab.client.history import SavedRun
 from mpreg_lab.engine.calling.usage import Meter
+from mpreg_lab.system.machine import PeakMemory
 from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 
@@ -174,3 +177,13 @@ def test_dask_workers_with_their_own_process_know_processor_time_and_memory():
     assert (found.memory_bytes or 0) >= 19 * MB
     assert found.in_bytes > 0
     assert found.out_bytes > 0
+
+
+def test_page_faults_tell_whether_the_process_may_have_grown():
+    memory = PeakMemory()
+    memory.begin()
+    assert not memory.may_have_grown_by(100_000 * MB)
+
+    with mmap.mmap(-1, 30 * MB) as filled:
+        filled.write(bytes(30 * MB))
+    assert memory.may_have_grown_by(20 * MB) == (sys.platform == "linux")
