@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copyreg
+import gc
 import mmap
 import sys
 from collections.abc import Callable, Collection, Mapping
@@ -161,10 +162,23 @@ def _owns_memory(array: Any) -> bool:
         return False
     if array.dtype.hasobject and not are_constant(array.ravel("K")):
         return False
-    if array.base is None:
-        return bool(array.flags.owndata)
-    is_only_view = sys.getrefcount(array.base) <= ONE_PLACE and not getweakrefcount(array.base)
-    return is_only_view and type(array.base) is numpy.ndarray and bool(array.base.flags.owndata)
+    holder = array
+    while type(holder) is numpy.ndarray:
+        if holder.base is None:
+            return bool(holder.flags.owndata)
+        if sys.getrefcount(holder.base) > ONE_PLACE or getweakrefcount(holder.base):
+            return False
+        holder = holder.base
+    return type(holder) is memoryview and _owns_bytes(holder)
+
+
+def _owns_bytes(view: memoryview) -> bool:
+    """Whether nothing else can reach the bytes behind a view. An unpickled array has such a view."""
+    if type(view.obj) is not bytearray or sys.getrefcount(view.obj) > ONE_PLACE:
+        return False
+    # Views that are made from each other share one buffer, and so one reference to the bytes.
+    buffers = gc.get_referents(view)
+    return len(buffers) == 1 and sys.getrefcount(buffers[0]) <= ONE_PLACE + 1
 
 
 # --- memory maps ----------------------------------------------------------------------------------------------------
