@@ -94,7 +94,7 @@ def with_current_variables(
             vars(copied).update(vars(value))
             return copied
         if type(value) is not FunctionType:
-            return copying.copied(value, copies) if (other := replaced(value)) is None else other
+            return copying.copy_one(value, copies) if (other := replaced(value)) is None else other
         if not is_always_code(value.__module__) and namesake(value) is value:
             return value
         if id(value) in functions:
@@ -128,10 +128,15 @@ def with_current_variables(
             setattr(copied, name, copy(item))
         return copied
 
-    result: Callable[..., Any] = copy(function)
-    # `copy` refers to itself, and would keep these until the next garbage collection.
-    for found in (functions, variables, cells):
-        found.clear()
+    def copy_all() -> Callable[..., Any]:
+        made: Callable[..., Any] = copy(function)
+        # `copy` refers to itself, and would keep these until the next garbage collection.
+        for found in (functions, variables, cells):
+            found.clear()
+        copy_settings.cache_clear()
+        return made
+
+    result = copying.copied_together(copy_all, function, copies)
     copies, replaced = copying.SubmittedMemo(), id
     return result
 

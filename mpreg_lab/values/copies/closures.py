@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
-import operator
-from collections.abc import Callable
+import functools
+import gc
+from collections import defaultdict
+from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
-from types import BuiltinFunctionType, CellType, FunctionType, MethodType
+from types import BuiltinFunctionType, CellType, FunctionType, MethodType, MethodWrapperType, ModuleType
 from typing import Any
 
 from mpreg_lab.values.inspection.annotations import ARE_DEFERRED
 from mpreg_lab.values.inspection.libraries import is_importable
+
+CACHE_WRAPPER = functools._lru_cache_wrapper
+FUNCTIONS = frozenset((FunctionType, BuiltinFunctionType, CACHE_WRAPPER))
+_LINKS = FUNCTIONS | {CellType, MethodType, MethodWrapperType, functools.partial, tuple}
+"""What leads from a function to its values, without being data that it could modify."""
 
 FunctionState = tuple[dict[int, Any], tuple[Any, ...] | None, dict[str, Any] | None, dict[str, Any] | None]
 """The contents of the cells by their positions, the defaults, the defaults of keywords, and the attributes."""
@@ -52,37 +59,88 @@ def _set_state(function: Any, state: FunctionState) -> None:
         vars(function).update(attributes)
 
 
-def bound_to_copies(function: Any, memo: dict[int, Any]) -> Callable[..., Any]:
-    """Return a function or built-in method that has the copies in a memo where this one has their originals."""
-    result: Callable[..., Any] = function
+def with_new_cache(wrapper: Any, function: Callable[..., Any]) -> Any:
+    """Return a function with an empty cache like that of a wrapper of `functools.lru_cache`."""
+    return functools.lru_cache(**wrapper.cache_parameters())(function)
 
-    def copy_of(value: Any) -> Any:
-        return memo.get(id(value), value)
 
+def values_of(function: Any) -> tuple[Any, ...]:
+    """Return the cells and other values that an object of FUNCTIONS has, unless it belongs to a module."""
     if type(function) is BuiltinFunctionType:
-        owner = copy_of(function.__self__)
+        owner = function.__self__
+        return () if owner is None or issubclass(type(owner), (ModuleType, type)) else (owner,)
+    if type(function) is CACHE_WRAPPER:
+        return (function.__wrapped__,)
+    named = *(function.__kwdefaults__ or {}).values(), *vars(function).values()
+    values = *(function.__closure__ or ()), *(function.__defaults__ or ()), *named
+    return () if not values or is_importable(function) else values
+
+
+def leading_to(
+    is_copied: Callable[[int], bool], functions: Iterable[Any], is_leaf: Callable[[type], bool], given: Container[int]
+) -> set[int]:
+    """Return the addresses of the objects on all ways from some functions to a copied object, with both ends.
+
+    Args:
+        is_leaf: Whether the parts of the objects of a class are left out.
+        given: The functions that are arguments themselves. The ways from these do not lead through data, so that a
+            callback still writes to a list of the program that happens to contain another argument.
+    """
+    holders: dict[int, list[int]] = defaultdict(list)
+    seen: dict[tuple[int, bool], Any] = {}
+    todo = [(function, id(function) not in given) for function in functions]
+    ends = []
+    while todo:
+        value, enters_data = todo.pop()
+        kind = type(value)
+        if (id(value), enters_data) in seen:
+            continue
+        seen[id(value), enters_data] = value
+        if is_copied(id(value)):
+            ends.append(id(value))
+        elif kind in _LINKS or (enters_data and not is_leaf(kind)):
+            parts = values_of(value) if kind in FUNCTIONS else gc.get_referents(value)
+            # Large plain data has few kinds of parts, and no Python code runs for each of them.
+            if not _SCALARS.issuperset(map(type, parts)):
+                for part in [part for part in parts if type(part) not in _SCALARS]:
+                    holders[id(part)].append(id(value))
+                    todo.append((part, enters_data))
+    found = set(ends)
+    for address in ends:
+        new = set(holders[address]) - found
+        found |= new
+        ends += new
+    return found
+
+
+_SCALARS = frozenset((type(None), bool, int, float, str, bytes, type, ModuleType))
+
+
+def rebuilt(function: Any, copy: Callable[[Any], Any], memo: dict[int, Any]) -> Any:
+    """Return the copy of an object of FUNCTIONS, or of a cell, with what `copy` returns for each of its values."""
+    kind = type(function)
+    if kind is BuiltinFunctionType:
+        owner = copy(function.__self__)
         # An override, or an owner that is still incomplete, must not run here.
-        for kind in type(owner).__mro__ if owner is not function.__self__ else ():
-            method: Any = vars(kind).get(function.__name__)
+        for base in type(owner).__mro__:
+            method: Any = vars(base).get(function.__name__)
             if type(method) is type(list.append) and method.__get__(function.__self__) == function:
-                result = method.__get__(owner)
-        return result
-    if not (function.__closure__ or function.__defaults__ or function.__kwdefaults__):
-        return result
-    contents, defaults, keywords, attributes = state_of(function)
-    values = [*contents.values(), *(defaults or ()), *(keywords or {}).values()]
-    if all(map(operator.is_, map(copy_of, values), values)) or is_importable(function):
-        return result
-    cells = list(function.__closure__ or ())
-    for position, value in contents.items():
-        if copy_of(value) is not value:
-            # Functions that have one variable in common must keep it so.
-            cells[position] = memo.setdefault(id(cells[position]), CellType(copy_of(value)))
-    made = _with_cells(function, tuple(cells))
-    defaults = defaults and tuple(map(copy_of, defaults))
-    keywords = keywords and {name: copy_of(value) for name, value in keywords.items()}
-    _set_state(made, ({}, defaults, keywords, attributes))
-    return made
+                return method.__get__(owner)
+        return function
+    # The values can refer to the function, which then has a copy by the time that they have theirs.
+    if kind is CACHE_WRAPPER:
+        return memo.setdefault(id(function), with_new_cache(function, copy(function.__wrapped__)))
+    if kind is CellType:
+        cell = memo[id(function)] = CellType()
+        cell.cell_contents = copy(function.cell_contents)
+        return cell
+    made = _with_cells(function, tuple(map(copy, function.__closure__ or ())))
+    if memo.setdefault(id(function), made) is made:
+        made.__defaults__ = function.__defaults__ and tuple(map(copy, function.__defaults__))
+        keywords = function.__kwdefaults__
+        made.__kwdefaults__ = keywords and {name: copy(value) for name, value in keywords.items()}
+        vars(made).update({name: copy(value) for name, value in vars(function).items()})
+    return memo[id(function)]
 
 
 def has_own_function(method: MethodType) -> bool:

@@ -2,6 +2,7 @@
 
 A copy is what pickle would deliver: objects are taken apart by `__reduce_ex__` or by the rules in `reducers`, and built
 again from copies of their parts. Immutable values, code, clusters and the objects of `resources` are not duplicated.
+A function is copied only if it leads to something that is, as with `self.get = self.words.get`.
 """
 
 from __future__ import annotations
@@ -18,13 +19,17 @@ from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
+from functools import partial
 from itertools import chain, compress, count, islice, repeat
+from logging import Logger
 from pathlib import PurePath
 from pickle import PickleBuffer
 from types import (
     BuiltinFunctionType,
+    CellType,
     CodeType,
     EllipsisType,
+    FrameType,
     FunctionType,
     GenericAlias,
     MappingProxyType,
@@ -35,15 +40,16 @@ from types import (
     TracebackType,
     UnionType,
 )
-from typing import Any
+from typing import Any, TypeVar
 from uuid import UUID
 from weakref import WeakKeyDictionary, getweakrefcount
 
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.model import Ref
+from mpreg_lab.workflow.steps.wrappers import user_function
 
 from .class_rules import Registration, derived, package_of, rules_of
-from .closures import bound_to_copies
+from .closures import FUNCTIONS, has_own_function, leading_to, rebuilt, values_of
 from .handles import has_finalizer, is_resource_class, is_shared_ctypes
 from .reducers import library_generators, reducer_of, set_chain, set_state
 
@@ -58,13 +64,16 @@ __all__ = [
     "copied",
     "copied_arguments",
     "copied_result",
+    "copied_together",
     "copy_item",
     "copy_object",
+    "copy_one",
     "library_generators",
     "owns_parts",
     "share",
 ]
 
+_T = TypeVar("_T")
 _Args = tuple[Any, ...]
 Memo = dict[int, Any]
 """Maps the addresses of originals to their copies, to preserve shared and cyclic references."""
@@ -86,10 +95,12 @@ class StepMemo(Memo):
     Attributes:
         uncopied: The objects that are shared because they cannot be copied, each with the reason.
         bound_generators: How many of the first random generators an earlier item of the loop has received too.
+        were_packed: Whether the originals were unpickled, so that no function in them belongs to the program.
     """
 
     uncopied: tuple[tuple[Any, str], ...] = ()
     bound_generators = 0
+    were_packed = False
 
 
 class CopiedBy:
@@ -108,6 +119,8 @@ IMMUTABLE: frozenset[type] = frozenset(
         Ref,
     )
 )
+_ATOMS = IMMUTABLE - FUNCTIONS
+"""Those that need no copy even as a part of another value."""
 
 
 def are_immutable(values: Iterable[Any]) -> bool:
@@ -132,20 +145,49 @@ def copied(value: Any, memo: Memo | None = None) -> Any:
     memo.setdefault(ORIGINALS, []).append(value)
     size = len(memo)
     try:
-        return _copy(value, memo)
+        made = _copy(value, memo)
     except RecursionError:
         return _uncopied(value, memo, size, "it is nested too deeply")
+    if _MET in memo and _TOGETHER not in memo:
+        return _with_functions(made, partial(copied, value, memo), (value,), memo, size)
+    return made
 
 
 def copied_arguments(args: _Args, kwargs: dict[str, Any], memo: Memo | None = None) -> tuple[_Args, dict[str, Any]]:
     """Copy the arguments of a function that may modify them. Numbers and strings take half a microsecond."""
-    if IMMUTABLE.issuperset(map(type, args)) and (not kwargs or IMMUTABLE.issuperset(map(type, kwargs.values()))):
+    kinds = _ATOMS if memo else IMMUTABLE  # A function can have a copy there.
+    if kinds.issuperset(map(type, args)) and (not kwargs or kinds.issuperset(map(type, kwargs.values()))):
         return args, kwargs
     memo = {} if memo is None else memo
+    if len(args) == 1 and not kwargs and type(args[0]) not in IMMUTABLE:
+        return (copied(args[0], memo),), {}
+    size = len(memo)
+    memo[_TOGETHER] = None
+    made = _copy_arguments(args, kwargs, memo)
+    del memo[_TOGETHER]
+    if _MET in memo:
+        values = *(args or (None,)), *kwargs.values()
+        return _with_functions(made, partial(_copy_arguments, args, kwargs, memo), values, memo, size)
+    return made
+
+
+def _copy_arguments(args: _Args, kwargs: dict[str, Any], memo: Memo) -> tuple[_Args, dict[str, Any]]:
     return (
-        tuple([item if type(item) in IMMUTABLE else copied(item, memo) for item in args]),
-        {name: item if type(item) in IMMUTABLE else copied(item, memo) for name, item in kwargs.items()},
+        tuple([item if type(item) in _ATOMS else copy_one(item, memo) for item in args]),
+        {name: copy_one(item, memo) for name, item in kwargs.items()} if kwargs else {},
     )
+
+
+def copied_together(copy: Callable[[], _T], function: Any, memo: Memo) -> _T:
+    """Return the result of `copy`, which calls `copy_one` for the values of a callable. It may run repeatedly."""
+    size = len(memo)
+    memo[_TOGETHER] = None
+    return _with_functions(copy(), copy, (function,), memo, size)
+
+
+def copy_one(value: Any, memo: Memo) -> Any:
+    """Same as `copied`, for one of several values that are copied together. It can be a function."""
+    return copy_item(memo, value) if type(value) in IMMUTABLE else copied(value, memo)
 
 
 def copied_result(value: Any) -> Any:
@@ -172,7 +214,7 @@ def _copy(value: Any, memo: Memo) -> Any:
 
 def copy_item(memo: Memo, item: Any) -> Any:
     """Copy a part of a value that is being copied."""
-    return item if type(item) in IMMUTABLE else _copy(item, memo)
+    return item if type(item) in _ATOMS else _copy(item, memo)
 
 
 def are_constant(values: Iterable[Any]) -> bool:
@@ -186,19 +228,19 @@ def share(value: Any, _: Memo) -> Any:
 
 
 def _copy_list(value: list[Any], memo: Memo) -> list[Any]:
-    if len(value) > _FEW and IMMUTABLE.issuperset(map(type, value)):
+    if len(value) > _FEW and _ATOMS.issuperset(map(type, value)):
         return value.copy()
     made: list[Any] = []
     memo[id(value)] = made  # Register the copy first, because the list may contain itself.
     if len(value) > _FEW:
         made += _copy_all(value, memo)
     else:
-        made += [item if type(item) in IMMUTABLE else _copy(item, memo) for item in value]
+        made += [item if type(item) in _ATOMS else _copy(item, memo) for item in value]
     return made
 
 
 def _copy_dict(value: dict[Any, Any], memo: Memo) -> dict[Any, Any]:
-    if len(value) > _FEW and IMMUTABLE.issuperset(map(type, value)) and IMMUTABLE.issuperset(map(type, value.values())):
+    if len(value) > _FEW and _ATOMS.issuperset(map(type, value)) and _ATOMS.issuperset(map(type, value.values())):
         return value.copy()
     made: dict[Any, Any] = {}
     memo[id(value)] = made
@@ -206,19 +248,17 @@ def _copy_dict(value: dict[Any, Any], memo: Memo) -> dict[Any, Any]:
         made.update(zip(_copy_all(list(value), memo), _copy_all(list(value.values()), memo), strict=True))
         return made
     for key, item in value.items():
-        made[key if type(key) in IMMUTABLE else _copy(key, memo)] = (
-            item if type(item) in IMMUTABLE else _copy(item, memo)
-        )
+        made[key if type(key) in _ATOMS else _copy(key, memo)] = item if type(item) in _ATOMS else _copy(item, memo)
     return made
 
 
 def _copy_tuple(value: tuple[Any, ...], memo: Memo) -> tuple[Any, ...]:
-    if IMMUTABLE.issuperset(map(type, value)):
+    if _ATOMS.issuperset(map(type, value)):
         return value
     if len(value) > _FEW:
         made = tuple(_copy_all(list(value), memo))
     else:
-        made = tuple([item if type(item) in IMMUTABLE else _copy(item, memo) for item in value])
+        made = tuple([item if type(item) in _ATOMS else _copy(item, memo) for item in value])
     # A tuple that contains itself through a list has already been copied here.
     if (known := memo.get(id(value))) is not None:
         return known  # type: ignore[no-any-return]
@@ -226,7 +266,7 @@ def _copy_tuple(value: tuple[Any, ...], memo: Memo) -> tuple[Any, ...]:
 
 
 def _copy_set(value: set[Any], memo: Memo) -> set[Any]:
-    if IMMUTABLE.issuperset(map(type, value)):
+    if _ATOMS.issuperset(map(type, value)):
         return value.copy()
     made: set[Any] = set()
     memo[id(value)] = made
@@ -235,14 +275,15 @@ def _copy_set(value: set[Any], memo: Memo) -> set[Any]:
 
 
 def _copy_frozenset(value: frozenset[Any], memo: Memo) -> Any:
-    if IMMUTABLE.issuperset(map(type, value)):
+    if _ATOMS.issuperset(map(type, value)):
         return value
     items = [copy_item(memo, item) for item in value]
     return memo.get(id(value)) or frozenset(items)
 
 
 def _copy_method(value: MethodType, memo: Memo) -> MethodType:
-    return MethodType(value.__func__, copy_item(memo, value.__self__))
+    function = copy_item(memo, value.__func__) if has_own_function(value) else value.__func__
+    return MethodType(function, copy_item(memo, value.__self__))
 
 
 def _copy_buffer(value: PickleBuffer, _: Memo) -> bytes | bytearray:
@@ -254,6 +295,29 @@ def _copy_view(value: memoryview, memo: Memo) -> Any:
         with suppress(ValueError):  # It was released. Sending it names the argument.
             return memoryview(value.tobytes())
     return copy_object(value, memo)
+
+
+def _copy_function(value: Any, memo: Memo) -> Any:
+    leading = memo.get(_LEADING, ())
+    if id(value) not in leading:
+        if values_of(value):
+            memo.setdefault(_MET, []).append(value)
+        return value
+    # Its values are copied like arguments: one that cannot be copied is shared, without the object around it.
+    is_inside = memo.pop(_INSIDE, memo) is None
+    try:
+        return _rebuild_function(leading, memo, value)
+    finally:
+        if is_inside:
+            memo[_INSIDE] = None
+
+
+def _rebuild_function(leading: set[int], memo: Memo, value: Any) -> Any:
+    if type(value) in FUNCTIONS or type(value) is CellType:
+        if id(value) in leading and id(value) not in memo:
+            memo[id(value)] = rebuilt(value, partial(_rebuild_function, leading, memo), memo)
+        return memo.get(id(value), value)
+    return _copy(value, memo) if id(value) in leading else value
 
 
 _FEW = 20
@@ -273,6 +337,7 @@ _COPIERS: dict[type, _Copier] = {
     MethodType: _copy_method,
     CopiedBy: lambda value, memo: value.copy(memo),
     re.Match: share,
+    **dict.fromkeys(FUNCTIONS, _copy_function),
     **dict.fromkeys((CodeType, GenericAlias, UnionType, TracebackType, property, classmethod, staticmethod), share),
 }
 _found_copiers: WeakKeyDictionary[type, _Copier] = WeakKeyDictionary()
@@ -315,11 +380,11 @@ def _copy_all(items: list[Any], memo: Memo, depth: int = 0) -> list[Any]:
     """Return the copies of many values. This is the same list if none of them needs one."""
     all_kinds = list(map(type, items))
     kinds = dict.fromkeys(all_kinds)
-    mutable = [kind for kind in kinds if kind not in IMMUTABLE]
+    mutable = [kind for kind in kinds if kind not in _ATOMS]
     if not mutable:
         return items
     if _BELOW_LEVELS in memo or len(mutable) > len(_CONTAINERS) or not _CONTAINERS.intersection(mutable):
-        return [item if type(item) in IMMUTABLE else _copy(item, memo) for item in items]
+        return [item if type(item) in _ATOMS else _copy(item, memo) for item in items]
     if depth == _LEVELS:
         memo[_BELOW_LEVELS] = None
         try:
@@ -348,11 +413,11 @@ def _copy_alike(items: list[Any], memo: Memo, depth: int) -> list[Any]:
     for known in by_address.keys() & memo.keys():
         del by_address[known]
     new = list(by_address.values())
-    if kind is dict and not are_immutable(chain.from_iterable(new)):
+    if kind is dict and not _ATOMS.issuperset(map(type, chain.from_iterable(new))):
         return [_copy(item, memo) for item in items]
     copies: Iterable[Any]
     if (
-        are_immutable(_parts_of(new, kind))
+        _ATOMS.issuperset(map(type, _parts_of(new, kind)))
         or (parts := _copy_all(old := [*_parts_of(new, kind)], memo, depth + 1)) is old
     ):
         if kind is tuple and len(new) == len(items):
@@ -439,7 +504,9 @@ def _rebuild(value: Any, memo: Memo) -> Any:
     make, args, state, items, pairs, set_own_state = reduced + (None,) * (6 - len(reduced))
     items, pairs = items and list(items), pairs and list(pairs)
     memo[ORIGINALS].append((value, reduced, items, pairs))
-    make, args = copy_item(memo, make), _copy_tuple(args, memo)
+    if type(make) not in IMMUTABLE:
+        make = _copy(make, memo)
+    args = _copy_tuple(args, memo)
     if id(value) in memo:
         return memo[id(value)]  # It is one of its own arguments.
     made = memo[id(value)] = make(*args)
@@ -448,10 +515,7 @@ def _rebuild(value: Any, memo: Memo) -> Any:
     for key, item in pairs or ():
         made[copy_item(memo, key)] = copy_item(memo, item)
     if state is not None:
-        state = _copy(state, memo) if type(state) not in IMMUTABLE else state
-        if type(state) is dict:
-            bind_functions(state, memo)
-        (set_own_state or set_state)(made, state)
+        (set_own_state or set_state)(made, state if type(state) in _ATOMS else _copy(state, memo))
     if isinstance(value, BaseException) and made is not value:
         causes = copy_item(memo, value.__cause__), copy_item(memo, value.__context__)
         set_chain(made, *causes, value.__suppress_context__, value.__traceback__)
@@ -467,30 +531,76 @@ def add_items(made: Any, items: list[Any]) -> None:
             made.append(item)
 
 
-_MODIFYING = frozenset(
-    (
-        *("add", "append", "appendleft", "extend", "extendleft", "insert", "setdefault", "update", "write"),
-        *("clear", "discard", "pop", "popitem", "popleft", "remove", "reverse", "rotate", "sort"),
-    )
-)
-
-
-def bind_functions(parts: Any, memo: Memo, *, is_state: bool = True) -> None:
-    """Let functions in the attributes of a copy refer to it and its parts: `self.predict = lambda x: self.rate * x`."""
-    for key, item in parts.items() if type(parts) is dict else enumerate(parts):
-        kind = type(item)
-        if kind is FunctionType:
-            parts[key] = bound_to_copies(item, memo)
-        elif kind is BuiltinFunctionType:
-            # Cache keys are made from submitted copies. Those of objects with `self.get = self.words.get` must stay.
-            if type(memo) is StepMemo or item.__name__ in _MODIFYING:
-                parts[key] = bound_to_copies(item, memo)
-        elif is_state and (kind is list or kind is dict) and len(item) <= _FEW:
-            bind_functions(item, memo, is_state=False)
-
-
 def _copy_ctypes(value: Any, memo: Memo) -> Any:
     return value if is_shared_ctypes(value) else copy_object(value, memo)
+
+
+# --- functions that lead to copies --------------------------------------------------------------------------------
+# Only a complete copy shows which functions these are. Few values have any, and those are copied a second time.
+
+_MET = 3
+"""A key of the memo. Its list has the functions that were shared, although they have values of their own."""
+_LEADING = 4
+"""A key of the memo. See `leading_to`."""
+_TOGETHER = 5
+"""A key of the memo. It exists while more values will follow, to which the functions can lead too."""
+
+
+def _with_functions(made: _T, copy: Callable[[], _T], values: _Args, memo: Memo, size: int) -> _T:
+    """Repeat a copy until none of its functions leads to the original of a part.
+
+    Args:
+        size: That of the memo before the copy.
+    """
+
+    def is_copied(address: int) -> bool:
+        # The search must pass through the copies of functions, whose other values can have got a copy since.
+        return address in memo and id(memo[address]) != address and type(memo[address]) not in FUNCTIONS
+
+    if type(memo) is StepMemo and memo.were_packed:
+        values = (None,)
+    leading: set[int] = set()
+    met: list[Any] = []
+    originals = memo.get(ORIGINALS, [])
+    try:
+        while True:
+            met += memo.pop(_MET, ())
+            found = functions_to_copy(met, values, is_copied)
+            if found <= leading:
+                return made
+            leading |= found
+            while len(memo) > size:
+                memo.popitem()
+            memo.update({ORIGINALS: originals, _LEADING: leading, _TOGETHER: None})
+            made = copy()
+    finally:
+        memo.pop(_LEADING, None)
+        memo.pop(_TOGETHER, None)
+
+
+def functions_to_copy(functions: list[Any], values: _Args, is_copied: Callable[[int], bool]) -> set[int]:
+    """Return `leading_to` for the functions in some arguments.
+
+    The first argument can be the function that a step calls. Its variables belong to the node, so it is left out.
+    """
+    given = list(values)
+    for value in given:
+        if len(given) < _MOST_GIVEN and (type(value) is partial or type(value) is tuple):
+            given += value if type(value) is tuple else (value.func, *value.args, *value.keywords.values())
+    called = user_function(values[0])
+    others = [function for function in functions if function is not called or type(values[0]) is MethodType]
+    return leading_to(is_copied, others, _is_leaf, set(map(id, given)))
+
+
+_MOST_GIVEN = 1000
+"""A partial function can contain itself."""
+
+
+def _is_leaf(kind: type) -> bool:
+    """Whether copies share the objects of a class, or do not take them apart."""
+    if kind in _ATOMS or issubclass(kind, (Logger, FrameType)) or package_of(kind) in _MEANT_TO_BE_SHARED:
+        return True
+    return _copier_of(kind) is share or rules_of(kind).copy is not None
 
 
 # --- whether a value needs no copy --------------------------------------------------------------------------------

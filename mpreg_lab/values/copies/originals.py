@@ -5,7 +5,6 @@ They are taken apart only once, as by pickle. The result is a list of instructio
 
 from __future__ import annotations
 
-import functools
 import gc
 import operator
 import sys
@@ -22,7 +21,7 @@ from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_importable
 
 from .class_rules import package_of, rules_of
-from .closures import has_own_function, reduce_function, state_of
+from .closures import CACHE_WRAPPER, FUNCTIONS, has_own_function, reduce_function, state_of, with_new_cache
 from .copying import (
     IMMUTABLE,
     ORIGINALS,
@@ -30,8 +29,8 @@ from .copying import (
     StepMemo,
     add_items,
     are_constant,
-    bind_functions,
     copied,
+    functions_to_copy,
     is_handle_class,
     is_rebuilt,
     reduce_object,
@@ -40,8 +39,7 @@ from .handles import has_finalizer, is_resource_class
 from .reducers import CarefulPickler, library_generators, restored_generators, set_state
 
 _CONTAINERS = frozenset((dict, list, set))
-_FUNCTIONS = frozenset((FunctionType, BuiltinFunctionType, functools._lru_cache_wrapper))
-_WITHOUT_PARTS = IMMUTABLE - _FUNCTIONS
+_WITHOUT_PARTS = IMMUTABLE - FUNCTIONS
 
 _Instruction = Callable[[Memo], object]
 IsShared = Callable[[Any], bool]
@@ -84,6 +82,8 @@ class Originals:
             restored_generators.reset(token)
         self.have_own_loading = planner.has_own_loading
         self.addresses = planner.copied_addresses()
+        if planner.functions and functions_to_copy(planner.functions, tuple(values), self.addresses.__contains__):
+            self.are_prepared = False
         self._instructions = planner.instructions if self.are_prepared else []
         self._parts = planner.parts if self.are_prepared else []
 
@@ -129,11 +129,13 @@ def needs_no_copy(value: Any, outer: tuple[int, ...] = ()) -> bool:
         return True
     if kind is tuple or kind is frozenset:
         return _are_constants(value) or all(needs_no_copy(part, outer) for part in value)
+    if kind is MethodType and has_own_function(value):
+        return needs_no_copy((value.__func__, value.__self__), outer)
     if issubclass(kind, BuiltinFunctionType | MethodType):
         return needs_no_copy(value.__self__, outer)
     if kind is FunctionType:
         return is_importable(value) or _has_only_constants(value, (*outer, id(value)))
-    if kind is functools._lru_cache_wrapper:
+    if kind is CACHE_WRAPPER:
         return needs_no_copy(value.__wrapped__, outer)
     if issubclass(kind, Logger):
         return kind.__reduce__.__module__ == "logging"
@@ -169,7 +171,7 @@ class _Checker(CarefulPickler):
     """Gives up if `copied` would share something modifiable among the objects in an array or a table."""
 
     def reducer_override(self, obj: Any) -> Any:
-        is_function = type(obj) in _FUNCTIONS
+        is_function = type(obj) in FUNCTIONS
         if _is_only_separate_if_loaded(obj) or (is_function and not needs_no_copy(obj)):
             raise _NotPreparedError
         if obj is not int and (is_function or isinstance(obj, type | ModuleType)):
@@ -182,11 +184,13 @@ class _Planner:
 
     Attributes:
         parts: They must stay alive, so that no other object gets their address.
+        functions: Those that are shared although they have values of their own.
     """
 
     def __init__(self, were_packed: bool, is_shared: IsShared, most_objects: int) -> None:
         self.instructions: list[_Instruction] = []
         self.parts: list[Any] = []
+        self.functions: list[Any] = []
         self.has_own_loading = False
         self._were_packed = were_packed
         self._is_shared = is_shared
@@ -198,7 +202,6 @@ class _Planner:
         self._checker = _Checker(SimpleNamespace(write=bool), 5, buffer_callback=lambda _: None)
         self._object_count = 0
         self._most_objects = most_objects
-        self._shares_functions = False
 
     def add(self, value: Any) -> bool:
         """Add the instructions for a value, unless it has them. Return whether it needs a copy."""
@@ -234,7 +237,7 @@ class _Planner:
         if kind is MethodType:
             bind = partial(MethodType, value.__func__)
             return self.add(value.__self__) and self._add_call(value, bind, (value.__self__,))
-        if kind in _FUNCTIONS:
+        if kind in FUNCTIONS:
             return self._add_function(value)
         if _is_only_separate_if_loaded(value):
             if self._were_packed:
@@ -286,14 +289,15 @@ class _Planner:
 
     def _add_function(self, function: Any) -> bool:
         if not self._were_packed:
-            self._shares_functions = True
+            self.functions.append(function)
             return False
         if type(function) is BuiltinFunctionType:
             return self._add_object(function, function.__reduce__())
         if self._is_shared(function):
             return False
-        if type(function) is not FunctionType:
-            raise _NotPreparedError
+        if type(function) is CACHE_WRAPPER:
+            self.add(function.__wrapped__)
+            return self._add_call(function, partial(with_new_cache, function), (function.__wrapped__,))
         reduced = reduce_function(function)
         self.parts.append(reduced)
         self._is_copied[id(reduced[0])] = False
@@ -344,9 +348,6 @@ class _Planner:
         elif pairs is not None:
             self._add_change(_set_items, value, list(chain.from_iterable(pairs)))
         if state is not None:
-            self.add(state)
-            if self._shares_functions and type(state) is dict:
-                self.instructions.append(lambda memo: bind_functions(memo[id(state)], memo))
             self._add_change(set_own_state or set_state, value, state)
         return True
 

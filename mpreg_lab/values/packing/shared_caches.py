@@ -6,11 +6,13 @@ A lambda or a partial function arrives again with each call, and with it a new c
 from __future__ import annotations
 
 import os
+from types import FunctionType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from mpreg_lab.values.comparing.fingerprint import combined
 from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.copies.originals import needs_no_copy
 
 _MOST_FUNCTIONS = 64
 _MOST_COPIES = 32
@@ -36,7 +38,11 @@ _copies: dict[str, tuple[bytes, list[Any]]] = {}
 
 
 def version_to_send(cached: Any) -> tuple[str, bytes, bytes] | None:
-    """Return the fields of the Version of a function. None: it cannot be compared."""
+    """Return the fields of the Version of a function. None: it cannot be compared, or may belong to a value."""
+    inner = cached.__wrapped__
+    # With `self.get = lru_cache(self.find)`, an earlier copy would call the method of an earlier object.
+    if (type(inner) is not FunctionType or "<locals>" in inner.__qualname__) and not needs_no_copy(inner):
+        return None
     parts = Parts().add("the function", cached)
     if any(part.fingerprint.unknown or part.fingerprint.has_files for part in parts.found):
         return None
