@@ -45,6 +45,7 @@ from mpreg_lab.values.copies.reducers import (
     library_generators,
     loses_attributes,
     lost_attributes,
+    reduce_again,
     reduce_compiled,
     reduce_count,
     reducer_of,
@@ -503,6 +504,8 @@ _live_classes = weakref.WeakKeyDictionary[type, bool]()
 def _reducer_of(kind: type) -> Callable[[Any], Any] | None:
     if kind is count and sys.version_info >= (3, 14):
         return reduce_count
+    if reducer_of(kind) is reduce_again:
+        return reduce_again
     return registered_reducer(kind) or (exception_parts if issubclass(kind, BaseException) else None)
 
 

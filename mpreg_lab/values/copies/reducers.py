@@ -145,7 +145,25 @@ def _find_reducer(kind: type) -> Reducer | None:
         variables = getattr(sys.modules.get(kind.__module__), "__dict__", {}).copy().items()
         if markers := [name for name, value in variables if type(value) is kind and is_stateless(value)]:
             return partial(_reduce_marker, markers)
-    return partial(_reduce_with_dropped, None) if may_drop_attributes(kind) else None
+    reducer = reduce_again if not native and _has_own_state(kind) else None
+    return partial(_reduce_with_dropped, reducer) if may_drop_attributes(kind) else reducer
+
+
+def _has_own_state(kind: type) -> bool:
+    """Whether the user has written `__getstate__`, and the class is otherwise pickled as usual."""
+    method: Any = kind.__getstate__
+    return (
+        type(method) is FunctionType and not is_library(method.__module__) and not overrides(kind, object, PICKLING[:4])
+    )
+
+
+def reduce_again(value: Any) -> Any:
+    """Take apart an object that may be a copy. With `del state["lock"]`, its `__getstate__` works only once."""
+    try:
+        return value.__reduce_ex__(5)
+    except (KeyError, AttributeError):
+        new = copyreg.__newobj__  # type: ignore[attr-defined]
+        return new, (type(value),), attributes_of(value), None, None, set_attributes
 
 
 def overrides(kind: type, base: type, names: tuple[str, ...]) -> bool:
