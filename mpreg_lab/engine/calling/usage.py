@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from mpreg_lab import runtime
 from mpreg_lab.system.machine import PeakMemory
+from mpreg_lab.values.copies import differences
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 
 from .import_times import measure_imports
@@ -110,4 +111,5 @@ def measure_process() -> None:
     global _process
     if _process is None:
         _process = _Process()
+        differences.has_program = False
         measure_imports()

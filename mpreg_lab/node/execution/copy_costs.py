@@ -8,7 +8,8 @@ from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any
 
 from mpreg_lab.types import NodeName, RunId
-from mpreg_lab.values.copies.copying import IMMUTABLE
+from mpreg_lab.values.copies.closures import values_of
+from mpreg_lab.values.copies.originals import needs_no_copy
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.text import whole
@@ -56,14 +57,18 @@ def notice_of_copies(function: Any, arguments: Sequence[Any]) -> Notice:
     values = [*_bound_by(function), *[("in its arguments", value) for value in arguments]]
     # With a method such as `words.get`, its object is copied.
     values = [(name, value.__self__ if type(value) in _METHODS else value) for name, value in values]
-    copied = [(name, value) for name, value in values if type(value) not in IMMUTABLE]
-    name, value = max(copied, key=lambda named: estimated_bytes(named[1]), default=("itself", function))
+    copied = [(name, value) for name, value in values if not needs_no_copy(value)]
+    name, value = max(copied, key=lambda named: _size_of(named[1]), default=("itself", function))
     text = (
         f"each call of {name_of(function)}() gets its own copy of the {type(value).__name__} {name}, which takes more "
         "than a quarter of the time of this loop. If the calls do not change it, use the option share_values=True: "
         "parallel_map(..., share_values=True), or options(share_values=True).apply(...)"
     )
     return Notice(NoticeKind.COSTLY_COPIES, (whole(name_of(function)),), whole(text), category="RuntimeWarning")
+
+
+def _size_of(value: Any) -> int:
+    return estimated_bytes(values_of(value) if type(value) is FunctionType else value)
 
 
 def _bound_by(function: Any) -> Iterator[tuple[str, Any]]:

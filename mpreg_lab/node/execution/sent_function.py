@@ -59,10 +59,11 @@ class SentFunction:
         self.for_keys: Payload | None = None
         self.as_sent: Payload | None = None
         self._bound: BoundValues | None = None
-        if is_shared or _has_no_state(function):
+        belongs_to_node: IsShared = (lambda _: True) if is_local else SharedFunctions(function).has
+        if is_shared or _has_no_state(function, belongs_to_node):
             self.function = function
         else:
-            self._prepare_copies(function, payload, is_local=is_local)
+            self._prepare_copies(function, payload, belongs_to_node, is_local=is_local)
         if self.for_call() is None:
             self._arrived = None
         elif for_keys is not payload:
@@ -84,11 +85,10 @@ class SentFunction:
             return Handed(self.function)
         return None if self._bound is None else self._bound.payload
 
-    def _prepare_copies(self, function: Any, payload: Payload, *, is_local: bool) -> None:
+    def _prepare_copies(self, function: Any, payload: Payload, is_shared: IsShared, *, is_local: bool) -> None:
         is_large = estimated_bytes(function) > _COPIED_BYTES
         if is_large and (is_local or not has_variables(function)):
             return
-        is_shared = SharedFunctions(function).has
         originals = None if is_large else _originals_of(function, payload, is_shared)
         if originals is not None:
             self.function = function
@@ -125,16 +125,18 @@ def _with_methods_of_classes(function: Any) -> Any:
     return function
 
 
-def _has_no_state(value: object) -> bool:
+def _has_no_state(value: object, is_shared: IsShared) -> bool:
     """Whether the calls can share a callable, or a value that a partial function binds."""
     kind = type(value)
     if type(value) is partial:
         if partial in map(type, contents_of(value)[1:]):  # The call receives it, and can change its keywords.
             return False
-        return all(map(_has_no_state, (value.func, *value.args, *value.keywords.values())))
-    if kind in (FunctionType, MethodDescriptorType, WrapperDescriptorType):
+        return all(_has_no_state(part, is_shared) for part in (value.func, *value.args, *value.keywords.values()))
+    if kind in (MethodDescriptorType, WrapperDescriptorType):
         return True
     try:
-        return (kind.__module__, kind.__name__) == _UFUNC or needs_no_copy(value)
+        if (kind.__module__, kind.__name__) == _UFUNC or needs_no_copy(value):
+            return True
     except RecursionError:
-        return False
+        pass
+    return kind is FunctionType and is_shared(value)

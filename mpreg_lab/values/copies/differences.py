@@ -7,15 +7,15 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import lru_cache
-from types import CodeType, FunctionType, MethodType
+from functools import lru_cache, partial
+from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from mpreg_lab.deprecation import warn_caller
 from mpreg_lab.values.inspection.bytecode import instructions
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, is_repeat, without_notices
-from mpreg_lab.workflow.steps.wrappers import user_function
+from mpreg_lab.workflow.steps.wrappers import contents_of, layers_of, user_function
 
 from .class_rules import rules_of
 from .copying import IMMUTABLE, StepMemo, are_immutable
@@ -27,6 +27,9 @@ OWN_GENERATOR = (
     "np.random.default_rng(mpreg_lab.current_step().seed)"
 )
 """The remedy for copies of a generator. It holds whether or not the loop has a seed."""
+
+has_program = True
+"""False in a process that only runs steps."""
 
 _Arguments = tuple[Any, dict[str, Any]]
 
@@ -46,6 +49,8 @@ def received(make: Callable[..., _Arguments], *given: Any, finds_markers: bool =
     finally:
         restored_generators.reset(token)
     if memo.uncopied:
+        if not has_program:  # The first step that receives such a value has it to itself.
+            memo.uncopied = tuple([each for each in memo.uncopied if not _is_new(each[0], _received)])
         warn_of_uncopied(memo)
     markers = _markers_in((*args, *kwargs.values()), memo) if finds_markers else []
     if generators or markers:
@@ -54,9 +59,11 @@ def received(make: Callable[..., _Arguments], *given: Any, finds_markers: bool =
     return args, kwargs
 
 
-def _markers_in(values: tuple[Any, ...], memo: StepMemo) -> list[tuple[type, Any]]:
+def _markers_in(values: tuple[Any, ...], memo: StepMemo) -> list[tuple[Any, Any]]:
+    if values and type(values[0]) is partial:  # It may be the function of the step.
+        values += tuple([value for layer in layers_of(values[0]) for value in contents_of(layer)[1:]])
     return [
-        (type(value), state)
+        (value, state)
         for value in values
         if type(value) not in _NO_MARKERS
         and memo.get(id(value)) is not value
@@ -77,7 +84,7 @@ def warn_of_uncopied(memo: StepMemo) -> None:
 
 def warn_once(value: Any, text: str) -> None:
     """Warn about an object that steps share, unless there was a warning about it before."""
-    if _is_new(value):
+    if _is_new(value, _warned):
         warn_of_step(NoticeKind.SHARED_VALUE, (type(value).__qualname__,), text, CopyWarning)
 
 
@@ -95,11 +102,11 @@ def check_arguments(function: Callable[..., Any], run: str, step: str) -> None:
             continue
         if position < watched.bound_generators or _first(run, before, step) != step:
             warn_of_repeats(function, run)
-    function = function.__func__ if type(function) is MethodType else function
-    if watched.markers and type(function) is FunctionType:
+    if watched.markers and type(function := user_function(function)) is FunctionType:
         for name in _compared_names(function.__code__):
             marker = function.__globals__.get(name)
-            if (type(marker), _marker_state(marker)) in watched.markers and _is_first(run, name):
+            copies = [(type(value), state) for value, state in watched.markers if value is not marker]
+            if (type(marker), _marker_state(marker)) in copies and _is_first(run, name):
                 warn_of_step(
                     NoticeKind.COMPARED_COPY,
                     (function.__qualname__, name),
@@ -112,7 +119,7 @@ def check_arguments(function: Callable[..., Any], run: str, step: str) -> None:
 
 def compares_with_markers(function: Callable[..., Any]) -> bool:
     """Whether `check_arguments` could find that a function has compared a copy with its original."""
-    function = function.__func__ if type(function) is MethodType else function
+    function = user_function(function)
     if type(function) is not FunctionType:
         return False
     markers = map(function.__globals__.get, _compared_names(function.__code__))
@@ -229,12 +236,14 @@ def _warn_of_random(function: Any, text: str) -> None:
 class _Watched(NamedTuple):
     generators: list[tuple[Any, bytes]]
     """Each with its state before the step."""
-    markers: list[tuple[type, Any]]
+    markers: list[tuple[Any, Any]]
+    """Each with its attributes."""
     bound_generators: int
 
 
 _watched: ContextVar[_Watched | None] = ContextVar("mpreg_watched", default=None)
 _warned: WeakValueDictionary[int, Any] = WeakValueDictionary()
+_received: WeakValueDictionary[int, Any] = WeakValueDictionary()
 _seen: OrderedDict[tuple[str, int], object] = OrderedDict()
 _MOST_SEEN = 10_000
 _NO_MARKERS = IMMUTABLE | {list, dict, tuple}
@@ -252,11 +261,11 @@ def _is_first(run: str, subject: object) -> bool:
     return _first(run, subject, answer) is answer
 
 
-def _is_new(value: Any) -> bool:
+def _is_new(value: Any, known: WeakValueDictionary[int, Any]) -> bool:
     if not type(value).__weakrefoffset__:
-        return _is_first("", (type(value), id(value)))
-    is_new = id(value) not in _warned
-    _warned[id(value)] = value
+        return _is_first("", (type(value), id(value), id(known)))
+    is_new = id(value) not in known
+    known[id(value)] = value
     return is_new
 
 
