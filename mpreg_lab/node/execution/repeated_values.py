@@ -13,7 +13,8 @@ from msgspec.structs import replace
 from mpreg_lab import runtime
 from mpreg_lab.protocol.messages import Call
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.copies.copying import Memo, StepMemo
+from mpreg_lab.values.copies.copying import StepMemo
+from mpreg_lab.values.copies.differences import received
 from mpreg_lab.values.copies.originals import Originals
 from mpreg_lab.values.copies.repeats import addresses_in
 from mpreg_lab.values.payload import Payload
@@ -43,10 +44,11 @@ class RepeatedValues:
         self._addresses = frozenset(map(id, self.values))
         self._originals: dict[frozenset[int], list[Originals] | None] = {}
 
-    def begin_copy(self, memo: Memo, arguments: Sequence[Any]) -> None:
+    def begin_copy(self, memo: StepMemo, arguments: Sequence[Any]) -> None:
         """Put copies into a memo for the arguments of a call, as far as that is faster or more exact than `copied`."""
         if not self.values:  # The items repeat only code, which belongs to the node.
             return
+        memo.were_packed = self._is_packed
         used = addresses_in(arguments, self._addresses)
         if (found := self._originals_of(used)) is not None:
             for originals in found:
@@ -109,6 +111,10 @@ class WithRepeats(Payload):
         super().__init__(arguments)
         self.repeated = repeated
         self._refers = refers
+
+    def arguments(self, results: Mapping[StepName, Payload] | None, share: bool) -> tuple[Any, dict[str, Any]]:
+        """Without the shortcut for immutable values, because a repeated function needs a copy."""
+        return received(self._arguments, None, results, share)
 
     def _arguments(
         self, memo: StepMemo, loaded: Any, results: Mapping[StepName, Payload] | None, share: bool

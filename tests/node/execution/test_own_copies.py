@@ -67,7 +67,6 @@ def in_item(item): return item[1]()
 """
 UNCOPYABLE = ["Locks({})", "LoadsOnce({})", "Generates({})", "Finalizes({})"]
 WITH_FUNCTIONS = ["Holder(closure, {})", "Holder(default, {})", "Holder(built_in, {})", "Holder(counting, {})"]
-LOADED_WITH_ITS_BLOCK = pytest.mark.xfail(reason="a block is loaded once, and what cannot be copied is then shared")
 
 
 @pytest.fixture(scope="module")
@@ -102,19 +101,42 @@ def test_functions_in_a_bound_object_are_copied_without_the_global_variables(nod
 
 @pytest.mark.parametrize("large", ["None", "bytes(10_000)"])
 @pytest.mark.parametrize("value", UNCOPYABLE + WITH_FUNCTIONS)
-def test_each_call_has_its_own_copy_of_what_items_repeat(node, value, large, request):
-    if "Finalizes" in value or (large == "None" and (value in UNCOPYABLE or "counting" in value)):
-        request.applymarker(LOADED_WITH_ITS_BLOCK)
+def test_each_call_has_its_own_copy_of_what_items_repeat(node, value, large):
     work, repeated = evaluate(f"in_item, {value.format(large)}")
+    items = [(n, repeated) for n in range(40)]
 
-    assert set(node.map(work, [(n, repeated) for n in range(40)])) == {1}
+    if large == "None" and value in UNCOPYABLE and "Finalizes" not in value:
+        # Only the node finds out that it cannot copy them, when they have arrived as one object.
+        with pytest.warns(UserWarning, match=f"{type(repeated).__name__} cannot be copied"):
+            list(node.map(work, items))
+    else:
+        assert set(node.map(work, items)) == {1}
+
+
+@pytest.mark.parametrize("large", ["None", "bytes(100_000)"])
+def test_closures_of_items_have_their_own_variables_and_the_global_ones_of_the_node(node, large):
+    source = """
+def tasks(large):
+    seen = [large]
+    return [lambda n=n: (seen.append(n) or len(seen), model.load) for n in range(40)]
+"""
+    work, items = evaluate(f"lambda task: task(), tasks({large})", source)
+
+    found = list(node.map(work, items))
+
+    assert set(found) == {(2, found[0][1])}
+
+
+def test_an_item_that_is_a_closure_has_its_own_state(node):
+    work, add = evaluate("lambda add: add(1), counting(None)")
+
+    assert set(node.map(work, [add] * 40)) == {1}
+    assert set(node.map(work, [add] * 2 + [abs] * 20 + [add] * 2)) == {1}
 
 
 @pytest.mark.parametrize("retries", [0, 1])
 @pytest.mark.parametrize("value", UNCOPYABLE + WITH_FUNCTIONS)
-def test_separate_items_that_are_hard_to_copy_arrive_intact(node, value, retries, request):
-    if value in UNCOPYABLE and "Finalizes" not in value:
-        request.applymarker(LOADED_WITH_ITS_BLOCK)  # The results are right, but a warning says that steps share them.
+def test_separate_items_that_are_hard_to_copy_arrive_intact(node, value, retries):
     work, items = evaluate(f"in_item, [(n, {value.format(None)}) for n in range(40)]")
 
     assert set(node.options(retries=retries).map(work, items)) == {1}
