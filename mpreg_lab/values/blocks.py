@@ -22,8 +22,7 @@ from mpreg_lab.types import ATOMS, StepName
 from mpreg_lab.workflow.model import Ref
 
 from .comparing.fingerprint import is_plain
-from .copies.copying import are_constant, owns_parts
-from .copies.originals import needs_no_copy
+from .copies.copying import owns_parts
 from .items import FlatArguments, Item, ToCopy, as_payload
 from .packing.nans import NAN, dump_plain
 from .payload import CannotTravelError, Payload, check_serialisable, load_referring
@@ -189,8 +188,7 @@ def items_for_calls(block: Block, numbered: Sequence[Any] = ()) -> Sequence[Item
     items = _loaded(block, numbered)
     if block.kind not in _OF_OBJECTS:
         return items
-    # It does not count functions and objects with `__del__`, which the items can repeat too.
-    if owns_parts(items) and all(needs_no_copy(value) for value in numbered if are_constant((value,))):
+    if owns_parts(items):
         return _SeparateItems(items, partial(items_in, block, numbered))
     return list(map(ToCopy, items))
 

@@ -6,9 +6,7 @@ from collections.abc import Callable
 from types import FunctionType
 from typing import Any
 
-from mpreg_lab.types import SCALARS
 from mpreg_lab.values.blocks import LARGEST_BYTES, Block, BlockKind, size_of
-from mpreg_lab.values.comparing.parts import global_names
 from mpreg_lab.values.copies.copying import IMMUTABLE, SubmittedMemo, copied
 from mpreg_lab.values.copies.handles import is_resource_class
 from mpreg_lab.values.copies.originals import needs_no_copy
@@ -61,21 +59,19 @@ class ItemPacker:
         """These values and their parts. In `(node, graph)`, the node must still be one of that graph."""
         self._numbers: dict[int, int] = {}
         """Those that blocks refer to."""
-        self._of_node: set[int] = set()
-        """Those of the repeated values that are code or its global variables, which calls do not copy."""
-        self._are_single = None if is_pickled else False
-        """Whether each item needs its own block. None until the first one has been packed."""
+        self._have_states = None if is_pickled else False
+        """Whether the items contain functions with a state, or objects with `__del__`. None: not yet known."""
         self._memo = SubmittedMemo()
 
     def has_repeats(self, calls: FlatArguments, start: int) -> bool:
         """Search the calls from this position on. Return whether any so far have repeated a value."""
         if len(calls) < _FEWEST_USES:
             self._finds_code = False
-            self._are_single = False
+            self._have_states = False
         if start >= self._searched:
             self._searched = start + _SEARCHED_ITEMS
             some = calls[start : self._searched]
-            for repeat in repeats_in(some.values, self._repeated, is_pickled=self._is_pickled):
+            for repeat in repeats_in(some.values, self._repeated):
                 is_of_all = start == 0 and repeat.uses >= len(some) > 1
                 fits = repeat.uses >= _FEWEST_USES and self._of_some_bytes + repeat.size_bytes <= _OF_SOME_BYTES
                 if (is_of_all or fits) and not self._is_better_in_rows(repeat, some):
@@ -92,32 +88,22 @@ class ItemPacker:
     def block(self, items: list[tuple[Any, ...]]) -> Block | None:
         """Return a snapshot of the arguments of some calls. None: they are too large, or need rows of their own."""
         code = self._prepare(items)
-        if code is None or (self._are_single and len(items) > 1):
+        if code is None:
             return None
         block = self._block(items)
-        if self._are_single is None:
-            # A node loads a block of one item for each call, so the calls then have nothing in common.
-            self._are_single = any(map(self._is_shared_by_copies, code))
-            if self._are_single:
-                self._send_once(_code_and_variables(code))
-                return self.block(items)
+        if self._have_states is None:
+            function = next((each for each in code if id(each) not in self._parts and _has_state(each)), None)
+            self._have_states = any(_has_state(each) or _is_resource_class(each) for each in code)
+            if function is not None:  # Such functions are mostly alike, so the variables of one are those of all.
+                self._repeated[id(function)] = function
+                block = self._block(items)
         if self._finds_code and (block is None or size_of(block) > _CODE_BYTES * len(items)):
             self._finds_code = False
-            if large := list(filter(_is_large_code, code)):
-                self._send_once(large)
+            large = {id(each): each for each in code if _is_large_code(each)}
+            if large:
+                self._repeated |= large
                 return self._block(items)
         return block
-
-    def _is_shared_by_copies(self, code: Any) -> bool:
-        """Whether code is a function with a state, outside of the repeated values, or a class with `__del__`."""
-        if type(code) is FunctionType:
-            return id(code) not in self._parts and not needs_no_copy(code)
-        return issubclass(type(code), type) and is_resource_class(code)
-
-    def _send_once(self, values: list[Any]) -> None:
-        new = {id(value): value for value in values if id(value) not in self._repeated and type(value) not in SCALARS}
-        self._repeated |= new
-        self._of_node.update(new)
 
     def _block(self, items: list[tuple[Any, ...]]) -> Block | None:
         if not self._repeated:
@@ -142,9 +128,8 @@ class ItemPacker:
         parts = {id(value): value}
 
         def note(part: Any) -> None:
-            kind = type(part)
-            has_identity = kind is object or (kind is FunctionType and not needs_no_copy(part))
-            if has_identity or (kind not in IMMUTABLE and kind is not tuple):
+            has_identity = type(part) is object or _has_state(part)
+            if has_identity or (type(part) not in IMMUTABLE and type(part) is not tuple):
                 parts[id(part)] = part
 
         if self._is_pickled:
@@ -164,13 +149,13 @@ class ItemPacker:
         Args:
             may_share: Whether it may move to shared memory.
         """
-        if not self._repeated:
+        if not self._repeated and not self._have_states:
             return None
         numbered = [self._parts[address] for address in self._numbers]
-        whole = [value for value in numbered if id(value) in self._repeated and id(value) not in self._of_node]
+        whole = [value for value in numbered if id(value) in self._repeated and not _is_code(value)]
         if not self._is_pickled:
-            return Payload(copied((numbered, whole), self._memo))
-        payload = Payload.packed(*pack_value((numbered, whole)))
+            return Payload(copied((numbered, whole, False), self._memo))
+        payload = Payload.packed(*pack_value((numbered, whole, self._have_states)))
         is_shared = may_share and payload.size_bytes >= SHARED_BYTES and payload.share()
         return payload if is_shared else payload.snapshot()
 
@@ -182,12 +167,12 @@ def _is_code(value: Any) -> bool:
     return issubclass(type(value), type)
 
 
-def _code_and_variables(code: tuple[Any, ...]) -> list[Any]:
-    """Return what the blocks with some classes and functions would have in common."""
-    found = list(filter(_is_code, code))
-    for function in {each.__code__: each for each in code if type(each) is FunctionType}.values():
-        found += function.__code__, *[function.__globals__[name] for name in global_names(function)]
-    return found
+def _has_state(value: Any) -> bool:
+    return type(value) is FunctionType and not needs_no_copy(value)
+
+
+def _is_resource_class(code: Any) -> bool:
+    return issubclass(type(code), type) and is_resource_class(code)
 
 
 def _is_large_code(value: Any) -> bool:

@@ -330,7 +330,7 @@ def _make_quick_calls(
     entered = calls.without_arguments(position)
     shares = caller.shares(entered)
     bound = None if sent is None else sent.originals
-    repeated = None if shares or calls.repeated is None or not calls.repeated.values else calls.repeated
+    repeated = None if shares or calls.repeated is None or not calls.repeated.need_copies else calls.repeated
     copies = None
     if bound is not None or repeated or (not shares and compares_with_markers(called)):
         offers_sharing = entered.loop is not None and entered.loop.offers_sharing

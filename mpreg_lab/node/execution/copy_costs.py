@@ -58,9 +58,12 @@ def notice_of_copies(function: Any, arguments: Sequence[Any]) -> Notice:
     # With a method such as `words.get`, its object is copied.
     values = [(name, value.__self__ if type(value) in _METHODS else value) for name, value in values]
     copied = [(name, value) for name, value in values if not needs_no_copy(value)]
-    name, value = max(copied, key=lambda named: _size_of(named[1]), default=("itself", function))
+    what = "its arguments"
+    if copied:
+        name, value = max(copied, key=lambda named: _size_of(named[1]))
+        what = f"the {type(value).__name__} {name}"
     text = (
-        f"each call of {name_of(function)}() gets its own copy of the {type(value).__name__} {name}, which takes more "
+        f"each call of {name_of(function)}() gets its own copy of {what}, which takes more "
         "than a quarter of the time of this loop. If the calls do not change it, use the option share_values=True: "
         "parallel_map(..., share_values=True), or options(share_values=True).apply(...)"
     )

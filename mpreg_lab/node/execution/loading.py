@@ -111,10 +111,12 @@ class LoadedBlocks:
 
     Args:
         numbered: The values that the blocks refer to.
+        have_states: Whether items may have closures or objects with `__del__` in common, and so always need copies.
     """
 
-    def __init__(self, numbered: Sequence[Any] = ()) -> None:
+    def __init__(self, numbered: Sequence[Any] = (), *, have_states: bool = False) -> None:
         self._numbered = numbered
+        self._have_states = have_states
         self._lock = runtime.Lock()
         self._blocks: dict[tuple[RunId, int], _Loaded] = {}
         """By the run and the key of the first item. The one that was used last comes last."""
@@ -130,7 +132,7 @@ class LoadedBlocks:
                 del self._blocks[next(iter(self._blocks))]
         with loaded.lock:
             if loaded.items is None:
-                load = items_in if loop is None or loop.has_retries else items_for_calls
+                load = items_in if loop is None or loop.has_retries or self._have_states else items_for_calls
                 loaded.items = load(block, self._numbered)
             return loaded.items
 

@@ -15,7 +15,7 @@ from mpreg_lab.protocol.messages import Call
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.copies.copying import StepMemo
 from mpreg_lab.values.copies.differences import received
-from mpreg_lab.values.copies.originals import Originals
+from mpreg_lab.values.copies.originals import Originals, needs_no_copy
 from mpreg_lab.values.copies.repeats import addresses_in
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.values.shared_memory import SHARED_BYTES
@@ -31,6 +31,7 @@ class RepeatedValues:
 
     Attributes:
         blocks: Those of the loop. They contain these values, and so are released with them.
+        need_copies: False if the items repeat only code, which belongs to the node.
     """
 
     def __init__(self, payload: Payload) -> None:
@@ -39,16 +40,18 @@ class RepeatedValues:
         if self._is_packed and payload.size_bytes >= SHARED_BYTES:
             payload.share()
         self._is_mapped = self._is_packed and payload.is_mapped
-        self._numbered, self.values = payload.copy() if self._is_packed else payload.value()
-        self.blocks = LoadedBlocks(self._numbered)
+        self._numbered, self.values, self._have_states = payload.copy() if self._is_packed else payload.value()
+        self.need_copies = bool(self.values or self._have_states)
+        self.blocks = LoadedBlocks(self._numbered, have_states=self._have_states)
         self._addresses = frozenset(map(id, self.values))
         self._originals: dict[frozenset[int], list[Originals] | None] = {}
 
     def begin_copy(self, memo: StepMemo, arguments: Sequence[Any]) -> None:
         """Put copies into a memo for the arguments of a call, as far as that is faster or more exact than `copied`."""
-        if not self.values:  # The items repeat only code, which belongs to the node.
+        if self._have_states:
+            memo.is_constant = needs_no_copy
+        if not self.values:
             return
-        memo.were_packed = self._is_packed
         used = addresses_in(arguments, self._addresses)
         if (found := self._originals_of(used)) is not None:
             for originals in found:

@@ -117,7 +117,7 @@ _SCALARS = frozenset((type(None), bool, int, float, str, bytes, type, ModuleType
 
 
 def rebuilt(function: Any, copy: Callable[[Any], Any], memo: dict[int, Any]) -> Any:
-    """Return the copy of an object of FUNCTIONS, or of a cell, with what `copy` returns for each of its values."""
+    """Return the copy of an object of FUNCTIONS, with what `copy` returns for each of its values."""
     kind = type(function)
     if kind is BuiltinFunctionType:
         owner = copy(function.__self__)
@@ -130,10 +130,6 @@ def rebuilt(function: Any, copy: Callable[[Any], Any], memo: dict[int, Any]) -> 
     # The values can refer to the function, which then has a copy by the time that they have theirs.
     if kind is CACHE_WRAPPER:
         return memo.setdefault(id(function), with_new_cache(function, copy(function.__wrapped__)))
-    if kind is CellType:
-        cell = memo[id(function)] = CellType()
-        cell.cell_contents = copy(function.cell_contents)
-        return cell
     made = _with_cells(function, tuple(map(copy, function.__closure__ or ())))
     if memo.setdefault(id(function), made) is made:
         made.__defaults__ = function.__defaults__ and tuple(map(copy, function.__defaults__))

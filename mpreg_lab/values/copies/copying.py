@@ -95,12 +95,13 @@ class StepMemo(Memo):
     Attributes:
         uncopied: The objects that are shared because they cannot be copied, each with the reason.
         bound_generators: How many of the first random generators an earlier item of the loop has received too.
-        were_packed: Whether the originals were unpickled, so that no function in them belongs to the program.
+        is_constant: If set, all other functions are copied with all their values, as are objects with `__del__`.
+            That is for originals that were unpickled, and so do not belong to the program.
     """
 
     uncopied: tuple[tuple[Any, str], ...] = ()
     bound_generators = 0
-    were_packed = False
+    is_constant: Callable[[Any], bool] | None = None
 
 
 class CopiedBy:
@@ -155,7 +156,7 @@ def copied(value: Any, memo: Memo | None = None) -> Any:
 
 def copied_arguments(args: _Args, kwargs: dict[str, Any], memo: Memo | None = None) -> tuple[_Args, dict[str, Any]]:
     """Copy the arguments of a function that may modify them. Numbers and strings take half a microsecond."""
-    kinds = _ATOMS if memo else IMMUTABLE  # A function can have a copy there.
+    kinds = _ATOMS if type(memo) is StepMemo and memo.is_constant else IMMUTABLE
     if kinds.issuperset(map(type, args)) and (not kwargs or kinds.issuperset(map(type, kwargs.values()))):
         return args, kwargs
     memo = {} if memo is None else memo
@@ -222,8 +223,10 @@ def are_constant(values: Iterable[Any]) -> bool:
     return all(_copier_of(kind) is share for kind in set(map(type, values)) - IMMUTABLE)
 
 
-def share(value: Any, _: Memo) -> Any:
+def share(value: Any, memo: Memo) -> Any:
     """Return a value that needs no copy."""
+    if type(memo) is StepMemo and memo.is_constant and is_resource_class(type(value)) and not memo.is_constant(value):
+        return copy_object(value, memo)
     return value
 
 
@@ -298,26 +301,28 @@ def _copy_view(value: memoryview, memo: Memo) -> Any:
 
 
 def _copy_function(value: Any, memo: Memo) -> Any:
+    if not values_of(value):
+        return value
+    if type(memo) is StepMemo and memo.is_constant is not None:
+        return value if memo.is_constant(value) else rebuilt(value, partial(copy_item, memo), memo)
     leading = memo.get(_LEADING, ())
     if id(value) not in leading:
-        if values_of(value):
-            memo.setdefault(_MET, []).append(value)
+        memo.setdefault(_MET, []).append(value)
         return value
     # Its values are copied like arguments: one that cannot be copied is shared, without the object around it.
     is_inside = memo.pop(_INSIDE, memo) is None
     try:
-        return _rebuild_function(leading, memo, value)
+        return rebuilt(value, lambda part: _copy(part, memo) if id(part) in leading else part, memo)
     finally:
         if is_inside:
             memo[_INSIDE] = None
 
 
-def _rebuild_function(leading: set[int], memo: Memo, value: Any) -> Any:
-    if type(value) in FUNCTIONS or type(value) is CellType:
-        if id(value) in leading and id(value) not in memo:
-            memo[id(value)] = rebuilt(value, partial(_rebuild_function, leading, memo), memo)
-        return memo.get(id(value), value)
-    return _copy(value, memo) if id(value) in leading else value
+def _copy_cell(value: CellType, memo: Memo) -> CellType:
+    made = memo[id(value)] = CellType()
+    if gc.get_referents(value):
+        made.cell_contents = copy_item(memo, value.cell_contents)
+    return made
 
 
 _FEW = 20
@@ -336,6 +341,7 @@ _COPIERS: dict[type, _Copier] = {
     memoryview: _copy_view,
     MethodType: _copy_method,
     CopiedBy: lambda value, memo: value.copy(memo),
+    CellType: _copy_cell,
     re.Match: share,
     **dict.fromkeys(FUNCTIONS, _copy_function),
     **dict.fromkeys((CodeType, GenericAlias, UnionType, TracebackType, property, classmethod, staticmethod), share),
@@ -557,8 +563,6 @@ def _with_functions(made: _T, copy: Callable[[], _T], values: _Args, memo: Memo,
         # The search must pass through the copies of functions, whose other values can have got a copy since.
         return address in memo and id(memo[address]) != address and type(memo[address]) not in FUNCTIONS
 
-    if type(memo) is StepMemo and memo.were_packed:
-        values = (None,)
     leading: set[int] = set()
     met: list[Any] = []
     originals = memo.get(ORIGINALS, [])

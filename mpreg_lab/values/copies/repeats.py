@@ -9,13 +9,11 @@ import gc
 from collections import Counter
 from collections.abc import Container, Iterator, Sequence
 from itertools import compress
-from types import CellType, FunctionType
 from typing import Any, NamedTuple
 
-from .closures import values_of
 from .copying import IMMUTABLE, are_constant
 from .handles import is_resource_class
-from .originals import is_opaque, needs_no_copy
+from .originals import is_opaque
 from .sizes import estimated_bytes
 
 _REPEATED_BYTES = 4 << 10
@@ -23,7 +21,7 @@ _REPEATED_BYTES = 4 << 10
 _MOST_PARTS = 50
 _LEVELS = 5
 _TEXTS = frozenset((str, bytes))
-_SMALL = IMMUTABLE - _TEXTS - {FunctionType}
+_SMALL = IMMUTABLE - _TEXTS
 _CONTAINERS = frozenset((dict, list, set, tuple))
 
 
@@ -35,17 +33,11 @@ class Repeat(NamedTuple):
     size_bytes: int
 
 
-def repeats_in(arguments: Sequence[Any], known: Container[int], *, is_pickled: bool) -> Iterator[Repeat]:
-    """Yield the large values that occur more than once in some arguments, except those with known addresses.
-
-    Args:
-        is_pickled: Otherwise, calls share functions with their variables, and objects with `__del__`.
-    """
+def repeats_in(arguments: Sequence[Any], known: Container[int]) -> Iterator[Repeat]:
+    """Yield the large values that occur more than once in some arguments, except those with known addresses."""
     level = arguments
     for _ in range(_LEVELS):
         kinds = set(map(type, level)) - _SMALL
-        if not is_pickled:
-            kinds = {kind for kind in kinds if kind is not FunctionType and not is_resource_class(kind)}
         if not kinds or (kinds <= _TEXTS and len(set(map(id, level))) == len(level)):
             return
         level = list(compress(level, map(kinds.__contains__, map(type, level))))
@@ -75,8 +67,6 @@ def addresses_in(arguments: Sequence[Any], wanted: frozenset[int]) -> frozenset[
 
 
 def _size_of(value: Any) -> int:
-    if type(value) is FunctionType:  # One with a state counts as large, because its items would need a block each.
-        return 0 if needs_no_copy(value) else max(_REPEATED_BYTES, estimated_bytes(values_of(value)))
     is_handle = type(value) not in _TEXTS and are_constant((value,)) and not is_resource_class(type(value))
     return 0 if is_handle else estimated_bytes(value)
 
@@ -86,7 +76,4 @@ def _parts_of(values: list[Any]) -> list[Any]:
     classes = {kind for kind in set(map(type, values)) - IMMUTABLE - _CONTAINERS if not is_opaque(kind)}
     objects = [value for value in values if type(value) in classes]
     containers = [value for value in values if type(value) in _CONTAINERS and len(value) <= _MOST_PARTS]
-    # The cell of a variable is not pickled as such, so its contents take its place.
-    own = [part for value in values if type(value) is FunctionType for part in values_of(value)]
-    cells = [part for part in own if type(part) is CellType]
-    return gc.get_referents(*objects, *containers, *cells) + [part for part in own if type(part) is not CellType]
+    return gc.get_referents(*objects, *containers)
