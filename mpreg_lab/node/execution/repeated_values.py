@@ -44,6 +44,8 @@ class RepeatedValues:
         self.need_copies = bool(self.values or self._have_states)
         self.blocks = LoadedBlocks(self._numbered, have_states=self._have_states)
         self._addresses = frozenset(map(id, self.values))
+        self._constants = {id(value): value for value in self.values if needs_no_copy(value)}
+        """Otherwise, each call would read a large tuple or frozenset to find that out."""
         self._originals: dict[frozenset[int], list[Originals] | None] = {}
 
     def begin_copy(self, memo: StepMemo, arguments: Sequence[Any]) -> None:
@@ -52,6 +54,7 @@ class RepeatedValues:
             memo.is_constant = needs_no_copy
         if not self.values:
             return
+        memo.update(self._constants)
         used = addresses_in(arguments, self._addresses)
         if (found := self._originals_of(used)) is not None:
             for originals in found:

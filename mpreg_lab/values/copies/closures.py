@@ -71,7 +71,7 @@ def values_of(function: Any) -> tuple[Any, ...]:
         return () if owner is None or issubclass(type(owner), (ModuleType, type)) else (owner,)
     if type(function) is CACHE_WRAPPER:
         return (function.__wrapped__,)
-    named = *(function.__kwdefaults__ or {}).values(), *vars(function).values()
+    named = *(function.__kwdefaults__ or {}).values(), *vars(function).copy().values()
     values = *(function.__closure__ or ()), *(function.__defaults__ or ()), *named
     return () if not values or is_importable(function) else values
 
@@ -135,7 +135,7 @@ def rebuilt(function: Any, copy: Callable[[Any], Any], memo: dict[int, Any]) -> 
         made.__defaults__ = function.__defaults__ and tuple(map(copy, function.__defaults__))
         keywords = function.__kwdefaults__
         made.__kwdefaults__ = keywords and {name: copy(value) for name, value in keywords.items()}
-        vars(made).update({name: copy(value) for name, value in vars(function).items()})
+        vars(made).update({name: copy(value) for name, value in vars(function).copy().items()})
     return memo[id(function)]
 
 

@@ -658,7 +658,9 @@ def _owns_many_parts(value: Any, depth: int) -> bool:
             return True
         if max(map(sys.getrefcount, level)) > _MAPPED_ONCE + 1:
             is_shared = [references > _MAPPED_ONCE + 1 for references in map(sys.getrefcount, level)]
-            if not all(map(_is_constant, compress(level, is_shared))):
+            # Each only once, because all items of a loop can have one large frozenset.
+            shared = {id(part): part for part in compress(level, is_shared)}
+            if not all(map(_is_constant, shared.values())):
                 return False
             level = list(compress(level, map(operator.not_, is_shared)))
         if not kinds <= {list, dict, tuple} and any(map(getweakrefcount, level)):

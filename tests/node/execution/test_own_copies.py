@@ -208,3 +208,13 @@ def test_items_do_not_share_the_defaults_of_a_large_function(node):
     work, items = evaluate("in_item, [(n, count) for n in range(5)]", source)
 
     assert set(node.map(work, items)) == {1}
+
+
+def test_a_large_constant_that_items_repeat_is_not_read_for_each_item(node):
+    words = frozenset(map(str, range(200_000)))
+    items = [(n, words) for n in range(3000)]
+
+    # Reading it for each item takes so long that a notice about copies would be issued.
+    found = node.options(retries=1).map(lambda item: str(item[0]) in item[1], items)
+
+    assert all(found)
