@@ -589,8 +589,12 @@ def functions_to_copy(functions: list[Any], values: _Args, is_copied: Callable[[
     """
     given = list(values)
     for value in given:
-        if len(given) < _MOST_GIVEN and (type(value) is partial or type(value) is tuple):
-            given += value if type(value) is tuple else (value.func, *value.args, *value.keywords.values())
+        if len(given) > _MOST_GIVEN:
+            break
+        if type(value) is partial:
+            given += value.func, *value.args, *value.keywords.values()
+        elif type(value) is tuple:
+            given += value
     called = user_function(values[0])
     others = [function for function in functions if function is not called or type(values[0]) is MethodType]
     return leading_to(is_copied, others, _is_leaf, set(map(id, given)))
