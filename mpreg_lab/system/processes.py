@@ -1,4 +1,4 @@
-"""Observe and control processes by their ids."""
+"""Observe and control processes by their ids, and list the sockets of this one."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import functools
 import os
 import platform
 import signal
+import socket
 import sys
 import zlib
 from contextlib import suppress
@@ -181,3 +182,24 @@ def request_dump(pid: int) -> None:
     if sys.platform != "win32":
         with suppress(OSError):
             os.kill(pid, signal.SIGWINCH)
+
+
+def open_sockets() -> dict[str, str]:
+    """Return descriptions of the network sockets of this process by their identity. Empty except on Linux."""
+    found = {}
+    for entry in Path("/proc/self/fd").iterdir() if sys.platform == "linux" else ():
+        with suppress(OSError):  # It was closed in the meantime.
+            identity = str(entry.readlink())
+            if identity.startswith("socket:"):
+                with socket.socket(fileno=os.dup(int(entry.name))) as own:
+                    if own.family in (socket.AF_INET, socket.AF_INET6):
+                        found[identity] = _described(own)
+    return found
+
+
+def _described(own: socket.socket) -> str:
+    kind = "udp" if own.type == socket.SOCK_DGRAM else "tcp"
+    text = "{} {}:{}".format(kind, *own.getsockname())
+    with suppress(OSError):  # It is not connected.
+        text += " -> {}:{}".format(*own.getpeername())
+    return text

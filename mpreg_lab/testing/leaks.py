@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 from mpreg_lab.cluster.local import AUTOMATIC, AUTOMATIC_THREADS, running_clusters
 from mpreg_lab.frames import current_frames
-from mpreg_lab.system.sockets import open_sockets
+from mpreg_lab.system.processes import open_sockets
 
 from .clients import connected_clients
 from .clock import awaited_at

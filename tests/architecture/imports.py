@@ -59,7 +59,7 @@ INNER_LEVELS = {
         *("*", "runs", "session stored_runs history aio watch"),
         *("calls", "cache", "loop", "keywords options verbs sync"),
     ),
-    "node": ("*", "peers", "cache", "execution", "entry", "mpreg", "node"),
+    "node": ("*", "peers", "cache", "loops", "execution", "entry", "mpreg", "node"),
 }
 """The levels within a package, from the lowest. Each may import itself and those before it. "*": all other modules."""
 

@@ -39,7 +39,7 @@ MAY_NAME = {
     # They recognize a public class, usually the array of NumPy.
     *("client.cache.cache_check", "client.calls.kept_arguments", "cluster.joblib_backend", "cluster.sending.variables"),
     *(
-        "node.execution.sent_function",
+        "node.loops.sent_function",
         "protocol.codec",
         "values.comparing.fingerprint",
         "values.mappings",

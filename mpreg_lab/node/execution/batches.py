@@ -26,6 +26,9 @@ from mpreg_lab.engine.settings.caller_context import context_of, contexts_by_key
 from mpreg_lab.engine.settings.seeds import Turn, seed_of
 from mpreg_lab.errors import MpregError
 from mpreg_lab.node.functions import Function
+from mpreg_lab.node.loops.copy_costs import CopyCosts, costs_of, notice_of_copies
+from mpreg_lab.node.loops.repeated_values import RepeatedValues
+from mpreg_lab.node.loops.sent_function import SentFunction
 from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, CallFailed, CallReturned, Chain, spans_of
 from mpreg_lab.step_context import enter_step, set_step
 from mpreg_lab.system import after_fork
@@ -52,12 +55,9 @@ from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.ranges import pack_offsets
 
 from .caller import Caller
-from .copy_costs import CopyCosts, costs_of, notice_of_copies
 from .jobs import Job
 from .journal import Journal, tag_of, write_start
 from .look_ahead import LookAhead
-from .repeated_values import RepeatedValues
-from .sent_function import SentFunction
 
 _NO_ARGUMENTS = Payload(((), {}))
 _BRIEF_COPY_S = 0.0001

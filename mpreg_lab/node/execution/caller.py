@@ -42,6 +42,11 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.functions import Function
+from mpreg_lab.node.loops.copy_costs import costs_of, notice_of_copies
+from mpreg_lab.node.loops.latest_loop import LatestLoop
+from mpreg_lab.node.loops.loaded_blocks import LoadedBlocks
+from mpreg_lab.node.loops.repeated_values import RepeatedOnNode, WithRepeats
+from mpreg_lab.node.loops.sent_function import SentFunction
 from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.protocol.messages import (
     Call,
@@ -61,15 +66,10 @@ from mpreg_lab.workflow.steps.text import whole
 
 from . import awaiting
 from .cached_call import CachedCall
-from .copy_costs import costs_of, notice_of_copies
 from .hand_over import Captured, capture
 from .jobs import Job
-from .latest_loop import LatestLoop
-from .loading import LoadedBlocks
 from .module_copies import modules
 from .process_state import ProcessState
-from .repeated_values import RepeatedOnNode, WithRepeats
-from .sent_function import SentFunction
 from .values import Inputs
 
 INLINE_BYTES = 64 * 1024

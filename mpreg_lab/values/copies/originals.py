@@ -39,7 +39,7 @@ from .handles import has_finalizer, is_resource_class
 from .reducers import CarefulPickler, library_generators, restored_generators, set_state
 
 _CONTAINERS = frozenset((dict, list, set))
-_WITHOUT_PARTS = IMMUTABLE - FUNCTIONS
+_WITHOUT_PARTS = IMMUTABLE.difference(FUNCTIONS)
 
 _Instruction = Callable[[Memo], object]
 IsShared = Callable[[Any], bool]

@@ -9,7 +9,7 @@ import pytest
 
 from mpreg_lab import LocalCluster, current_step
 from mpreg_lab.client.loop.table_parts import parts_of_groups
-from mpreg_lab.node.execution.loading import KEPT_BLOCKS, LoadedBlocks
+from mpreg_lab.node.loops.loaded_blocks import KEPT_BLOCKS, LoadedBlocks
 from mpreg_lab.values.blocks import BLOCK_BYTES, Block, BlockKind, block_of, items_for_calls
 from mpreg_lab.values.copies.reducers import CopyWarning
 from mpreg_lab.values.items import arguments_in

@@ -17,7 +17,7 @@ import pytest
 from mpreg_lab import Client, LocalCluster, current_step, parse_workflow
 from mpreg_lab.cluster.processes import _END_S, ProcessHandle
 from mpreg_lab.node.entry.sender import Sender
-from mpreg_lab.node.execution.sent_function import SentFunction
+from mpreg_lab.node.loops.sent_function import SentFunction
 from mpreg_lab.protocol.messages import Calls
 from mpreg_lab.values.payload import Payload
 from tests.cluster.launching import WAYS, launched

@@ -20,7 +20,7 @@ from mpreg_lab.values.copies.repeats import addresses_in
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.values.shared_memory import SHARED_BYTES
 
-from .loading import LoadedBlocks
+from .loaded_blocks import LoadedBlocks
 
 _MANY_OBJECTS = 100
 """Unpickling so many objects is faster than copying them, even if their classes come with them."""

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from mpreg_lab.node.execution.copy_costs import CopyCosts, notice_of_copies
+from mpreg_lab.node.loops.copy_costs import CopyCosts, notice_of_copies
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from mpreg_lab import LocalCluster
-from mpreg_lab.node.execution.copy_costs import notice_of_copies
+from mpreg_lab.node.loops.copy_costs import notice_of_copies
 
 COUNT = 200
 CELL = """
