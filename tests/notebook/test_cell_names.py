@@ -209,3 +209,23 @@ def test_an_assigned_generator_or_connection_works_in_the_next_cell(shell):
 
     run(shell, "%%mpreg --assign\nimport sqlite3\ndb = sqlite3.connect(':memory:')\ndb.execute('create table t(a)')")
     assert run(shell, "db.execute('select * from t').fetchall(), db.close()") == ([], None)
+
+
+@pytest.mark.parametrize("mode", ["'w', encoding='utf-8'", "'wb'", "'x', encoding='ascii'"])
+def test_a_closed_file_is_assigned(shell, tmp_path, mode):
+    path = tmp_path / "rows.txt"
+    cell = f"for k in [1]:\n    with open({str(path)!r}, {mode}) as f:\n        f.truncate(3)"
+    expected = run(shell, f"{cell}\nrepr(f)")
+    run(shell, "f = 'old'")
+
+    for _ in range(2):
+        path.unlink()
+        assert said(shell, f"%%mpreg --assign\n{cell}") == ""
+        assert run(shell, "repr(f), f.closed") == (expected, True)
+        assert path.stat().st_size == 3
+
+
+def test_another_closed_stream_is_named(shell):
+    text = said(shell, "%%mpreg --assign\nimport io\nwith io.StringIO('a') as f:\n    x = f.read()")
+
+    assert "line 3: 'f' is not assigned" in text

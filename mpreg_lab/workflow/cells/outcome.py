@@ -55,6 +55,8 @@ class Outcome:
                 value = next((each for each in found if type(each) is not Missing or each.kind), Missing())
             except Exception:  # noqa: BLE001  # It is the exception of the step, which the run reports.
                 continue
+            if type(value) is Missing:
+                value = value.restored()
             if type(value) is not Missing:
                 values[name] = value
             elif value.kind:

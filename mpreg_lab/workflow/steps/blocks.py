@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import importlib
 import io
+import os
 import sys
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -44,6 +45,7 @@ _LOCAL_PACKAGES = (
     "sqlite3",
     "tqdm",
 )
+_FILES = (io.TextIOWrapper, io.BufferedReader, io.BufferedWriter, io.BufferedRandom)
 _MOST_PARTS = 100
 
 
@@ -53,9 +55,19 @@ class Missing:
 
     Attributes:
         kind: The name of the class of that value. Empty: the variable has no value.
+        opened: The name, mode and encoding of the value, if it is a file that was opened by name and is closed.
     """
 
     kind: str = ""
+    opened: tuple[str | bytes, str, str | None] | None = None
+
+    def restored(self) -> object:
+        """Return an equal closed file, without touching the file itself. For other values, return this object."""
+        if self.opened is None:
+            return self
+        name, mode, encoding = self.opened
+        with open(name, mode, encoding=encoding, opener=lambda *_: os.open(os.devnull, os.O_RDWR)) as file:
+            return file
 
     def refuse(self, what: str = "this variable") -> NoReturn:
         """Raise the error for a step that needs the value."""
@@ -101,8 +113,10 @@ def run_block(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: A
 
 def _output(names: Mapping[str, Any], name: str) -> Any:
     value = names.get(name, None if name == VALUE else Missing())
-    if issubclass(type(value), io.IOBase) and value.closed:  # After `with open(...) as file`, it is not missed.
-        return Missing()
+    if type(value) in _FILES and value.closed:
+        path, mode = attribute_of(value, "name"), attribute_of(value, "mode")
+        if isinstance(path, str | bytes) and isinstance(mode, str):
+            return Missing("closed file", (path, mode, attribute_of(value, "encoding")))
     return Missing(type(value).__name__) if is_local(value) else value
 
 
