@@ -6,7 +6,7 @@ import builtins
 import re
 import weakref
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from mpreg_lab import terminal
@@ -16,6 +16,7 @@ from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.workflow.cells.outcome import Outcome
 from mpreg_lab.workflow.record import RunStatus
+from mpreg_lab.workflow.steps.blocks import Missing
 
 from .earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
 from .step_output import line_of, say_if_cached
@@ -31,12 +32,14 @@ class BuiltCell:
     Attributes:
         history: The runs of its cluster.
         out_of_order: Its steps that it uses above their lines. The next time, they still mean its own steps.
+        withheld: Its constants below a failed line, which a rerun can still assign.
     """
 
     outcome: Outcome
     assigns: bool
     history: weakref.ref[Runs]
     out_of_order: Collection[str]
+    withheld: set[str] = field(default_factory=set)
 
 
 class _Source(NamedTuple):
@@ -128,7 +131,7 @@ class CellNames:
         run = source.run
         if run is None:
             return  # Its statements have run with the variables of the notebook.
-        outcome = source.cell.outcome
+        outcome, withheld = source.cell.outcome, source.cell.withheld
         causes: list[str] = []
 
         def result_of(step: str) -> Any:
@@ -141,16 +144,20 @@ class CellNames:
         values, deleted, messages = outcome.variables(result_of)
         # Python stops at the first error. If later lines counted, running the cell again would repeat their changes.
         failed = [line_of(step.name, run.cell[1]) for step in run.record.failed if step.fallback is None]
+        if early := self._withhold(source.cell, min(failed, default=None)):
+            names = listed(map(repr, early), 8)
+            messages.append(f"line {min(failed)} has failed, but lines below it have already assigned {names}")
         missing = []
         for name in outcome.names:
-            if name in outcome.values:
+            if name in outcome.values and name not in withheld:
                 continue
-            if id(self._variables.get(name)) != source.variables[name]:
-                messages.append(f"{name!r} is not assigned from the run, because it got another value meanwhile")
-            elif failed and outcome.names[name] >= min(failed):
+            if failed and outcome.names[name] >= min(failed):
                 missing.append(name)
+            elif id(self._variables.get(name)) != source.variables[name]:
+                messages.append(f"{name!r} is not assigned from the run, because it got another value meanwhile")
             elif name in values:
                 self._variables[name] = values[name]
+                withheld.discard(name)
             elif name in deleted:
                 self._variables.pop(name, None)
             elif causes:
@@ -160,6 +167,23 @@ class CellNames:
             messages.append(f"Not assigned: {listed(missing, 8)}. {cause}")
         for message in messages:
             terminal.say(message)
+
+    def _withhold(self, cell: BuiltCell, failed_line: int | None) -> list[str]:
+        """Undo what lines below a failed one have assigned before the run. Return the names that must stay."""
+        outcome = cell.outcome
+        replaced, outcome.replaced = outcome.replaced, {}
+        early = []
+        for name, value in outcome.values.items():
+            if failed_line is None or outcome.names[name] < failed_line or self._variables.get(name) is not value:
+                continue
+            if name not in replaced:
+                early.append(name)
+            elif replaced[name] is not value:
+                cell.withheld.add(name)
+                self._variables[name] = replaced[name]
+                if type(replaced[name]) is Missing:
+                    del self._variables[name]
+        return early
 
     # --- in later cells ---
 

@@ -61,7 +61,7 @@ from .model import (
 )
 from .parameters import parameters_of, step_with
 from .plan import SENT_FUNCTION, is_expression
-from .steps.blocks import AFTER, VALUE, body_of, with_globals
+from .steps.blocks import AFTER, VALUE, Missing, body_of, with_globals
 from .steps.containers import TemporaryList, find
 from .steps.limits import MAX_STEPS
 from .steps.names import line_of, normal_name
@@ -368,6 +368,11 @@ class _Evaluation:
             scope = names
             for name in {name for statement in flow.here for name in statement.detached} - flow.made_here.keys():
                 scope[name] = with_globals(scope[name], scope)
+        else:
+            # A rerun looks for functions, and for their global variables, in the notebook.
+            kept = {*flow.latest, *(name for each in flow.steps for name in each.late)}
+            kept.update(name for each in flow.here if each.effects.defined for name in each.effects.assigns)
+            self._outcome.replaced = {name: scope.get(name, Missing()) for name in flow.made_here.keys() - kept}
         for statement, code in self._cell.first:
             with self._blaming(statement.node):
                 exec(code, scope)  # noqa: S102  # statements that the caller wrote

@@ -229,3 +229,23 @@ def test_another_closed_stream_is_named(shell):
     text = said(shell, "%%mpreg --assign\nimport io\nwith io.StringIO('a') as f:\n    x = f.read()")
 
     assert "line 3: 'f' is not assigned" in text
+
+
+def test_lines_that_run_first_are_not_assigned_after_an_error(shell):
+    run(shell, "rows = [1, 2, 3]\nk = 1\ndef check(): return False")
+
+    text = said(shell, "%%mpreg --assign\nn = 5\nok = check()\nassert ok\nv = rows[:2]\nk = 2")
+
+    assert "Not assigned: v, k" in text
+    assert run(shell, "n, k, 'v' in dir()") == (5, 1, False)
+
+
+def test_a_rerun_assigns_the_lines_that_ran_first(shell):
+    run(shell, "k = 1\ndef top(): return [][0]")
+
+    text = said(shell, "%%mpreg --assign\nbest = top()\nk = 2\nm = 3\ndef f(): return m\nx = f() + k")
+
+    assert "line 2 has failed, but lines below it have already assigned 'm', 'f'" in text
+    assert run(shell, "k") == 1
+    run(shell, "def top(): return 7")
+    assert run(shell, "%mpreg rerun --from-failed\nbest, k, x") == (7, 2, 5)

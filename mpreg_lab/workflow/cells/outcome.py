@@ -22,7 +22,8 @@ class Outcome:
     Attributes:
         names: The variables that the cell assigns or changes, with their last lines.
         values: Those whose final values were made in the notebook, such as imports, functions and constants.
-        results: For the others, the places to look in order. Variables that share objects are parts of one result.
+        replaced: What the notebook had under those of these names that only the lines of the cell need, or `Missing`.
+        results: For the other variables, the places to look in order. Variables that share objects are parts of one result.
         deleted: The variables that the cell may delete.
         printing: The steps whose own lines print, although the cache can skip them.
         ran_here: Whether statements have run in the notebook, so that the cell needs no steps.
@@ -33,6 +34,7 @@ class Outcome:
 
     names: dict[str, int] = field(default_factory=dict)
     values: dict[str, Any] = field(default_factory=dict)
+    replaced: dict[str, Any] = field(default_factory=dict)
     results: dict[str, list[Ref]] = field(default_factory=dict)
     deleted: set[str] = field(default_factory=set)
     printing: list[StepName] = field(default_factory=list)
