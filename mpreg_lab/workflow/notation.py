@@ -46,6 +46,7 @@ from .cells.syntax import (
 )
 from .cells.syntax import format_error as format_error
 from .cells.translation import Cell, translate
+from .cells.views import views_of
 from .model import (
     EACH,
     Attr,
@@ -382,6 +383,9 @@ class _Evaluation:
         names = names | self._values
         used = sorted(self._cell.free_names & names.keys())
         self._described = described_cell(self._source.text, {name: names[name] for name in used})
+        self._outcome.views = views_of(flow)
+        for view in self._outcome.views:
+            view.constants = {name: names[name] for name in view.reads if name in names and name not in flow.latest}
         self._scope = names
         self._make_helpers()
 

@@ -47,7 +47,10 @@ returns_part = _names(
     detach to cpu cuda train eval (partial_)?fit set_(params|output) .*parameters memoryview find(_?all)?
     getroot select_one cell create_sheet add_(paragraph|table|row|heading)"""
 )
-makes_view = _names("reshape ravel view squeeze transpose swapaxes")
+makes_view = _names(
+    "as(any)?array atleast_.d reshape ravel view squeeze transpose swapaxes moveaxis expand_dims flip(lr|ud)? diagonal"
+    " ([hv]|array_)?split"
+)
 makes_table = _names(
     """DataFrame Series read_(csv|parquet|feather|table) concat merge get_dummies array (zeros|ones|empty|full)(_like)?
     arange linspace copy dropna fillna drop(_duplicates)? sort_(values|index) (re)?set_index assign query astype sample

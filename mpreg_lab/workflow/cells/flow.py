@@ -22,7 +22,7 @@ from .refitting import (
     parameters_of,
     takes_learned,
 )
-from .rewriting import Written, is_definition, names_in
+from .rewriting import Written, is_definition, names_in, only_looks_up
 from .syntax import root_of
 
 
@@ -59,6 +59,7 @@ class Statement:
         detached: The functions that must see the variables of the cell instead of their own global ones.
         returned: The objects in the variables that it assigns or changes.
         shared: Those of them that it makes reachable through several variables.
+        wholes: The variables that those which it assigns may be parts of, if later cells can tell.
         figures: The statements whose figures it uses through variables.
         joined: The statements that must run in the same step.
         waits: The statements that must end before it starts, although it uses none of their variables.
@@ -76,6 +77,7 @@ class Statement:
     detached: set[str] = field(default_factory=set)
     returned: set[Object] = field(default_factory=set)
     shared: set[Object] = field(default_factory=set)
+    wholes: list[str] = field(default_factory=list)
     figures: set[Statement] = field(default_factory=set)
     joined: set[Statement] = field(default_factory=set)
     waits: set[Statement] = field(default_factory=set)
@@ -199,6 +201,10 @@ class Flow:
             reached[name] = reached.get(name, set()) | reach(self._before(name))
         counts = Counter(each for objects in reached.values() for each in objects & written)
         statement.shared = {each for each, count in counts.items() if count > 1}
+        if self.rules.assigns:
+            made = union(map(self._reader.variable, effects.assigns))
+            parts = {each for each in made if Trait.CONSTANT not in each.traits and each.code is None}
+            statement.wholes = [name for name in effects.reads if not parts.isdisjoint(reach(self._before(name)))]
         if self.rules.assigns and len(statement.inputs) > 1 and _only_stores(statement):
             # In `rows = [a, b]`, both can be one object. From separate results, they would be two.
             stored = statement.shared & union(map(self._before, statement.inputs))
@@ -251,14 +257,13 @@ class Flow:
         node = statement.node
         if not self.rules.assigns or not isinstance(node, ast.Assign) or statement.effects.changes:
             return False
-        methods = [getattr(each.func, "attr", "") for each in ast.walk(node) if isinstance(each, ast.Call)]
         whole = node.value
         while isinstance(whole, ast.Subscript | ast.Attribute | ast.Call):
             whole = whole.func if isinstance(whole, ast.Call) else whole.value
         if whole is node.value or not isinstance(whole, ast.Name) or whole.id in self._values:
             return False
         has_views = type(self._namespace.get(whole.id)).__name__ in ("ndarray", "list", "dict")
-        return has_views and all(map(conventions.makes_view, methods))
+        return has_views and only_looks_up(node)
 
     def _is_small(self, name: str) -> bool:
         return name in self.made_here or all(Trait.CONSTANT in each.traits or each.code for each in self._before(name))

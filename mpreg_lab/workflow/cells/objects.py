@@ -207,8 +207,8 @@ class Existing:
     def share_memory(self, value: Iterable[Object]) -> bool:
         """Whether two of the objects are different arrays with items in common."""
         objects = set(value)
-        arrays = [real for real, each in self._known.values() if each in objects and type(real).__name__ == "ndarray"]
-        return any(sys.modules["numpy"].may_share_memory(*pair) for pair in combinations(arrays, 2))
+        arrays = [real for real, each in self._known.values() if each in objects and is_array(real)]
+        return any(overlap(*pair) for pair in combinations(arrays, 2))
 
     def imported(self, origin: str) -> Value:
         """Return the description of something in a module, given its full name."""
@@ -273,7 +273,7 @@ class Existing:
         shuffles = package == "sklearn" and attribute_of(real, "shuffle") is True
         if (shuffles or conventions.draws_later(kind.__name__)) and attribute_of(real, "random_state") is None:
             made.traits.add(Trait.RANDOM)
-        if package == "numpy" and type(base := attribute_of(real, "base")).__name__ == "ndarray":
+        if package == "numpy" and is_array(base := attribute_of(real, "base")):
             made.traits.add(Trait.VIEW)
             made.parts |= self.value(base)
         if (owner := attribute_of(real, "__self__")) is not None:
@@ -328,6 +328,16 @@ class Existing:
 def _leads_to_notebook(definition: Object) -> bool:
     """Whether an object is a function or class of the notebook, or contains one."""
     return definition.code is not None and (definition.code.module is None or bool(definition.parts))
+
+
+def is_array(value: object) -> bool:
+    """Whether a value is a plain array of NumPy."""
+    return type(value).__name__ == "ndarray"
+
+
+def overlap(first: object, second: object) -> bool:
+    """Whether two arrays may have items in common."""
+    return bool(sys.modules["numpy"].may_share_memory(first, second))
 
 
 def has_array_formatter() -> bool:

@@ -11,6 +11,8 @@ from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import Ref, follow, substitute
 from mpreg_lab.workflow.steps.blocks import Missing, set_generators
 
+from .views import View
+
 ResultOf = Callable[[str], Any]
 """Returns the result of a step or fan-out."""
 
@@ -24,6 +26,7 @@ class Outcome:
         values: Those whose final values were made in the notebook, such as imports, functions and constants.
         replaced: What the notebook had under those of these names that only the lines of the cell need, or `Missing`.
         results: For the other variables, the places to look in order. Variables that share objects are parts of one result.
+        views: The lines whose variables must be parts of other results.
         deleted: The variables that the cell may delete.
         printing: The steps whose own lines print, although the cache can skip them.
         ran_here: Whether statements have run in the notebook, so that the cell needs no steps.
@@ -36,6 +39,7 @@ class Outcome:
     values: dict[str, Any] = field(default_factory=dict)
     replaced: dict[str, Any] = field(default_factory=dict)
     results: dict[str, list[Ref]] = field(default_factory=dict)
+    views: list[View] = field(default_factory=list)
     deleted: set[str] = field(default_factory=set)
     printing: list[StepName] = field(default_factory=list)
     ran_here: bool = False
@@ -67,6 +71,8 @@ class Outcome:
                 )
             elif name in self.deleted:
                 deleted.append(name)
+        for view in self.views:
+            messages += view.restore(values)
         return values, deleted, messages
 
     def value(self, result_of: ResultOf) -> Any:

@@ -210,6 +210,24 @@ def is_definition(node: ast.AST, is_small: Callable[[str], bool]) -> bool:
     return all(is_definition(child, is_small) for child in ast.iter_child_nodes(node))
 
 
+def only_looks_up(statement: ast.Assign) -> bool:
+    """Whether an assignment gives names to items, attributes or views, and does no other work."""
+    if any(
+        isinstance(each, ast.Attribute | ast.Subscript) for target in statement.targets for each in ast.walk(target)
+    ):
+        return False
+    for node in ast.walk(statement.value):
+        match node:
+            case ast.Call(ast.Name("len" | "int")):
+                pass
+            case ast.Call(function) if not conventions.makes_view(getattr(function, "attr", "")):
+                return False
+            case ast.comprehension() | ast.Lambda() | ast.NamedExpr():
+                return False
+    values = statement.value.elts if isinstance(statement.value, ast.Tuple) else [statement.value]
+    return all(isinstance(each, ast.Subscript | ast.Attribute | ast.Call) for each in values)
+
+
 # --- lines in any order ---
 
 

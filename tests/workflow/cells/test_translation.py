@@ -791,3 +791,44 @@ def test_a_change_through_a_view_arrives_after_its_first_name_was_assigned_again
     notebook.update(script.outcome.variables(cluster.run(script.workflow).__getitem__)[0])
 
     assert notebook["a"].tolist() == [1, 2, 2, 3]
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "v = a[:2]",
+        "v = a.reshape(2, 2).T[0]",
+        "n = len(load())\nv = a[: n - 1]",
+        "w, v = a[:1], a[1:]",
+        "w, v = np.split(a, 2)",
+        "w = a[1:]\nv = w[1:]",
+        "w = a[1:]\nv = w",
+        "v = a[:2]\nv += 5\na[1] = 8",
+        "a = a.reshape(2, 2)\nv = a[1]",
+        "a = dict(rows=load())\nv = a['rows']",
+        "v = a[a > 0]",
+        "v = a[:2]\na = np.arange(4)",
+        "a = dict(rows=load())\nv = a['rows']\na['rows'] = load()",
+    ],
+)
+def test_an_assigned_view_of_a_result_is_a_view_in_later_cells(cluster, notebook, lines):
+    text = f"a = np.arange(4)\n{lines}"
+    expected = execute(f"{text}\nv[0] = 7", dict(notebook))
+    script = script_of(text, notebook, assigns=True)
+
+    found, _, messages = script.outcome.variables(cluster.run(script.workflow).__getitem__)
+    found["v"][0] = 7
+
+    assert {name: repr(value) for name, value in found.items()} == {name: repr(expected[name]) for name in found}
+    assert messages == []
+
+
+@pytest.mark.parametrize("lines", ["v = head(a)", "v = a[:count]\ncount = len(a)"])
+def test_a_view_that_cannot_be_taken_again_is_named(cluster, notebook, lines):
+    execute("count = 2\ndef head(values): return values[:2]", notebook)
+    script = script_of(f"a = np.arange(4)\n{lines}", notebook, assigns=True)
+
+    found, _, (message,) = script.outcome.variables(cluster.run(script.workflow).__getitem__)
+
+    assert found["v"].tolist() == [0, 1]
+    assert message.startswith("line 2: 'v' may be a view of 'a'")
