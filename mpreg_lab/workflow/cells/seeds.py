@@ -5,7 +5,9 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cache, reduce
+from pathlib import Path
 from types import FunctionType
 
 from mpreg_lab.parsing import parse_expression, parse_module
@@ -19,7 +21,8 @@ from .syntax import root_of
 
 SEEDED = {"random.seed": "random", "np.random.seed": "numpy.random", "torch.manual_seed": "torch"}
 _SEEDING = re.compile(r"[\w.]*seed(_everything|_all)?")
-_CALL = re.compile(r"(?<![\w.])([\w.]+)\((\))?")
+_CALL = re.compile(r"(?<![\w.])([\w.]+) *\((\))?")
+_RUN = re.compile(r"^\s*%run (.*)", re.M)
 
 
 def seeded_before(namespace: Mapping[str, object]) -> tuple[str, ...]:
@@ -41,15 +44,17 @@ def seeded_before(namespace: Mapping[str, object]) -> tuple[str, ...]:
 
 @cache  # With a limit, a longer history would be parsed anew each time. IPython keeps all of its cells anyway.
 def _calls(cell: str, *, is_workflow: bool = False) -> frozenset[tuple[str, bool]]:
-    """Return the functions that a cell calls, and whether each call has arguments and stands alone."""
+    """Return the functions that a cell calls, and whether each call has arguments and is there for its effect."""
     try:
         todo: list[ast.AST] = [parse_module(cell, "<history>")]
     except (SyntaxError, ValueError, RecursionError, MemoryError):
-        # The text of a cell magic can have magics itself. A wrong match only costs parallelism.
-        return frozenset((name, not is_empty) for name, is_empty in _CALL.findall(cell))
+        # The text of a cell magic can have magics itself.
+        return _apparent_calls(cell).union(*map(_calls_of_script, _RUN.findall(cell)))
     found: set[tuple[str, bool]] = set()
     for node in todo:
         match node:
+            case ast.Call(ast.Attribute(attr="run_line_magic"), [ast.Constant("run"), ast.Constant(str(text))]):
+                found |= _calls_of_script(text)
             case ast.Call(
                 ast.Attribute(attr="run_cell_magic" | "run_line_magic"),
                 [ast.Constant(str(magic)), *_, ast.Constant(str(text))],
@@ -58,11 +63,28 @@ def _calls(cell: str, *, is_workflow: bool = False) -> frozenset[tuple[str, bool
             case ast.Expr(ast.Call(function, args, keywords)) if isinstance(root_of(function), ast.Name):
                 found.add((ast.unparse(function), bool(args or keywords)))
             # A step that seeds for its own result leaves the generators of the notebook alone.
-            case ast.Call(function) if isinstance(root_of(function), ast.Name) and not is_workflow:
-                found.add((ast.unparse(function), False))
+            case ast.Call(function, args, keywords) if isinstance(root_of(function), ast.Name) and not is_workflow:
+                name = ast.unparse(function)
+                found.add((name, bool(args or keywords) and name.endswith(("random.seed", "manual_seed"))))
         if not isinstance(node, Definition):
             todo += ast.iter_child_nodes(node)
     return frozenset(found)
+
+
+def _apparent_calls(text: str) -> frozenset[tuple[str, bool]]:
+    """Like `_calls`, for any text. A wrong match only costs parallelism."""
+    return frozenset((name, not is_empty) for name, is_empty in _CALL.findall(text))
+
+
+def _calls_of_script(arguments: str) -> frozenset[tuple[str, bool]]:
+    """Return the calls in the script or notebook of a `%run`. One that cannot be found may have set a seed."""
+    for word in arguments.split():
+        for suffix in ("", ".py"):
+            path = Path(word.strip("'\"") + suffix)
+            with suppress(OSError, ValueError):
+                if path.suffix in (".py", ".ipy", ".ipynb"):
+                    return _apparent_calls(path.read_text("latin-1"))
+    return frozenset([("seed", True)])
 
 
 def _names_a_seed(name: str, namespace: Mapping[str, object]) -> bool:

@@ -832,3 +832,25 @@ def test_a_view_that_cannot_be_taken_again_is_named(cluster, notebook, lines):
 
     assert found["v"].tolist() == [0, 1]
     assert message.startswith("line 2: 'v' may be a view of 'a'")
+
+
+@pytest.mark.parametrize(
+    "earlier",
+    [
+        "np.random.seed (3)\n!ls",
+        "state = np.random.seed(3)",
+        "get_ipython().run_line_magic('run', '-i prepare.py')",
+        "get_ipython().run_line_magic('run', 'prepare')",
+        "%run ./prepare.ipynb\n!ls",
+    ],
+)
+def test_a_seed_counts_however_an_earlier_cell_has_set_it(cluster, notebook, earlier):
+    Path("prepare.py").write_text("import numpy as np\nnp.random.seed(3)")
+    Path("prepare.ipynb").write_text('{"cells": [{"source": "import numpy as np\\nnp.random.seed(3)"}]}')
+    notebook["In"] = [earlier]
+    np.random.seed(3)
+
+    script = script_of("x = np.random.rand()", notebook, assigns=True)
+
+    assert "do not follow the seed" in str(parse("x = np.random.rand()", notebook).doubts)
+    assert cluster.run(script.workflow)["x"] == np.random.RandomState(3).rand()
