@@ -25,7 +25,7 @@ class Outcome:
         names: The variables that the cell assigns or changes, with their last lines.
         values: Those whose final values were made in the notebook, such as imports, functions and constants.
         replaced: What the notebook had under those of these names that only the lines of the cell need, or `Missing`.
-        results: For the other variables, the places to look in order. Variables that share objects are parts of one result.
+        results: For other variables, the places to look in order. Those that share objects are parts of one result.
         views: The lines whose variables must be parts of other results.
         deleted: The variables that the cell may delete.
         printing: The steps whose own lines print, although the cache can skip them.
