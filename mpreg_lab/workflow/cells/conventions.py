@@ -29,6 +29,8 @@ changes_object = _names(
 """Methods that change their object even if their result is used."""
 fits = _names("(partial_)?fit fit_(transform|predict)")
 clones_model = _names("clone cross_val(idate|_score|_predict) (learning|validation)_curve (Grid|Randomized)SearchCV")
+plain_parameter = _names("(.*__)?(alpha|C|gamma|degree|l1_ratio|learning_rate|(n|max|min)_[a-z_]+)")
+"""Parameters of models that hold no other model and no generator."""
 changes_first_argument = _names(
     """next shuffle heap(push|pop|ify|replace).* insort.* (set|del)attr fill_diagonal copyto put(mask)? place at
     [a-z_]*[a-z]_"""

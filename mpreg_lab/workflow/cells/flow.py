@@ -417,8 +417,9 @@ class Flow:
         """Whether a variable is a model that is only fitted anew from here on, so that no line sees this fit."""
         if name in self.latest:
             maker = self.latest[name].maker
-            known = {each: self._namespace[each] for each in maker.inputs.keys() & self._namespace.keys()}
-            if maker.changed or any(maker.inputs.values()) or not makes_forgetful(maker.node, known):
+            used = maker.inputs.keys() & self._namespace.keys()
+            known = {each: self._namespace[each] for each in used if maker.inputs[each] is None}
+            if maker.changed or not makes_forgetful(maker.node, known):
                 return False
             parameters = parameters_in(maker.node, known)
         elif forgets_fits(self._namespace.get(name)):

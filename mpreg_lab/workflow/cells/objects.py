@@ -82,7 +82,7 @@ class Code:
         if self.compiled is None:
             return self.written
         # Not before a call needs it: a class can have hundreds of methods.
-        return _definition(self.compiled, self.compiled.co_filename)
+        return definition_of(self.compiled, self.compiled.co_filename)
 
 
 @dataclass(eq=False)
@@ -361,7 +361,8 @@ def _is_own(definition: Any) -> bool:
 
 
 @functools.lru_cache(1024)
-def _definition(code: CodeType, _file: str) -> Definition | None:
+def definition_of(code: CodeType, _file: str) -> Definition | None:
+    """Return the syntax tree of a function, or None. Equal code can come from different files."""
     try:
         text = inspect.getsource(code)
         tree = parse_module(f"if 1:\n{text}" if text[0].isspace() else text, "<function>")

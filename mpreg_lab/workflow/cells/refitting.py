@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import reduce
 from types import FunctionType, ModuleType
 
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
 from . import conventions
-from .syntax import root_of
+from .objects import definition_of
+from .syntax import free_names, root_of
 
 
 def only_fits(
@@ -35,7 +36,8 @@ def only_fits(
                 settings.append(frozenset(each.arg for each in keywords))
     if len(settings) == len(uses) and len(set(settings)) == 1:
         # Each use replaces what the one before it has set.
-        return settings[0] <= {*parameters} - {"warm_start", "random_state"}
+        unknown = settings[0] - ({*parameters} - {"warm_start", "random_state"})
+        return all(conventions.plain_parameter(str(key)) for key in unknown)
     return harmless.issuperset(uses)
 
 
@@ -53,8 +55,10 @@ def _harmless_uses(
             case ast.Call(ast.Name(called) | ast.Attribute(attr=called)) if conventions.clones_model(called):
                 if _is_of_sklearn(known.get(getattr(root_of(node.func), "id", ""))):
                     fitted.update(node.args[:1], (each.value for each in node.keywords if each.arg == "estimator"))
-            case ast.Call(ast.Name("print" | "repr" | "str" | "type" as called), args) if called not in known:
+            case ast.Call(ast.Name("print" | "repr" | "str" | "type" | "len" as called), args) if called not in known:
                 fitted.update(args)
+            case ast.Call(ast.Name(called), args) if may_keep:
+                fitted.update(args[at] for at in _fitted_first(known.get(called)) if at < len(args))
             case ast.Attribute(model, used) if used in parameters or (parameters and used == "get_params"):
                 fitted.add(model)
             case ast.Call(ast.Attribute(model, method)):
@@ -63,7 +67,37 @@ def _harmless_uses(
             case ast.Attribute(ast.Call(ast.Attribute(model, "fit")), used):
                 if used.startswith(("score", "predict", "transform", "decision_function")) or used.endswith("_"):
                     fitted.add(model)
+    # What holds for the stages of a pipeline or the items of a container holds for the whole.
+    for node in ast.walk(statement):
+        match node:
+            case ast.Subscript(whole) if node in fitted:
+                fitted.add(whole)
+            case ast.Call(ast.Name("make_pipeline"), stages) if node in fitted:
+                fitted.update(stages)
+            case ast.comprehension(
+                ast.Name(item), ast.Call(ast.Attribute(whole, "values")) | whole
+            ) | ast.comprehension(ast.Tuple([_, ast.Name(item)]), ast.Call(ast.Attribute(whole, "items"))):
+                if fitted.issuperset(_uses(item, statement)):
+                    fitted.add(whole)
     return fitted
+
+
+def _uses(name: str, tree: ast.AST) -> list[ast.Name]:
+    names = [node for node in ast.walk(tree) if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load)]
+    return [node for node in names if node.id == name]
+
+
+def _fitted_first(function: object) -> Iterator[int]:
+    """Yield the positions of the parameters that a function fits before it does anything else with them."""
+    node = definition_of(function.__code__, function.__code__.co_filename) if type(function) is FunctionType else None
+    if not isinstance(node, ast.FunctionDef):
+        return
+    for position, parameter in enumerate([*node.args.posonlyargs, *node.args.args]):
+        first = next((each for each in node.body if _uses(parameter.arg, each)), None)
+        if isinstance(first, ast.Assign | ast.Expr | ast.Return):
+            fits = {each.value for each in ast.walk(first) if isinstance(each, ast.Attribute) and each.attr == "fit"}
+            if fits.issuperset(_uses(parameter.arg, first)):
+                yield position
 
 
 def parameters_of(model: object) -> Collection[str]:
@@ -76,7 +110,9 @@ def parameters_in(maker: ast.stmt, known: Mapping[str, object]) -> Collection[st
     """Like `parameters_of`, for the model of a statement that `makes_forgetful`."""
     call, *inner = [node for node in ast.walk(maker) if isinstance(node, ast.Call)]
     first, *attributes = ast.unparse(call.func).split(".")
-    return () if inner else _signature(reduce(attribute_of, attributes, known.get(first)))
+    if inner or not all(_is_plain(known.get(each.id)) for each in free_names(call)):
+        return ()
+    return _signature(reduce(attribute_of, attributes, known.get(first)))
 
 
 def _signature(kind: object) -> Collection[str]:
@@ -109,7 +145,7 @@ def takes_learned(statement: ast.stmt) -> bool:
 
 
 def forgets_fits(model: object) -> bool:
-    """Whether a value is from scikit-learn, and none of its parameters carries anything from one fit to the next."""
+    """Whether a value consists of models of scikit-learn whose parameters carry nothing from one fit to the next."""
     todo, seen = [model], set()
     for each in todo:
         if id(each) in seen:
@@ -126,23 +162,31 @@ def forgets_fits(model: object) -> bool:
             todo.append({key: value for key, value in attributes.items() if key == key.strip("_")})
         elif not _is_plain(each):
             return False
-    return _is_of_sklearn(type(model))
+    return any(_is_of_sklearn(type(each)) for each in todo)
 
 
 def makes_forgetful(statement: ast.stmt, known: Mapping[str, object]) -> bool:
-    """Whether a statement assigns such a model, made of nothing but scikit-learn and constants."""
+    """Whether a statement assigns such a model, made of nothing but scikit-learn, constants and such models.
+
+    Args:
+        known: The variables of the notebook that it uses. Other names are steps.
+    """
     if not isinstance(statement, ast.Assign) or not isinstance(statement.value, ast.Call):
         return False
-    for node in ast.walk(statement.value):
+    todo: list[ast.AST] = [statement.value]
+    for node in todo:
         match node:
+            case ast.keyword(str(keyword)) if conventions.plain_parameter(keyword):
+                continue
             case ast.keyword("warm_start", ast.Constant(False)):
                 pass
             case ast.keyword(keyword) if keyword is None or keyword.endswith("warm_start"):
                 return False
             case ast.keyword("random_state", ast.Call()):
                 return False
-            case ast.Name(name) if name not in known or not _is_plain(known[name]):
+            case ast.Name(name) if name not in known or not (_is_plain(known[name]) or forgets_fits(known[name])):
                 return False
+        todo += ast.iter_child_nodes(node)
     return _is_of_sklearn(known.get(getattr(root_of(statement.value.func), "id", "")))
 
 

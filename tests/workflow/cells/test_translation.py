@@ -854,3 +854,50 @@ def test_a_seed_counts_however_an_earlier_cell_has_set_it(cluster, notebook, ear
 
     assert "do not follow the seed" in str(parse("x = np.random.rand()", notebook).doubts)
     assert cluster.run(script.workflow)["x"] == np.random.RandomState(3).rand()
+
+
+REFITS = """
+from sklearn.base import clone
+from sklearn.preprocessing import StandardScaler
+m, scaler, pipe = Lasso(0.1), StandardScaler(), make_pipeline(Lasso(0.1))
+models, named, warm = [Lasso(0.1), Lasso(0.2)], {"a": Lasso(0.1)}, [Lasso(0.1, warm_start=True)]
+def fit_and_score(model, y):
+    model.fit(matrix, y)
+    return model.score(matrix, [1, 2])
+def score_and_fit(model, y):
+    score = model.score(matrix, y)
+    model.fit(matrix, y)
+    return score
+"""
+
+
+@pytest.mark.parametrize(
+    ("text", "is_apart"),
+    [
+        ("a = [e.FIRST for e in models]\nx = [e.SECOND for e in models]", True),
+        ("a = {k: e.FIRST for k, e in named.items()}\nx = [e.SECOND for e in named.values()]", True),
+        ("a = [e.FIRST for e in models]\nx = len(models)", True),
+        ("a = models[0].FIRST\nx = models[0].SECOND", True),
+        ("a = m.FIRST\nx = fit_and_score(m, [3, 9])", True),
+        ("a = pipe.set_params(lasso__alpha=0.2).FIRST\nx = pipe.set_params(lasso__alpha=0.3).SECOND", True),
+        ("e = clone(m)\na = e.FIRST\nx = e.SECOND", True),
+        ("k = abs(0.2)\ne = Lasso(alpha=k)\na = e.FIRST\nx = e.SECOND", True),
+        ("e = make_pipeline(scaler, Lasso())\na = e.FIRST\nx = e.SECOND", True),
+        ("a = make_pipeline(scaler, Lasso()).FIRST\nx = make_pipeline(scaler, Lasso(0.1)).SECOND", True),
+        ("a = [e.FIRST for e in models]\nx = [abs(e.coef_) for e in models]", False),
+        ("a = [e.FIRST for e in warm]\nx = [e.SECOND for e in warm]", False),
+        ("a = named['a'].FIRST\nx = [e.predict(matrix) for k, e in named.items()]", False),
+        ("a = pipe.FIRST\nx = pipe[0].predict(matrix)", False),
+        ("a = m.FIRST\nx = score_and_fit(m, [3, 9])", False),
+        ("e = make_pipeline(scaler, Lasso())\na = e.FIRST\nx = scaler.transform(matrix)", False),
+        ("a = pipe.set_params(lasso__alpha=0.2).FIRST\nx = pipe.set_params(lasso__tol=0.3).SECOND", False),
+    ],
+)
+def test_a_refit_stays_a_line_wherever_its_model_comes_from(cluster, notebook, text, is_apart):
+    text = text.replace("FIRST", "fit(matrix, [1, 2]).score(matrix, [1, 2])")
+    text = text.replace("SECOND", "fit(matrix, [3, 9]).score(matrix, [1, 2])")
+    expected = execute(MODELS + REFITS + text, dict(notebook))["x"]
+    execute(MODELS + REFITS, notebook)
+
+    assert (translate(Source(text), notebook, assigns=False, earlier=()).flow is None) == is_apart
+    assert repr(cluster.run(script_of(text, notebook).workflow)["x"]) == repr(expected)
