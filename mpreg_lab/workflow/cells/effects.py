@@ -58,6 +58,8 @@ class Effects:
         certain: Those that it always assigns or deletes.
         changes: The objects that it changes.
         hidden: The objects that it changes, or may change, without showing it.
+        early: The objects that its arguments change in the notebook, before the run.
+        passed: The objects that its step receives.
         acts: What it does, also in functions.
         own_acts: What it does outside of functions.
         settings: The full names of the settings that it changes.
@@ -75,6 +77,8 @@ class Effects:
     deletes: set[str] = field(default_factory=set)
     changes: set[Object] = field(default_factory=set)
     hidden: set[Object] = field(default_factory=set)
+    early: set[Object] = field(default_factory=set)
+    passed: set[Object] = field(default_factory=set)
     acts: set[Act] = field(default_factory=set)
     own_acts: set[Act] = field(default_factory=set)
     settings: set[str] = field(default_factory=set)
@@ -452,6 +456,7 @@ class Reader:
         value = self.variable(name)
         if name not in self._effects.certain:
             value |= self._replaced.get(name, NOTHING)
+        self._effects.passed |= value
         for each in reach(value):
             self._effects.texts.add(each.text)
             if Trait.ITERATOR in each.traits:
@@ -506,6 +511,7 @@ class Reader:
             effects.reads |= found.reads
             effects.texts |= found.texts
             effects.acts |= found.acts
+            effects.early |= found.changes | found.early
         if self._prints > prints and not self._calls:
             self._effects.printing.add(node)
         if has(value, Trait.LOCAL):
@@ -575,6 +581,7 @@ class Reader:
         written: list[ast.expr | ast.keyword] = [*node.args, *node.keywords]
         for each in written:
             value = self._value(each.value if isinstance(each, ast.Starred | ast.keyword) else each)
+            self._effects.passed |= value
             if isinstance(each, ast.keyword) and each.arg:
                 keywords[each.arg] = value
             elif not isinstance(each, ast.Starred | ast.keyword):

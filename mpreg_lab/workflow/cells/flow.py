@@ -338,6 +338,7 @@ class Flow:
         changes = effects.changes if self.rules.is_notation else effects.changes | effects.hidden
         if self.rules.is_notation:
             self._doubt_hidden_changes(statement)
+            self._doubt_early_changes(statement)
         seeing = self._seeing(changes, effects.reads.keys() | late)
         seeing = [name for name in seeing if name in effects.reads or name not in effects.certain]
         statement.changed = [name for name in seeing if self._is_used_after(name, statement)]
@@ -446,6 +447,18 @@ class Flow:
                     f"line {statement.node.lineno} may change {name!r} in a function, which has a copy, so line "
                     f"{user.node.lineno} does not see that. Return the changed value, or add --assign"
                 )
+
+    def _doubt_early_changes(self, statement: Statement) -> None:
+        """The notebook evaluates the arguments of all lines before it sends any."""
+        early = {each for each in statement.effects.early if Trait.ITERATOR not in each.traits}
+        earlier = [*self.steps, statement] if statement.written.is_fan_out else self.steps
+        for other in earlier if early else ():
+            if names := self._seeing(early & reach(other.effects.passed), statement.effects.reads):
+                self.doubts.append(
+                    f"line {statement.node.lineno} changes {names[0]!r} in an argument, before the run, so line "
+                    f"{other.node.lineno} may see that too early. For the order of Python, add --assign"
+                )
+                return
 
     # --- functions that name variables of the cell ---
 

@@ -901,3 +901,19 @@ def test_a_refit_stays_a_line_wherever_its_model_comes_from(cluster, notebook, t
 
     assert (translate(Source(text), notebook, assigns=False, earlier=()).flow is None) == is_apart
     assert repr(cluster.run(script_of(text, notebook).workflow)["x"]) == repr(expected)
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("a = heavy(old)\nb = heavy([1], old.pop())", "line 2 changes 'old' in an argument, before the run, so line 1"),
+        ("a = repr(m.fit(matrix, [1, 2]))\nb = repr(m.fit(matrix, [3, 9]))", "line 2 changes 'm'"),
+        ("a = [repr(m.fit(matrix, [k, 2])) for k in (1, 2)]", "line 1 changes 'm'"),
+        ("a = sum(m.fit(matrix, [1, 2]).predict(matrix))\nb = sum(m.fit(matrix, [3, 9]).predict(matrix))", ""),
+        ("a = heavy([1], old.pop())\nb = heavy(old)", ""),
+    ],
+)
+def test_an_argument_that_changes_that_of_an_earlier_step_gets_a_message(notebook, text, words):
+    doubts = parse(text, execute(MODELS + REFITS, notebook)).doubts
+
+    assert [doubt[: len(words)] for doubt in doubts] == [words] * bool(words)
