@@ -430,7 +430,17 @@ class Flow:
         if name in statement.late or self._is_in_later_code(name, statement):
             return False
         nodes = [each.node for each in self._written[statement.position :]]
-        return only_fits(nodes, name, self._namespace, parameters)
+        return only_fits(nodes, name, self._namespace, parameters, is_dropped=self._drops_fit(name, statement))
+
+    def _drops_fit(self, name: str, statement: Statement) -> bool:
+        """Whether a statement is such as `r = rate(model.fit(X))`, with a fit on a node that its result lacks."""
+        calls = [each for each in ast.walk(statement.node) if isinstance(each, ast.Call)]
+        match [call for call in calls if getattr(root_of(call.func), "id", "") == name]:
+            case [fit] if not statement.written.is_fan_out and not self.latest.keys().isdisjoint(names_in(fit)):
+                return self._before(name).isdisjoint(
+                    reach(union(map(self._reader.variable, statement.effects.assigns)))
+                )
+        return False
 
     def _is_in_later_code(self, name: str, statement: Statement) -> bool:
         later = [other for other, (at, _) in self._last_use.items() if at > statement.position]

@@ -15,16 +15,24 @@ from .syntax import free_names, root_of
 
 
 def only_fits(
-    statements: Sequence[ast.stmt], name: str, known: Mapping[str, object], parameters: Collection[str]
+    statements: Sequence[ast.stmt],
+    name: str,
+    known: Mapping[str, object],
+    parameters: Collection[str],
+    *,
+    is_dropped: bool,
 ) -> bool:
     """Whether the first statement fits a model anew, and the others would not notice if it had a copy.
 
     Args:
         known: The variables of the notebook.
         parameters: See `parameters_of`.
+        is_dropped: Whether the first statement has no use for the model afterwards.
     """
     first, *later = statements
-    harmless = _harmless_uses(first, known, parameters, may_keep=bool(kept_fit(first)) or is_bare_fit(first))
+    harmless = _harmless_uses(
+        first, known, parameters, may_keep=is_dropped or bool(kept_fit(first)) or is_bare_fit(first)
+    )
     for statement in later:
         harmless |= _harmless_uses(statement, known, parameters, may_keep=True)
     nodes = [node for statement in statements for node in ast.walk(statement)]

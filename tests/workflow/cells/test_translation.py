@@ -864,6 +864,8 @@ models, named, warm = [Lasso(0.1), Lasso(0.2)], {"a": Lasso(0.1)}, [Lasso(0.1, w
 def fit_and_score(model, y):
     model.fit(matrix, y)
     return model.score(matrix, [1, 2])
+def rate(model): return model.score(matrix, [1, 2])
+def kept(model): return model
 def score_and_fit(model, y):
     score = model.score(matrix, y)
     model.fit(matrix, y)
@@ -884,6 +886,8 @@ def score_and_fit(model, y):
         ("k = abs(0.2)\ne = Lasso(alpha=k)\na = e.FIRST\nx = e.SECOND", True),
         ("e = make_pipeline(scaler, Lasso())\na = e.FIRST\nx = e.SECOND", True),
         ("a = make_pipeline(scaler, Lasso()).FIRST\nx = make_pipeline(scaler, Lasso(0.1)).SECOND", True),
+        ("y = load()\na = rate(m.fit(matrix, y[:2]))\nx = rate(m.fit(matrix, y[1:]))", True),
+        ("y = load()\na = kept(m.fit(matrix, y[:2]))\nb = m.fit(matrix, y[1:])\nx = abs(a.coef_)", False),
         ("a = [e.FIRST for e in models]\nx = [abs(e.coef_) for e in models]", False),
         ("a = [e.FIRST for e in warm]\nx = [e.SECOND for e in warm]", False),
         ("a = named['a'].FIRST\nx = [e.predict(matrix) for k, e in named.items()]", False),
