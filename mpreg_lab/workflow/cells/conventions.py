@@ -126,6 +126,8 @@ is_familiar = _names(
     "builtins collections datetime decimal fractions numpy pandas pathlib polars re scipy sklearn statsmodels"
 )
 """The packages whose methods follow the conventions above."""
+is_known = _names("matplotlib numpy pandas polars scipy seaborn sklearn statsmodels torch")
+"""The packages that are libraries even if they are installed as editable ones, as the user's own can be."""
 of_estimators = _names(r"sklearn(\..*)?")
 of_streams = _names(r"sys\.std(out|err)(\..*)?")
 of_numbers = _names("numpy")

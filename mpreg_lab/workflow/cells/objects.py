@@ -355,7 +355,7 @@ def _is_own(definition: Any) -> bool:
     """Whether a function or class is the user's, and not one of Python or a library."""
     module = str(attribute_of(definition, "__module__") or ("" if type(definition) is FunctionType else "builtins"))
     package = module.partition(".")[0]
-    if package == "mpreg_lab" or package in sys.stdlib_module_names:
+    if package == "mpreg_lab" or package in sys.stdlib_module_names or conventions.is_known(package):
         return False
     return module == "__main__" or not is_installed(attribute_of(sys.modules.get(package), "__spec__"))
 

@@ -921,3 +921,16 @@ def test_an_argument_that_changes_that_of_an_earlier_step_gets_a_message(noteboo
     doubts = parse(text, execute(MODELS + REFITS, notebook)).doubts
 
     assert [doubt[: len(words)] for doubt in doubts] == [words] * bool(words)
+
+
+def test_a_known_library_is_not_read_wherever_it_is_installed(notebook, tmp_path, monkeypatch):
+    (tmp_path / "statsmodels.py").write_text(SHELF)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setitem(sys.modules, "statsmodels", None)
+    del sys.modules["statsmodels"]
+    execute("import statsmodels", notebook)
+
+    with mock.patch("inspect.getblock", wraps=inspect.getblock) as read:
+        parse("a = statsmodels.Shelf()\nx = a.count(old)", notebook)
+
+    assert read.call_args_list == []
