@@ -231,6 +231,10 @@ class CellNames:
             cause = line(f"{type(error).__name__}: {error}", 300)
             raise MagicError(f"{name!r} is a step of an earlier cell, but has no result. {cause}") from None
         used.add(run, step)
+        if number := outcome.unseen.get(name):
+            terminal.say(
+                f"{name!r} does not have the change in line {number} of its cell. For that, add --assign there"
+            )
         alone = Outcome(names=outcome.names, results={name: outcome.results[name]})
         return alone.variables(run.__getitem__)[0]
 

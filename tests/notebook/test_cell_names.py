@@ -249,3 +249,10 @@ def test_a_rerun_assigns_the_lines_that_ran_first(shell):
     assert run(shell, "k") == 1
     run(shell, "def top(): return 7")
     assert run(shell, "%mpreg rerun --from-failed\nbest, k, x") == (7, 2, 5)
+
+
+def test_a_later_cell_is_told_that_a_step_lacks_a_change(shell):
+    assert said(shell, "%%mpreg\nrows = load()\nother = load()\nrows.sort()") == ""
+
+    assert said(shell, "%%mpreg\nfirst = other[0]") == ""
+    assert "'rows' does not have the change in line 4" in said(shell, "%%mpreg\nfirst = rows[0]")

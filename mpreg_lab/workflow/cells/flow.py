@@ -130,6 +130,7 @@ class Flow:
         latest: The last version of each variable that these assign or change.
         made_here: The statement in the notebook that has last assigned each variable.
         needed: The variables of the notebook that statements and their functions name.
+        unseen: The steps whose results lack a change, with its line. No later line of the cell can tell.
         doubts: Messages about changes that are not followed.
     """
 
@@ -140,6 +141,7 @@ class Flow:
         self.steps: list[Statement] = []
         self.latest: dict[str, Version] = {}
         self.made_here: dict[str, Statement] = {}
+        self.unseen: dict[str, int] = {}
         self.doubts: list[str] = []
         self._last_use = {name: (at, each) for at, each in enumerate(written) for name in names_in(each.node)}
         self.needed = set(self._last_use)
@@ -342,7 +344,11 @@ class Flow:
         seeing = self._seeing(changes, effects.reads.keys() | late)
         seeing = [name for name in seeing if name in effects.reads or name not in effects.certain]
         statement.changed = [name for name in seeing if self._is_used_after(name, statement)]
-        if self.rules.is_notation and self._is_unseen_fit(statement, seeing):
+        is_unseen_fit = self.rules.is_notation and self._is_unseen_fit(statement, seeing)
+        for name in self.latest.keys() & seeing:
+            if is_unseen_fit or name not in statement.changed:
+                self.unseen[name] = statement.node.lineno
+        if is_unseen_fit:
             for name in seeing:
                 if name in self.latest and kept_fit(self.latest[name].maker.node):
                     self.doubts.append(

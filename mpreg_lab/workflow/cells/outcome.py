@@ -27,6 +27,7 @@ class Outcome:
         replaced: What the notebook had under those of these names that only the lines of the cell need, or `Missing`.
         results: For other variables, the places to look in order. Those that share objects are parts of one result.
         views: The lines whose variables must be parts of other results.
+        unseen: See `Flow`.
         deleted: The variables that the cell may delete.
         printing: The steps whose own lines print, although the cache can skip them.
         ran_here: Whether statements have run in the notebook, so that the cell needs no steps.
@@ -40,6 +41,7 @@ class Outcome:
     replaced: dict[str, Any] = field(default_factory=dict)
     results: dict[str, list[Ref]] = field(default_factory=dict)
     views: list[View] = field(default_factory=list)
+    unseen: dict[str, int] = field(default_factory=dict)
     deleted: set[str] = field(default_factory=set)
     printing: list[StepName] = field(default_factory=list)
     ran_here: bool = False

@@ -117,6 +117,7 @@ def translate(source: Source, namespace: Scope, *, assigns: bool, earlier: Colle
         flow = _linked_flow(written, namespace, Rules(assigns, is_notation, skipped))
         if not _needs_repair(flow):
             source.doubts += doubts + flow.doubts
+            cell.outcome.unseen = flow.unseen
             return cell
     if cell is None:
         written = list(with_calls_apart(written, namespace))
@@ -311,6 +312,7 @@ class _Translation:
         self.cell = Cell()
         self.cell.flow = flow
         outcome = self.cell.outcome
+        outcome.unseen = flow.unseen
         outcome.has_value = self._last is not None and self._last.written.has_value
         for each in sorted([*flow.here, *flow.steps], key=lambda each: each.position):
             names = filter(str.isidentifier, [*each.effects.assigns, *each.changed])
