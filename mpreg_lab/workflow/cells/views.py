@@ -76,7 +76,11 @@ class View:
 
 def _is_apart(part: Any, whole: Any) -> bool:
     """Whether an array could be a view of a value, and is none."""
-    return is_array(whole) and part.dtype == whole.dtype and 0 < part.size <= whole.size and not overlap(part, whole)
+    if not is_array(whole) or part.dtype != whole.dtype or not 0 < part.size <= whole.size or overlap(part, whole):
+        return False
+    if part.dtype.hasobject:
+        return True
+    return all(item != item or (whole == item).any() for item in (part.flat[0], part.flat[-1]))  # NaN equals nothing.
 
 
 def views_of(flow: Flow) -> list[View]:

@@ -934,3 +934,12 @@ def test_a_known_library_is_not_read_wherever_it_is_installed(notebook, tmp_path
         parse("a = statsmodels.Shelf()\nx = a.count(old)", notebook)
 
     assert read.call_args_list == []
+
+
+def test_an_array_with_other_items_is_not_taken_for_a_view(cluster, notebook):
+    execute("def descend(start):\n    for _ in range(2):\n        start = start - 0.25\n    return start", notebook)
+    script = script_of("a = np.ones(3)\nv = descend(a)", notebook, assigns=True)
+
+    found, _, messages = script.outcome.variables(cluster.run(script.workflow).__getitem__)
+
+    assert (found["v"].tolist(), messages) == ([0.5] * 3, [])
