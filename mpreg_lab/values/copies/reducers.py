@@ -21,8 +21,8 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import partial
-from inspect import getattr_static
-from types import FunctionType, MemberDescriptorType, MethodType, SimpleNamespace
+from inspect import GEN_CREATED, getattr_static, getgeneratorstate
+from types import FunctionType, GeneratorType, MemberDescriptorType, MethodType, SimpleNamespace
 from typing import Any
 from weakref import WeakKeyDictionary, finalize
 
@@ -124,6 +124,8 @@ def _find_reducer(kind: type) -> Reducer | None:
         return reduce_count
     if kind is MethodType:
         return _reduce_method
+    if kind is GeneratorType:
+        return _reduce_iteration
     if (
         issubclass(kind, Struct)
         and hasattr(kind, "__post_init__")
@@ -170,6 +172,18 @@ def overrides(kind: type, base: type, names: tuple[str, ...]) -> bool:
     """Whether a subclass replaces one of these methods. Those that `namedtuple` generates do not count."""
     owners = [owner for owner in kind.__mro__ if owner not in base.__mro__ and "_fields" not in vars(owner)]
     return any(name in vars(owner) for owner in owners for name in names)
+
+
+def _reduce_iteration(generator: Any) -> Any:
+    """Take apart a new iterator over an array of a library, as in `zip(table.city, table.km)` with texts."""
+    if generator.__name__ != "__iter__" or getgeneratorstate(generator) != GEN_CREATED:
+        return NotImplemented
+    frame = generator.gi_frame
+    whole = frame.f_locals.get("self")
+    is_own_iteration = getattr(getattr(type(whole), "__iter__", None), "__code__", None) is frame.f_code
+    if is_own_iteration and hasattr(type(whole), "__array__") and is_library(frame.f_globals.get("__name__")):
+        return iter, (whole,)
+    return NotImplemented
 
 
 def _reduce_method(method: MethodType) -> Any:
