@@ -186,6 +186,7 @@ class LibraryCall:
             return frozenset(each for each in inputs if Trait.FIGURE in each.traits) or new(Trait.FIGURE)
         yielded = inputs | items(inputs) | new(parts=items(inputs))  # The last is a tuple, as of `zip`.
         is_lazy = self.is_on("chunksize") or (name == "glob" and not self.origin)
+        is_lazy |= name == "load" and any(each.text.endswith(".npz") for each in reach(self.given))
         is_lazy |= name == "split" and has(self.owner, Trait.INSTANCE)
         is_lazy |= self.origin.startswith("itertools.") and "__reduce__" not in vars(itertools.chain)  # Python 3.14
         if is_lazy or conventions.of_local(self.origin) or conventions.is_local(name):
@@ -193,6 +194,8 @@ class LibraryCall:
                 return new(Trait.ITERATOR, Trait.LOCAL, parts=yielded)
         elif self.origin.startswith("itertools.") or (conventions.is_iterator(name) and not self.owner):
             traits = [Trait.LOCAL] if has(inputs, Trait.LOCAL) else []
+            if name == "iter":
+                traits.append(Trait.ADVANCED)
             return new(Trait.ITERATOR, *traits, parts=yielded)
         if conventions.returns_part(name) and not (self.owner and name in ("min", "max")):
             is_itself = self.owner and name.endswith("fit")

@@ -44,7 +44,7 @@ class Trait(IntEnum):
     INSTANCE = auto()  # A method of an object that contains it may change it, as a pipeline fits its stages.
     ITERATOR = auto()  # Each use changes it.
     LOCAL = auto()  # A copy of it is of no use, so the statements that use it run together.
-    ADVANCED = auto()  # It was given to `next`, so it may be a generator.
+    ADVANCED = auto()  # It is from `iter` or was given to `next`, so it may be a generator.
     FIGURE = auto()
     WIDGET = auto()  # Its methods need the notebook.
     TABLE = auto()  # It is known to be a table or an array, whose arithmetic changes no item in place.

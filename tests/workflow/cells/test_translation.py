@@ -178,7 +178,14 @@ CELLS = {
         "import re\np = re.compile('a.')\nm = p.search('cab')\nx = m.group()",
         "table().to_html('t.html')\nPath('t.html').rename('u.html')\nx = Path('u.html').read_text()",
     ],
-    "iterators": ["t = table()\ni = t.items()\na = next(i)\nx = next(i)"],
+    "iterators": [
+        "t = table()\ni = t.items()\na = next(i)\nx = next(i)",
+        "t = table()\nx = dict(zip(t.city, t.km))",
+        "x = list(enumerate(table().columns))",
+        "t = table()\ni = map(str.upper, t.city)\nx = sorted(i)",
+        "t = table()\ni = iter(t.city)\na = next(i)\nx = list(i)",
+    ],
+    "archives": ["np.savez('a.npz', a=matrix)\nz = np.load('a.npz')\nx = z['a']\nz.close()"],
     "methods as arguments": [
         "from sklearn.preprocessing import LabelEncoder\ne = LabelEncoder()\na = table().apply(e.fit_transform)\n"
         "x = e.classes_"
