@@ -14,6 +14,8 @@ from .flow import Flow, Statement
 from .objects import is_array, overlap
 from .rewriting import only_looks_up
 
+_PLAIN = (list, tuple, dict, str, Number, slice, ModuleType, type(None))
+
 
 @dataclass
 class View:
@@ -56,8 +58,7 @@ class View:
     def _parts(self, known: Mapping[str, Any]) -> dict[str, Any]:
         """Run the statement again, and return its variables. Empty if that could run code of other classes."""
         given = {name: known[name] for name in self.reads if name in known}
-        plain = list | tuple | dict | str | Number | slice | ModuleType | None
-        if self.code is None or not all(is_array(each) or isinstance(each, plain) for each in given.values()):
+        if self.code is None or not all(is_array(each) or isinstance(each, _PLAIN) for each in given.values()):
             return {}
         # Only an array keeps its parts when it is changed. Other values that share parts come from one step.
         if all(is_array(known.get(name)) for name in self.changed):
