@@ -77,7 +77,13 @@ def _join_draws(flow: Flow, namespace: Mapping[str, object]) -> None:
     if any(Act.SEEDS in each.effects.acts for each in flow.here):
         seeded = tuple(SEEDED.values())
     if not any(Act.SEEDS in each.effects.acts for each in (open_ended if flow.rules.is_notation else users)):
-        if any(each.written.options for each in users):
+        if any(each.written.options for each in users):  # As one step, the lines would share their options.
+            unseeded = [each for each in open_ended if not _has_own_seed(each)]
+            if seeded and unseeded:
+                flow.doubts.append(
+                    f"line {unseeded[0].node.lineno} may draw random numbers, which do not follow the seed of the "
+                    "notebook. Set the seed in this cell, or give the line the option | seed(n)"
+                )
             return
         for earlier, later in pairwise(users):
             if Act.SEEDS in earlier.effects.acts and Act.SEEDS not in later.effects.acts:
@@ -100,6 +106,10 @@ def _join_draws(flow: Flow, namespace: Mapping[str, object]) -> None:
     first.seeded = () if Act.SEEDS in first.effects.acts else seeded
 
 
+def _has_own_seed(statement: Statement) -> bool:
+    return any(ast.unparse(option).startswith("seed(") for _, option in statement.written.options)
+
+
 def _order(flow: Flow) -> None:
     gates: list[Statement] = []
     checks: list[Statement] = []
@@ -115,9 +125,14 @@ def _order(flow: Flow) -> None:
             gates.append(each)
         elif Act.ASSERTS in each.effects.own_acts:
             gates.append(each)
-        if Act.WRITES_FILE in acts:
+        if Act.WRITES_FILE in acts and not flow.rules.is_notation:
             each.waits.update(checks)
-        elif Act.ASSERTS in acts and isinstance(each.node, ast.Expr) and not flow.rules.is_notation:
+        elif Act.WRITES_FILE in acts and checks:
+            flow.doubts.append(
+                f"line {each.node.lineno} writes a file, also if the check in line {checks[-1].node.lineno} fails. "
+                "To make it wait, use assert, or add --assign"
+            )
+        elif Act.ASSERTS in acts and Act.WRITES_FILE not in acts and isinstance(each.node, ast.Expr):
             checks.append(each)  # As `validate(table)`, it is there to keep bad data from being saved.
         if acts & _FILES:
             others = with_files if Act.WRITES_FILE in acts else writers

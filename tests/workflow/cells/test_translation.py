@@ -594,6 +594,26 @@ def test_draws_continue_from_a_seed_in_a_function_or_branch(cluster, notebook, e
     assert cluster.run(script_of(text, notebook, assigns=True).workflow)["x"] == expected
 
 
+@pytest.mark.parametrize("assigns", [False, True])
+def test_a_line_with_options_is_named_if_it_does_not_follow_the_seed_of_the_notebook(notebook, assigns):
+    def doubts(option):
+        return parse(f"rows = load()\nx = np.random.rand() | {option}", notebook, assigns=assigns).doubts
+
+    assert not doubts("retries(2)")
+    notebook["In"] = ["np.random.seed(3)"]
+    assert "line 2 may draw random numbers" in str(doubts("retries(2)"))
+    assert not doubts("seed(1)")
+
+
+def test_a_cell_of_steps_only_names_a_line_that_writes_without_waiting_for_a_check(notebook):
+    execute("def check(rows): assert rows\ndef save(rows): Path('rows.txt').write_text(str(rows))", notebook)
+
+    (doubt,) = parse("rows = load()\ncheck(rows)\nsave(rows)", notebook).doubts
+
+    assert re.search("line 3 writes a file.* line 2 .*--assign", doubt)
+    assert not parse("rows = load()\nsave(rows)\ncheck(rows)", notebook).doubts
+
+
 def test_a_function_that_seeds_counts_only_if_it_is_called(cluster, notebook):
     execute(SEEDING, notebook)
     notebook["In"] = [SEEDING, "apart()"]
