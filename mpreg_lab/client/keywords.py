@@ -48,7 +48,7 @@ class _Taught(TypedDict, total=False):
     rate: Annotated[float | None, "At most so many calls start in `rate_per` seconds."]
     rate_per: Annotated[float, "The period of the rate in seconds: 60 makes it a rate per minute."]
     rate_key: Annotated[str | None, "Functions with the same key share their rate."]
-    max_failures: Annotated[float | None, "How many calls may fail with `on_error`. Below 1: which share."]
+    max_failures: Annotated[float | None, "How many calls may fail with `on_error`. 0.05 means 5 % of them."]
     seed: Annotated[int | None, "Random numbers depend only on this and on the position of the item."]
     seed_position: Annotated[int | None, "Give a single call the random numbers of the item at this position."]
     cache: Annotated[bool | None, "Reuse the result of an equal call. None: if the cluster caches all steps."]
