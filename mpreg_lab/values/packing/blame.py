@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from types import FunctionType, MethodType
+from types import FunctionType, MappingProxyType, MethodType
 from typing import Any
 
 from mpreg_lab.errors import MpregError
@@ -207,7 +207,7 @@ def _refuses(value: Any) -> bool:
 
 
 def _children(value: Any) -> Iterator[tuple[str, Any]]:
-    if isinstance(value, dict):
+    if isinstance(value, (dict, MappingProxyType)):
         for key, item in value.items():
             yield f"[{key!r:.40}]", item
             yield f" key {key!r:.40}", key
