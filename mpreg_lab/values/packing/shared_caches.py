@@ -6,6 +6,7 @@ A lambda or a partial function arrives again with each call, and with it a new c
 from __future__ import annotations
 
 import os
+import sys
 from types import FunctionType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
@@ -41,7 +42,8 @@ def version_to_send(cached: Any) -> tuple[str, bytes, bytes] | None:
     """Return the fields of the Version of a function. None: it cannot be compared, or may belong to a value."""
     inner = cached.__wrapped__
     # With `self.get = lru_cache(self.find)`, an earlier copy would call the method of an earlier object.
-    if (type(inner) is not FunctionType or "<locals>" in inner.__qualname__) and not needs_no_copy(inner):
+    may_have_owner = type(inner) is not FunctionType or "<locals>" in inner.__qualname__
+    if may_have_owner and not needs_no_copy(inner) and not _is_global(cached):
         return None
     parts = Parts().add("the function", cached)
     if any(part.fingerprint.unknown or part.fingerprint.has_files for part in parts.found):
@@ -52,6 +54,12 @@ def version_to_send(cached: Any) -> tuple[str, bytes, bytes] | None:
     state = combined(*tokens, *map(parts.digest, parts.found))
     name = f"{cached.__module__}:{getattr(cached, '__qualname__', '')}"
     return name, state, _digest_of_sent(cached)
+
+
+def _is_global(cached: Any) -> bool:
+    """Whether a function is a variable of the program, as after `stem = lru_cache(stemmer.stem)`."""
+    variables = getattr(sys.modules.get("__main__"), "__dict__", {}).copy()
+    return id(cached) in map(id, variables.values())
 
 
 def earlier_copy(version: Version, new: Any) -> Any:
