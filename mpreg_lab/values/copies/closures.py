@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import gc
 from collections import defaultdict
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from types import BuiltinFunctionType, CellType, FunctionType, MethodType, MethodWrapperType, ModuleType
 from typing import Any
@@ -76,41 +76,43 @@ def values_of(function: Any) -> tuple[Any, ...]:
     return () if not values or is_importable(function) else values
 
 
-def leading_to(
-    is_copied: Callable[[int], bool], functions: Iterable[Any], is_leaf: Callable[[type], bool], given: Container[int]
-) -> set[int]:
+def leading_to(is_copied: Callable[[int], bool], functions: Iterable[Any]) -> set[int]:
     """Return the addresses of the objects on all ways from some functions to a copied object, with both ends.
 
-    Args:
-        is_leaf: Whether the parts of the objects of a class are left out.
-        given: The functions that are arguments themselves. The ways from these do not lead through data, so that a
-            callback still writes to a list of the program that happens to contain another argument.
+    No way leads through data. A callback must still write to an object of the program that happens to contain another
+    argument, and reading all tables that a function can reach would take longer than its call.
     """
     holders: dict[int, list[int]] = defaultdict(list)
-    seen: dict[tuple[int, bool], Any] = {}
-    todo = [(function, id(function) not in given) for function in functions]
+    seen: dict[int, Any] = {}
+    todo = list(functions)
     ends = []
     while todo:
-        value, enters_data = todo.pop()
+        value = todo.pop()
         kind = type(value)
-        if (id(value), enters_data) in seen:
+        if id(value) in seen:
             continue
-        seen[id(value), enters_data] = value
+        seen[id(value)] = value
         if is_copied(id(value)):
             ends.append(id(value))
-        elif kind in _LINKS or (enters_data and not is_leaf(kind)):
-            parts = values_of(value) if kind in FUNCTIONS else gc.get_referents(value)
-            # Large plain data has few kinds of parts, and no Python code runs for each of them.
+        elif kind in _LINKS:
+            parts = values_of(value) if kind in FUNCTIONS else _parts_of_link(value)
+            # A large tuple has few kinds of parts, and no Python code runs for each of them.
             if not _SCALARS.issuperset(map(type, parts)):
                 for part in [part for part in parts if type(part) not in _SCALARS]:
                     holders[id(part)].append(id(value))
-                    todo.append((part, enters_data))
+                    todo.append(part)
     found = set(ends)
     for address in ends:
         new = set(holders[address]) - found
         found |= new
         ends += new
     return found
+
+
+def _parts_of_link(link: Any) -> Sequence[Any]:
+    if type(link) is functools.partial:
+        return link.func, *link.args, *link.keywords.values()
+    return gc.get_referents(link)
 
 
 _SCALARS = frozenset((type(None), bool, int, float, str, bytes, type, ModuleType))

@@ -21,7 +21,6 @@ from enum import Enum
 from fractions import Fraction
 from functools import partial
 from itertools import chain, compress, count, islice, repeat
-from logging import Logger
 from pathlib import PurePath
 from pickle import PickleBuffer
 from types import (
@@ -29,7 +28,6 @@ from types import (
     CellType,
     CodeType,
     EllipsisType,
-    FrameType,
     FunctionType,
     GenericAlias,
     MappingProxyType,
@@ -587,28 +585,9 @@ def functions_to_copy(functions: list[Any], values: _Args, is_copied: Callable[[
 
     The first argument can be the function that a step calls. Its variables belong to the node, so it is left out.
     """
-    given = list(values)
-    for value in given:
-        if len(given) > _MOST_GIVEN:
-            break
-        if type(value) is partial:
-            given += value.func, *value.args, *value.keywords.values()
-        elif type(value) is tuple:
-            given += value
     called = user_function(values[0])
     others = [function for function in functions if function is not called or type(values[0]) is MethodType]
-    return leading_to(is_copied, others, _is_leaf, set(map(id, given)))
-
-
-_MOST_GIVEN = 1000
-"""A partial function can contain itself."""
-
-
-def _is_leaf(kind: type) -> bool:
-    """Whether copies share the objects of a class, or do not take them apart."""
-    if kind in _ATOMS or issubclass(kind, (Logger, FrameType)) or package_of(kind) in _MEANT_TO_BE_SHARED:
-        return True
-    return _copier_of(kind) is share or rules_of(kind).copy is not None
+    return leading_to(is_copied, others)
 
 
 # --- whether a value needs no copy --------------------------------------------------------------------------------

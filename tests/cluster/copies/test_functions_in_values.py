@@ -1,5 +1,7 @@
 """A function in a copy refers to the parts of that copy, and not to those of the original."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from mpreg_lab import LocalCluster
@@ -32,9 +34,6 @@ def factory(owner): return collections.defaultdict(lambda: owner.seen.get)
 def decorated(owner):
     inner = closure(owner)
     return functools.wraps(inner)(lambda key: inner(key))
-def through_object(owner):
-    helper = types.SimpleNamespace(owners=[owner])
-    return lambda key: len(helper.owners[0].seen)
 def recursive(owner):
     def size(key, again=True): return size(key, False) if again else len(owner.seen)
     return size
@@ -74,7 +73,7 @@ class Restored(Guarded):
 """
 MAKERS = (
     *("closure", "default", "built_in", "cached_method", "cached_closure", "bound", "in_long_list", "as_method"),
-    *("factory", "decorated", "through_object", "recursive"),
+    *("factory", "decorated", "recursive"),
 )
 ITEMS = range(12)
 
@@ -166,6 +165,17 @@ def test_a_callback_keeps_writing_to_the_variables_of_the_program():
 
     assert log[1] == 1
     assert log[2] is made is not settings
+
+
+@pytest.mark.parametrize("count", [2, 100])
+def test_a_callback_in_items_writes_to_the_object_that_holds_another_argument(count):
+    study = SimpleNamespace(settings={"rate": 1}, history=[])
+    items = [{"settings": study.settings, "n": n, "report": lambda n: study.history.append(n)} for n in range(count)]
+
+    with LocalCluster(2) as cluster:
+        list(cluster.map(lambda item: item["report"](item["n"]), items))
+
+    assert sorted(study.history) == list(range(count))
 
 
 def test_the_function_that_a_step_calls_keeps_its_variables():
