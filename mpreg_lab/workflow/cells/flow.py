@@ -7,6 +7,11 @@ import builtins
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial, reduce
+from inspect import iscoroutinefunction
+from types import FunctionType, MethodType
+
+from mpreg_lab.workflow.steps.attributes import attribute_of
 
 from . import conventions
 from .effects import Effects, Reader
@@ -22,7 +27,7 @@ from .refitting import (
     parameters_of,
     takes_learned,
 )
-from .rewriting import Written, is_definition, names_in, only_looks_up
+from .rewriting import Written, call_place, is_definition, names_in, only_looks_up
 from .syntax import root_of
 
 
@@ -162,6 +167,17 @@ class Flow:
         roots = [root_of(each.func) for each in ast.walk(statement.node) if isinstance(each, ast.Call)]
         names = {root.id for root in roots if isinstance(root, ast.Name) and not statement.inputs.get(root.id, True)}
         return any(not (name in self._namespace or name in self.made_here or hasattr(builtins, name)) for name in names)
+
+    def calls_async(self, statement: Statement) -> bool:
+        """Whether a statement is the call of an async function. Only as a step of its own is it awaited."""
+        if not isinstance(statement.node, ast.Assign | ast.Expr):
+            return False
+        call = getattr(*call_place(statement.node))
+        if not isinstance(call, ast.Call):
+            return False
+        first, *attributes = ast.unparse(call.func).split(".")
+        function = reduce(attribute_of, attributes, self._namespace.get(first))
+        return type(function) in (FunctionType, MethodType, partial) and iscoroutinefunction(function)
 
     def _add(self, statement: Statement) -> None:
         effects = statement.effects

@@ -182,16 +182,18 @@ def _needs_repair(flow: Flow) -> bool:
     """Whether a text of single assignments would differ from Python if each line were a step of its own."""
     joined = {other for each in flow.steps if each.is_block or each.joined for other in (each, *each.joined)}
     for each in flow.steps:
-        if each in joined and flow.calls_registered(each):
+        if each in joined and (flow.calls_registered(each) or flow.calls_async(each)):
+            kind = "an async" if flow.calls_async(each) else "a registered"
             if any(other.changed or other.is_block or Act.PLOTS in other.effects.acts for other in joined):
                 flow.doubts.append(
-                    f"line {each.node.lineno} calls a registered function, so it works on copies, and other lines do "
+                    f"line {each.node.lineno} calls {kind} function, so it works on copies, and other lines do "
                     "not see what it changes"
                 )
             return False
     if joined or flow.rules.here or any(each.effects.settings for each in flow.here):
         return True
-    return any(each.waits or (not flow.calls_registered(each) and _is_misread(each, flow)) for each in flow.steps)
+    others = [each for each in flow.steps if not flow.calls_registered(each) and not flow.calls_async(each)]
+    return any(each.waits for each in flow.steps) or any(_is_misread(each, flow) for each in others)
 
 
 def _must_loop(statement: Statement) -> bool:

@@ -614,6 +614,15 @@ def test_a_cell_of_steps_only_names_a_line_that_writes_without_waiting_for_a_che
     assert not parse("rows = load()\nsave(rows)\ncheck(rows)", notebook).doubts
 
 
+@pytest.mark.parametrize("line", ["x = add(rows)", "x = [add(rows) for _ in range(1)]"])
+def test_an_async_step_is_awaited_although_its_line_belongs_to_others(cluster, notebook, line):
+    execute("async def add(rows): return sum(rows) + int(random.random())", notebook)
+    text = f"random.seed(1)\nrows = load()\n{line}"
+
+    assert cluster.run(script_of(text, notebook).workflow)["x"] in (6, [6])
+    assert "line 3 calls an async function" in str(parse(text, notebook).doubts)
+
+
 def test_a_function_that_seeds_counts_only_if_it_is_called(cluster, notebook):
     execute(SEEDING, notebook)
     notebook["In"] = [SEEDING, "apart()"]
