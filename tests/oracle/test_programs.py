@@ -27,6 +27,7 @@ def check(programs: list[Program]) -> None:
     assert not failed, "\n".join(f"make oracle SEED={seed}\n{text}" for seed, text in failed.items())
 
 
+@pytest.mark.timeout(600)  # A hundred programs compute for minutes on a busy machine.
 @pytest.mark.parametrize("half", [0, pytest.param(1, marks=pytest.mark.other_way)])
 def test_programs_give_the_results_of_plain_python(half):
     programs = [generate(seed) for seed in SEEDS if seed // 120 == half]

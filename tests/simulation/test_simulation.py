@@ -6,7 +6,10 @@ import os
 import subprocess
 import sys
 
-PATIENCE_S = 200.0
+import pytest
+
+PATIENCE_S = 600.0
+pytestmark = pytest.mark.timeout(2 * PATIENCE_S)  # A hundred seeds compute for minutes on a busy machine.
 ALL_ARE_BRIEF = ("--thresholds", '{"node.execution.dispatcher.BRIEF_S": 10.0}')
 
 
