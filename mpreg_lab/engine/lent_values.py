@@ -13,10 +13,11 @@ import weakref
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from types import CellType
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.values.comparing.fingerprint import LARGE, Fingerprint, ReadOnce, fingerprint
+from mpreg_lab.values.comparing.fingerprint import LARGE, Fingerprint, ReadOnce, fingerprint, only_references
 from mpreg_lab.values.comparing.parts import CODE, Parts, State
 from mpreg_lab.values.comparing.snapshots import Snapshots
 from mpreg_lab.values.copies.closures import state_of
@@ -113,6 +114,13 @@ def parts_of_values(values: Sequence[Any], read: Callable[[Any], Fingerprint]) -
     for position, value in enumerate(values):
         parts.add(str(position), value)
     return parts
+
+
+def in_global_variables(values: Sequence[Any]) -> dict[int, Any]:
+    """Return the global variables that are pickled with some values, and the code in them, by their addresses."""
+    parts = parts_of_values(values, only_references)
+    variables = [part for part in parts.found if part.is_variable and type(part.owner) is not CellType]
+    return {id(each): each for part in variables for each in (part.value, *part.fingerprint.references)}
 
 
 def reduced(token: bytes, packed: Packed) -> tuple[Any, ...]:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from types import FunctionType
 from typing import Any
 
+from mpreg_lab.engine.lent_values import in_global_variables
 from mpreg_lab.values.blocks import LARGEST_BYTES, Block, BlockKind, size_of
 from mpreg_lab.values.copies.copying import IMMUTABLE, SubmittedMemo, copied
 from mpreg_lab.values.copies.handles import is_resource_class
@@ -61,6 +62,8 @@ class ItemPacker:
         """Those that blocks refer to."""
         self._have_states = None if is_pickled else False
         """Whether the items contain functions with a state, or objects with `__del__`. None: not yet known."""
+        self._of_node: dict[int, Any] = {}
+        """The functions with a state that are global variables of the items' code. Calls must not copy them."""
         self._memo = SubmittedMemo()
 
     def has_repeats(self, calls: FlatArguments, start: int) -> bool:
@@ -96,6 +99,8 @@ class ItemPacker:
             self._have_states = any(_has_state(each) or _is_resource_class(each) for each in code)
             if function is not None:  # Such functions are mostly alike, so the variables of one are those of all.
                 self._repeated[id(function)] = function
+                self._of_node = _global_functions_with_state(code)
+                self._repeated |= self._of_node
                 block = self._block(items)
         if self._finds_code and (block is None or size_of(block) > _CODE_BYTES * len(items)):
             self._finds_code = False
@@ -152,10 +157,11 @@ class ItemPacker:
         if not self._repeated and not self._have_states:
             return None
         numbered = [self._parts[address] for address in self._numbers]
-        whole = [value for value in numbered if id(value) in self._repeated and not _is_code(value)]
+        to_copy = self._repeated.keys() - self._of_node.keys()
+        whole = [value for value in numbered if id(value) in to_copy and not _is_code(value)]
         if not self._is_pickled:
-            return Payload(copied((numbered, whole, False), self._memo))
-        payload = Payload.packed(*pack_value((numbered, whole, self._have_states)))
+            return Payload(copied((numbered, whole, False, []), self._memo))
+        payload = Payload.packed(*pack_value((numbered, whole, self._have_states, [*self._of_node.values()])))
         is_shared = may_share and payload.size_bytes >= SHARED_BYTES and payload.share()
         return payload if is_shared else payload.snapshot()
 
@@ -169,6 +175,14 @@ def _is_code(value: Any) -> bool:
 
 def _has_state(value: Any) -> bool:
     return type(value) is FunctionType and not needs_no_copy(value)
+
+
+def _global_functions_with_state(code: tuple[Any, ...]) -> dict[int, Any]:
+    """Return those that some classes and functions use, by their addresses. A dict can have them as its keys."""
+    # Closures with the same code have the same global variables.
+    distinct = {id(each.__code__ if type(each) is FunctionType else each): each for each in code}
+    variables = in_global_variables(list(distinct.values()))
+    return {address: value for address, value in variables.items() if _has_state(value)}
 
 
 def _is_resource_class(code: Any) -> bool:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from functools import cached_property
-from types import CellType, FunctionType, ModuleType
+from types import FunctionType, ModuleType
 from typing import Any
 from weakref import WeakValueDictionary
 
-from mpreg_lab.engine.lent_values import parts_of_values, take_bound
+from mpreg_lab.engine.lent_values import in_global_variables, parts_of_values, take_bound
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.hashing import digest_of
 from mpreg_lab.values.copies.class_rules import rules_of
@@ -75,9 +75,7 @@ class SharedFunctions:
 
     @cached_property
     def _in_variables(self) -> set[int]:
-        parts = parts_of_values([self._function], only_references)
-        variables = [part for part in parts.found if part.is_variable and type(part.owner) is not CellType]
-        return {id(each) for part in variables for each in (part.value, *part.fingerprint.references)}
+        return set(in_global_variables([self._function]))
 
 
 def has_variables(function: Any) -> bool:

@@ -40,7 +40,10 @@ class RepeatedValues:
         if self._is_packed and payload.size_bytes >= SHARED_BYTES:
             payload.share()
         self._is_mapped = self._is_packed and payload.is_mapped
-        self._numbered, self.values, self._have_states = payload.copy() if self._is_packed else payload.value()
+        loaded = payload.copy() if self._is_packed else payload.value()
+        self._numbered, self.values, self._have_states, of_node = loaded
+        self._of_node = {id(function): function for function in of_node}
+        """Functions in global variables. A copy would not be found in a dict that has them as its keys."""
         self.need_copies = bool(self.values or self._have_states)
         self.blocks = LoadedBlocks(self._numbered, have_states=self._have_states)
         self._addresses = frozenset(map(id, self.values))
@@ -51,7 +54,7 @@ class RepeatedValues:
     def begin_copy(self, memo: StepMemo, arguments: Sequence[Any]) -> None:
         """Put copies into a memo for the arguments of a call, as far as that is faster or more exact than `copied`."""
         if self._have_states:
-            memo.is_constant = needs_no_copy
+            memo.is_constant = self._is_constant
         if not self.values:
             return
         memo.update(self._constants)
@@ -61,6 +64,10 @@ class RepeatedValues:
                 originals.begin_copy(memo)
         elif (payload := self._payload()) is not None:
             memo.update(zip(map(id, self._numbered), payload.copy()[0], strict=True))
+            memo.update(self._of_node)
+
+    def _is_constant(self, value: Any) -> bool:
+        return id(value) in self._of_node or needs_no_copy(value)
 
     def _originals_of(self, used: frozenset[int]) -> list[Originals] | None:
         """Return what copies some of the values. None: each call loads all of them again."""
@@ -79,7 +86,10 @@ class RepeatedValues:
                 return singles
         values = [value for value in self.values if id(value) in used]
         most_objects = _MANY_OBJECTS if are_all and self._is_packed else sys.maxsize
-        originals = Originals(values, were_packed=self._is_packed, most_objects=most_objects)
+        of_node = self._of_node
+        originals = Originals(
+            values, were_packed=self._is_packed, is_shared=lambda part: id(part) in of_node, most_objects=most_objects
+        )
         originals.try_copy()
         return None if self._is_packed and not originals.are_prepared else [originals]
 

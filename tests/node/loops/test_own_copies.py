@@ -127,6 +127,21 @@ def tasks(large):
     assert set(found) == {(2, found[0][1])}
 
 
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize("large", ["None", "bytes(100_000)"])
+@pytest.mark.parametrize("task", ["functools.partial(describe, first, own)", "lambda f=first: describe(f, own)"])
+def test_a_decorated_global_function_in_items_is_the_one_in_the_global_variables(node, task, large, retries):
+    source = f"""
+first, second = counting({large}), counting(None)
+NAMES = {{first: "first", second: "second"}}
+def describe(function, own): return NAMES[function], function is first, own(1)
+def tasks(own): return [{task} for _ in range(40)]
+"""
+    work, items = evaluate("lambda task: task(), tasks(counting(None))", source)
+
+    assert set(node.options(retries=retries).map(work, items)) == {("first", True, 1)}
+
+
 def test_an_item_that_is_a_closure_has_its_own_state(node):
     work, add = evaluate("lambda add: add(1), counting(None)")
 
