@@ -1,4 +1,4 @@
-"""The jobs, and the program that runs them with one tool: `python -m benchmarks.everyday.jobs TOOL SCALE FILE`.
+"""The jobs, and the program that runs them with one tool: `python -m benchmarks.everyday.jobs TOOL SCALE`.
 
 As in a notebook, their functions belong to `__main__`, so each tool must send them together with their variables.
 """
@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import gc
 import json
+import os
 import re
 import sys
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -165,26 +165,31 @@ def import_libraries(_: int) -> None:
     time.sleep(0.2)  # Otherwise, one worker could take all calls.
 
 
-def measure(tool: Tool, scale: float) -> dict[str, tuple[float, float, list[float]]]:
-    """Return the seconds, the processor time of this process, and the results of each job that the tool can run."""
-    with suppress(NotImplementedError):
-        tool.submit(import_libraries, range(3 * WORKERS))
-    found = {}
-    for name, job in (JOBS | KEEPING).items():
-        work = job.prepare(tool, max(2, round(job.count * scale)))
-        gc.collect()
-        with suppress(NotImplementedError):
-            begun_s = time.perf_counter()
-            used_s = time.process_time()
-            results = work()
-            found[name] = time.perf_counter() - begun_s, time.process_time() - used_s, [*map(float, results)]
-    return found
+def measure(tool: Tool, job: Job, scale: float) -> tuple[float, float, list[float]] | None:
+    """Return the seconds, the processor time of this process, and the results. None: the tool cannot run the job."""
+    work = job.prepare(tool, max(2, round(job.count * scale)))
+    gc.collect()
+    begun_s = time.perf_counter()
+    used_s = time.process_time()
+    try:
+        results = work()
+    except NotImplementedError:
+        return None
+    return time.perf_counter() - begun_s, time.process_time() - used_s, [*map(float, results)]
 
 
-def main(name: str, scale: str, file: str) -> None:
+def main(name: str, scale: str) -> None:
+    """Answer with a line of JSON when the tool is ready, and for each line of the input, which names a job."""
+    answers = os.fdopen(os.dup(1), "w", buffering=1)
+    os.dup2(2, 1)  # What a tool prints must not mix with the answers.
     tool = TOOLS[name]()
     try:
-        Path(file).write_text(json.dumps(measure(tool, float(scale))))
+        with suppress(NotImplementedError):
+            tool.submit(import_libraries, range(3 * WORKERS))
+        print(json.dumps("ready"), file=answers)
+        for line in sys.stdin:
+            job = (JOBS | KEEPING)[line.strip()]
+            print(json.dumps(measure(tool, job, float(scale))), file=answers)
     finally:
         tool.stop()
 

@@ -164,12 +164,12 @@ class MpregLab(Tool):
         self.cluster.stop()
 
 
-LOOP, OURS, PANDARALLEL = "loop", "mpreg_lab", "pandarallel"
+LOOP, DASK, OURS, PANDARALLEL = "loop", "Dask", "mpreg_lab", "pandarallel"
 TOOLS: dict[str, type[Tool]] = {
     LOOP: Loop,
     "Pool": Pool,
     "joblib": Joblib,
-    "Dask": Dask,
+    DASK: Dask,
     PANDARALLEL: Pandarallel,
     OURS: MpregLab,
 }

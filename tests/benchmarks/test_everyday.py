@@ -13,7 +13,7 @@ from tests.environments import ROOT
 
 @pytest.mark.slow
 def test_every_job_gives_the_results_of_the_loop():
-    measured = {tool: measure(tool, 0.002) for tool in ("loop", "Pool", "joblib", "Dask", "mpreg_lab")}
+    measured = measure(("loop", "Pool", "joblib", "Dask", "mpreg_lab"), 0.002)
 
     check(measured)
     assert measured["mpreg_lab"].keys() == (JOBS | KEEPING).keys()
