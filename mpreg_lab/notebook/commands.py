@@ -424,6 +424,7 @@ def _debug(
 @_command(
     "profile",
     SavedRun.profile,
+    step=Parameter("STEP", "The name of a step or fan-out. Default: the slowest step", "steps"),
     examples={
         "%mpreg profile": "the slowest step of the last run",
         "%mpreg profile train first": "the step `train` of the run in the variable `first`",

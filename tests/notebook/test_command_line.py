@@ -34,6 +34,13 @@ def test_examples_of_the_help_can_be_read(command: Command, monkeypatch: pytest.
         assert command.call(None, command.words(example.removeprefix(command.magic))) == "read"
 
 
+@pytest.mark.parametrize(
+    ("name", "default"), [("debug", "the first step that failed"), ("profile", "the slowest step")]
+)
+def test_help_names_the_step_that_a_command_takes_by_default(name: str, default: str):
+    assert COMMANDS[name].positionals[0].text.endswith(f"Default: {default}")
+
+
 def test_the_overview_names_every_command_in_80_columns():
     lines = overview().splitlines()
 
