@@ -6,6 +6,7 @@ import re
 from collections import Counter
 from pathlib import Path
 
+from mpreg_lab.protocol.version import PROTOCOL
 from tests.docs.pages import ROOT, blocks
 
 DOCS = ROOT / "docs"
@@ -47,3 +48,7 @@ def test_each_guide_has_code_that_runs_before_its_first_section():
 
         assert first.mark is None or first.mark[0] == "run by", page.name
         assert not any(line.startswith("## ") for line in lines_before), page.name
+
+
+def test_the_page_of_the_protocol_has_its_number():
+    assert f"The current number is {PROTOCOL};" in (DOCS / "protocol.md").read_text(encoding="utf-8")
