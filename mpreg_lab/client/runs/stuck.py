@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol, Self
 
-from msgspec.structs import replace
-
 from mpreg_lab import runtime
 from mpreg_lab.client.frontend import Waitable
 from mpreg_lab.engine.calling.stacks import stack_text
@@ -15,7 +13,6 @@ from mpreg_lab.view.formats.style import duration, line
 from mpreg_lab.view.formats.values import call_text
 from mpreg_lab.workflow.columns import keys_where
 from mpreg_lab.workflow.model import Step
-from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 
 NOTABLE_S = 1.0
@@ -45,12 +42,11 @@ class Steps(Protocol):
 
 
 def step_at(run: Steps, row: int) -> Step | None:
-    """Return a step with the arguments that the user has given. None if they cannot be loaded."""
+    """Return a step with its arguments. None if they cannot be loaded."""
     try:
-        step = run._step_at(row)
+        return run._step_at(row)
     except Exception:  # noqa: BLE001  # unpickling an item
         return None
-    return replace(step, args=step.args[1:]) if step.function == SENT_FUNCTION else step
 
 
 class RunningStep(NamedTuple):

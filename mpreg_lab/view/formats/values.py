@@ -15,7 +15,7 @@ from typing import Any, Literal
 import msgspec
 
 from mpreg_lab.types import StepName
-from mpreg_lab.workflow.model import Ref, Step
+from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step
 from mpreg_lab.workflow.steps.text import plain, whole
 
 from .style import clip, counted, line
@@ -163,9 +163,14 @@ def call_text(step: Step | None) -> str:
     """Return the arguments of a step in one line. For an item of a loop, that is its value."""
     if step is None:
         return ""
-    texts = [item_text(value) for value in step.args[:_FEW_ITEMS]]
+    texts = [item_text(value) for value in _written_args(step)[:_FEW_ITEMS]]
     texts += [f"{name}={item_text(value)}" for name, value in islice(step.kwargs.items(), _FEW_ITEMS)]
     return line(", ".join(texts), _ITEM_WIDTH)
+
+
+def _written_args(step: Step) -> tuple[Any, ...]:
+    """Leave out a function that is sent with the step, such as a lambda or the code of a line of a cell."""
+    return step.args[1:] if step.function == SENT_FUNCTION else step.args
 
 
 def _first_entries(series: Mapping[Any, Any]) -> str:
@@ -423,7 +428,7 @@ def arguments(step: Step, index: Mapping[StepName, int], limit: int = 120) -> tu
 
     Long argument lists are truncated.
     """
-    named = [(str(i), value) for i, value in enumerate(step.args, 1)] + list(step.kwargs.items())
+    named = [(str(i), value) for i, value in enumerate(_written_args(step), 1)] + list(step.kwargs.items())
     shown = tuple(Argument(line(name, 40), _pieces(value, index, limit)) for name, value in named[:_MOST])
     more = len(named) - _MOST
     return (*shown, Argument("…", (Piece(f"and {more} more"),))) if more > 0 else shown

@@ -3,6 +3,7 @@
 import pandas as pd
 import pytest
 
+from mpreg_lab import parse_workflow
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.values import Argument, Piece, arguments
 from mpreg_lab.workflow.model import Ref, Step
@@ -16,6 +17,13 @@ def shown(*args: object, limit: int = 120, **kwargs: object) -> tuple[Argument, 
 
 def text(argument: Argument) -> str:
     return "".join(piece.text for piece in argument.pieces)
+
+
+@pytest.mark.parametrize("line", ["x = rows + k", "if k:\n    x = rows + k"])
+def test_the_function_that_runs_a_line_of_a_cell_is_no_argument(line):
+    step = parse_workflow(f"rows = load()\n{line}", {"load": lambda: [1], "k": 5}).workflow.steps[1]
+
+    assert sorted(map(text, arguments(step, INDEX))) == ["5", "rows"]
 
 
 def test_arguments_are_named_by_position_or_keyword():
