@@ -99,6 +99,7 @@ def start(notebook: Notebook, line: str, variable: str, name: str, **options: An
         options: Those of LocalCluster.
     """
     older = [cluster for cluster in running_clusters() if cluster.name == name]
+    had_store = any(cluster.store is not None for cluster in older)
     held = notebook.names.get(variable)
     if held is not None and not isinstance(held, Launched):
         raise MagicError(
@@ -108,7 +109,10 @@ def start(notebook: Notebook, line: str, variable: str, name: str, **options: An
     cluster = LocalCluster(name=name, **options)
     notebook.names[variable] = _started[name] = cluster
     if older:
-        notebook.say(f"The cluster {name!r} was stopped and replaced. Its functions were removed.")
+        text = f"The cluster {name!r} was stopped and replaced. Its functions were removed."
+        if had_store and cluster.store is None:
+            text += " The new one has no store, so its cache ends with the kernel. To keep it, add --store again."
+        notebook.say(text)
     return cluster
 
 

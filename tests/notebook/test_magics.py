@@ -286,6 +286,15 @@ def failed(shell: InteractiveShell, cell: str) -> str:
 # --- %mpreg -------------------------------------------------------------------------------------------------------
 
 
+def test_start_again_says_if_the_store_is_left_out(shell: InteractiveShell, tmp_path: Path):
+    with_store = f'%mpreg start 1 --store "{(tmp_path / "runs").as_posix()}";'
+    printed(shell, with_store)
+
+    assert "--store" not in printed(shell, with_store)
+    assert "--store" in printed(shell, "%mpreg start 1;")
+    assert "--store" not in printed(shell, "%mpreg start 1;")
+
+
 def test_start_again_says_that_the_previous_cluster_was_replaced(shell: InteractiveShell):
     assert "stopped" not in printed(shell, "%mpreg start 1;")
     assert "The cluster 'notebook' was stopped and replaced. Its functions were removed." in printed(
