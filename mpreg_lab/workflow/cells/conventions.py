@@ -75,6 +75,7 @@ is_local = _names(
     tqdm trange .*connected_components all_(simple|shortest)_paths topological_sort find_cliques"""
 )
 """The result cannot be sent to another step."""
+has_local_items = _names("scandir finditer")
 connects = _names("connect cursor create_engine")
 plain_attribute = _names("shape size ndim dtypes? name")
 indexer = _names("i?loc i?at flat")

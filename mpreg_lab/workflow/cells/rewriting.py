@@ -308,9 +308,19 @@ def with_calls_apart(statements: Sequence[Written], namespace: Mapping[str, obje
 
 
 def with_fan_outs(
-    statements: Sequence[Written], namespace: Mapping[str, object], kept: Collection[ast.For], *, assigns: bool
+    statements: Sequence[Written],
+    namespace: Mapping[str, object],
+    kept: Collection[ast.For],
+    listed: Collection[ast.For],
+    *,
+    assigns: bool,
 ) -> list[Written]:
-    """Replace each `for x in xs: out.append(f(x))` with a comprehension, except the loops in `kept`."""
+    """Replace each `for x in xs: out.append(f(x))` with a comprehension.
+
+    Args:
+        kept: The loops that stay as they are.
+        listed: Those whose iterable gets a line of its own, so that it is evaluated only once.
+    """
     found: list[Written] = []
     sizes = dict(namespace)  # For a variable of the cell, it gets the number, or a range of that length.
     for position, each in enumerate(statements):
@@ -322,6 +332,11 @@ def with_fan_outs(
             found.append(each)
             continue
         name, items = collected
+        if loop in listed:
+            step = ast.unparse(loop.iter)
+            as_list = ast.List([ast.Starred(loop.iter, ast.Load())], ast.Load())
+            found.append(Written(at(loop, ast.Assign([ast.Name(step, ast.Store())], as_list)), loop=loop))
+            items.generators[0].iter = at(loop.iter, ast.Name(step, ast.Load()))
         targets = set(_assigned(loop))
         needs_targets = assigns or any(targets & _reads(later.node) for later in statements[position + 1 :])
         last = next((other for other in reversed(found) if name in names_in(other.node)), None)
@@ -363,6 +378,9 @@ def _collected(loop: ast.For, namespace: Mapping[str, object]) -> tuple[str, ast
         else:
             levels[-1].ifs.append(node.test)
         node = node.body[0]
+    calls = [each.func for level in levels for each in ast.walk(level.iter) if isinstance(each, ast.Call)]
+    if any(conventions.has_local_items(ast.unparse(each).rpartition(".")[2]) for each in calls):
+        return None
     match node:
         case ast.Expr(ast.Call(ast.Attribute(ast.Name(id=name), "append"), [item], [])):
             items = ast.copy_location(ast.ListComp(item, levels), loop)

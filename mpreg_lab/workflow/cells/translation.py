@@ -121,18 +121,40 @@ def translate(source: Source, namespace: Scope, *, assigns: bool, earlier: Colle
             return cell
     if cell is None:
         written = list(with_calls_apart(written, namespace))
-    kept: set[ast.For] = set()
-    while True:
-        flow = _linked_flow(
-            with_fan_outs(written, namespace, kept, assigns=assigns), namespace, Rules(assigns, is_notation)
-        )
-        loops = {each.written.loop for each in (*flow.here, *flow.steps) if each.written.loop and _must_loop(each)}
-        if not loops:
-            break
-        kept |= loops
+    flow = _flow_with_fan_outs(written, namespace, assigns=assigns, is_notation=is_notation)
     source.doubts[:] = doubts + flow.doubts
     # A copy, because statements of the cell can assign variables before `with_whole` is called.
     return _translated(source, dict(namespace), flow, earlier)
+
+
+def _flow_with_fan_outs(written: Sequence[Written], namespace: Scope, *, assigns: bool, is_notation: bool) -> Flow:
+    """Return the flow in which each loop that only collects is a fan-out, if that does the same."""
+    kept: set[ast.For] = set()
+    listed: set[ast.For] = set()
+    doubts: list[str] = []
+    while True:
+        statements = with_fan_outs(written, namespace, kept, listed, assigns=assigns)
+        flow = _linked_flow(statements, namespace, Rules(assigns, is_notation))
+        unfit: dict[ast.For, list[Statement]] = {}
+        for each in (*flow.here, *flow.steps):
+            if each.written.loop and _must_loop(each):
+                unfit.setdefault(each.written.loop, []).append(each)
+        if not unfit:
+            flow.doubts += doubts
+            return flow
+        for loop, (first, *others) in unfit.items():
+            # The empty loop that assigns the last item would repeat a call, such as `glob.glob(pattern)`.
+            repeats_call = not others and isinstance(first.node, ast.For) and isinstance(loop.iter, ast.Call)
+            if not repeats_call or first.changed or loop in listed:
+                kept.add(loop)
+            elif not first.effects.called:
+                listed.add(loop)
+            else:  # Only its author knows whether the items of a generator are still valid after it has ended.
+                kept.add(loop)
+                doubts.append(
+                    f"line {loop.lineno}: the loop is one step, because it must also assign its last item. "
+                    f"To run it in parallel, write `all_items = list({ast.unparse(loop.iter)})`, and loop over that"
+                )
 
 
 def _translated(source: Source, namespace: Scope, flow: Flow, earlier: Collection[str], *wholes: StepName) -> Cell:

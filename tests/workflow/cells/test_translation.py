@@ -294,6 +294,70 @@ def test_a_loop_that_only_appends_is_a_fan_out(notebook):
     assert [(step.name, step.function) for step in script.workflow.steps] == [("x[0]", "heavy"), ("x[1]", "heavy")]
 
 
+@pytest.mark.parametrize(
+    "items", ["sorted(Path().glob('*.csv'))", "sorted(os.listdir())", "Path('b.csv').read_text().split()"]
+)
+def test_a_loop_over_files_is_a_fan_out_although_it_assigns_its_last_item(cluster, notebook, items):
+    for name in ("a.csv", "b.csv"):
+        Path(name).write_text("a.csv\nb.csv")
+    execute("import os\ndef stem(path): return str(path)[0]", notebook)
+
+    script = script_of(f"x = []\nfor p in {items}:\n    x.append(stem(p))", notebook, assigns=True)
+    run = cluster.run(script.workflow)
+
+    assert [run["x[0]"], run["x[1]"], str(run["p"])] == ["a", "b", "b.csv"]
+
+
+@pytest.mark.parametrize(("items", "count"), [("numbers()", 1), ("load()", 1), ("range(3)", 0)])
+def test_a_loop_that_is_one_step_only_for_its_last_item_says_so(notebook, items, count):
+    doubts = parse(f"x = []\nfor k in {items}:\n    x.append(heavy(old, k))", notebook, assigns=True).doubts
+
+    assert [f"all_items = list({items})" in doubt for doubt in doubts] == [True] * count
+
+
+@pytest.mark.parametrize("assigns", [False, True])
+def test_a_loop_over_items_that_cannot_be_sent_is_one_step(cluster, notebook, assigns):
+    Path("a.csv").touch()
+    execute("import os\ndef name_of(entry): return entry.name", notebook)
+
+    script = script_of("x = []\nfor entry in os.scandir():\n    x.append(name_of(entry))", notebook, assigns=assigns)
+
+    assert cluster.run(script.workflow)["x"] == ["a.csv"]
+
+
+REUSING = """
+def reusing(item, copies=False):
+    for k in (1, 2, 1):
+        item[0] = k
+        yield item.copy() if copies else item
+def first(values): return int(values[0])
+"""
+
+
+@pytest.mark.parametrize("item", ["[0]", "{}", "np.zeros(1)", "bytearray(1)"])
+@pytest.mark.parametrize(
+    "text", ["x = []\nfor p in reusing(%s):\n    x.append(first(p))", "x = [first(values=p) for p in reusing(%s)]"]
+)
+def test_a_generator_that_changes_its_item_is_refused_unless_it_yields_copies(cluster, notebook, text, item):
+    execute(REUSING, notebook)
+
+    with pytest.raises(NotationError, match=r"changes its first item.*yield copies"):
+        script_of(text % item, notebook)
+    assert list(cluster.run(script_of(text % f"{item}, True", notebook).workflow)["x"]) == [1, 2, 1]
+
+
+def test_a_generator_may_change_an_item_that_the_line_has_copied(cluster, notebook):
+    script = script_of("x = [first(list(p)) for p in reusing([0])]", execute(REUSING, notebook))
+
+    assert list(cluster.run(script.workflow)["x"]) == [1, 2, 1]
+
+
+def test_an_item_may_repeat_if_it_does_not_change(cluster, notebook):
+    script = script_of("x = [heavy(values, k) for values in [old, old] for k in (1, 2)]", notebook)
+
+    assert list(cluster.run(script.workflow)["x"]) == [1, 2, 1, 2]
+
+
 def test_a_call_does_not_wait_for_the_container_of_its_result(notebook):
     script = script_of("x = {}\nx['a'] = heavy(old)\nx['b'] = heavy(old, 2)", notebook)
 
