@@ -28,7 +28,7 @@ from mpreg_lab.types import FunctionName, StepName
 from .cells.export import described_cell
 from .cells.export import to_notation as to_notation
 from .cells.outcome import Outcome
-from .cells.reused_items import ReusedItemError, with_steady_items
+from .cells.reused_items import warning_of_reuse
 from .cells.statements import free_name, items_of
 from .cells.syntax import (
     INNER_STEP,
@@ -433,7 +433,7 @@ class _Evaluation:
                 local[ITEM] = (item,) if count == 1 else tuple([item[i] for i in range(count)])
             value: Any = self._evaluate(line.code, local)
             if line.is_group:
-                value = with_steady_items(value)
+                value = warning_of_reuse(value, line.statement.lineno)
             calls: list[Any] = list(islice(value, MAX_FAN_OUT + 1)) if line.is_group else [((), value)]
             total = self._calls + len(self._made) + len(calls) * (1 + line.inner_steps)
             if line.whole is not None and line.is_group and total > MAX_STEPS:
@@ -609,7 +609,7 @@ class _Evaluation:
                 place = frames
             frames = frames.tb_next
         text = " ".join(str(exc).split())
-        if isinstance(exc, _UnknownValueError | ReusedItemError):
+        if isinstance(exc, _UnknownValueError):
             return self._source.error(node, str(exc))
         message = f"this raised {type(exc).__name__}{': ' if text else ''}{text:.300}"
         if not place:

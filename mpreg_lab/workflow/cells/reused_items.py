@@ -9,19 +9,21 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Any
 
+from mpreg_lab.deprecation import warn_caller
+
 from .objects import is_array
 
 _COMPARED = 1000
 """Only so many parts of an item are compared, so that a large one costs no time."""
 
 
-class ReusedItemError(Exception):
-    """The message is complete."""
+def warning_of_reuse(calls: Iterable[Any], line: int) -> Iterator[Any]:
+    """Yield the calls of a fan-out, as `Line.code` gives them, and warn if its first item changes meanwhile.
 
-
-def with_steady_items(calls: Iterable[Any]) -> Iterator[Any]:
-    """Yield the calls of a fan-out, as `Line.code` gives them. Raises ReusedItemError if the first item changes."""
+    It is no error, because the function may not read the part that has changed.
+    """
     watched: list[tuple[Any, object]] = []
+    changed = []
     for position, call in enumerate(calls):
         if position == 0:
             values, (args, mappings, _) = call
@@ -29,18 +31,18 @@ def with_steady_items(calls: Iterable[Any]) -> Iterator[Any]:
             passed = {id(each) for each in chain(args, *(each.values() for each in mappings if type(each) is dict))}
             watched = [(value, _contents(value)) for value in values if id(value) in passed]
         elif position == 1:  # By the end, a generator may have restored it.
-            _check(watched)
+            changed = _changed(watched)
         yield call
-    _check(watched)
+    if changed := changed or _changed(watched):
+        message = (
+            f"line {line}: the loop changes its first item, of type {type(changed[0]).__name__}, while it makes the "
+            "others, so the steps get other values than in Python. Let it yield copies, as in `yield item.copy()`"
+        )
+        warn_caller(message, RuntimeWarning)
 
 
-def _check(watched: list[tuple[Any, object]]) -> None:
-    for value, before in watched:
-        if _contents(value) != before:
-            raise ReusedItemError(
-                f"the loop changes its first item, a {type(value).__name__}, while it makes the others, so the steps "
-                "would get other values than in Python. Let its generator yield copies, as in `yield item.copy()`"
-            )
+def _changed(watched: list[tuple[Any, object]]) -> list[Any]:
+    return [value for value, before in watched if _contents(value) != before]
 
 
 def _contents(value: Any) -> object:

@@ -338,10 +338,10 @@ def first(values): return int(values[0])
 @pytest.mark.parametrize(
     "text", ["x = []\nfor p in reusing(%s):\n    x.append(first(p))", "x = [first(values=p) for p in reusing(%s)]"]
 )
-def test_a_generator_that_changes_its_item_is_refused_unless_it_yields_copies(cluster, notebook, text, item):
+def test_a_generator_that_changes_its_item_gets_a_warning_unless_it_yields_copies(cluster, notebook, text, item):
     execute(REUSING, notebook)
 
-    with pytest.raises(NotationError, match=r"changes its first item.*yield copies"):
+    with pytest.warns(RuntimeWarning, match=r"changes its first item.*yield copies"):
         script_of(text % item, notebook)
     assert list(cluster.run(script_of(text % f"{item}, True", notebook).workflow)["x"]) == [1, 2, 1]
 
