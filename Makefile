@@ -43,10 +43,11 @@ check-all: check check-slow check-long
 # wait: browsers and kernels that share a processor only slow each other down. The order keeps the files of tests/browser
 # together, which share a browser.
 SLOW := $(ORDERED) -n 2 --durations=40 -m "slow or hypothesis" --hypothesis-profile=thorough
-# Together, these take six minutes, which CI does not have for each change.
+# These take too long for CI on each change.
 LONG_TESTS := $(addprefix tests/,test_environments.py::test_clusters_work_with_each_python oracle/test_programs.py \
 	browser/test_site.py browser/test_marimo.py docs/test_exercises.py docs/test_comparison.py conformance examples \
-	cluster/faults/test_load.py cluster/copies/test_torch_and_pint.py cluster/copies/test_jax.py benchmarks)
+	cluster/faults/test_load.py cluster/copies/test_torch_and_pint.py cluster/copies/test_jax.py benchmarks \
+	cluster/loops/test_cost.py browser/test_large_loops.py stored/test_several_programs.py testing/test_typing.py)
 
 check-slow: $(READY) $(NODE_READY) notebooks other-ways
 	$(SLOW) $(addprefix --deselect=,$(LONG_TESTS)) tests/test_environments.py tests
