@@ -32,6 +32,7 @@ from mpreg_lab.system.processes import is_root
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.transport.websocket import url_of
 from mpreg_lab.types import Secret
+from mpreg_lab.values.copies import differences
 from mpreg_lab.workflow.plan import DEFINE
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
@@ -120,11 +121,12 @@ def _node(options: argparse.Namespace) -> int:
 async def _until_interrupted(wanted: StandaloneNode) -> None:
     leave = asyncio.Event()
     loops.on_request_to_end(leave.set)
-    program.is_here = False
+    program.is_here = differences.has_program = False
     try:
         await run_node(wanted, lambda line: print(plain_text(line), flush=True), leave)
     finally:
-        program.is_here = True
+        # A program that has called `main` goes on, and needs its warnings about shared values.
+        program.is_here = differences.has_program = True
 
 
 def _status(options: argparse.Namespace) -> int:

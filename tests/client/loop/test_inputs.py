@@ -8,6 +8,8 @@ import pytest
 from tqdm import tqdm
 
 from mpreg_lab import LocalCluster, Step, Workflow, WorkflowError
+from mpreg_lab.cli import main
+from mpreg_lab.engine.calling import usage
 from mpreg_lab.values.copies.differences import CopyWarning
 from mpreg_lab.workflow.steps import limits
 
@@ -102,7 +104,12 @@ def test_node_processes_get_the_content_that_a_view_had_when_it_was_yielded():
             assert list(cluster.map(lambda record: bytes(record.parts[0]), records, **sizes)) == expected
 
 
-def test_steps_on_threads_write_through_a_view_and_are_told_that_they_share_it(cluster):
+@pytest.mark.parametrize("was_node", [False, True])
+def test_steps_on_threads_write_through_a_view_and_are_told_that_they_share_it(cluster, was_node, monkeypatch):
+    if was_node:
+        monkeypatch.setattr(usage, "_process", None)  # Later tests must not measure this process as a node.
+        assert main(["node", "--join", "an address without a scheme"]) != 0
+
     def fill(view):
         view[0] = 7
 
