@@ -48,7 +48,8 @@ def _changed(watched: list[tuple[Any, object]]) -> list[Any]:
 def _contents(value: Any) -> object:
     """Return something that differs after most changes of a built-in container or an array. None for other values."""
     kind = type(value)
-    if is_array(value):
+    # The bytes of texts and records differ between equal copies.
+    if is_array(value) and value.dtype.kind in "biufc":
         return value.shape, value.flat[:_COMPARED].tobytes()
     if kind is dict:
         return len(value), [(id(key), id(part)) for key, part in islice(value.items(), _COMPARED)]

@@ -352,6 +352,24 @@ def test_a_generator_may_change_an_item_that_the_line_has_copied(cluster, notebo
     assert list(cluster.run(script.workflow)["x"]) == [1, 2, 1]
 
 
+@pytest.mark.parametrize(("position", "count"), [(999, 1), (1000, 0)])
+def test_only_the_beginning_of_a_reused_item_is_compared(notebook, recwarn, position, count):
+    execute(f"def changing(item):\n    yield item\n    item[{position}] = 1\n    yield item", notebook)
+
+    script_of("x = [heavy(p) for p in changing([0] * 1001)]", notebook)
+
+    assert sum("changes its first item" in str(each.message) for each in recwarn) == count
+
+
+@pytest.mark.parametrize("array", ["np.array(['a' * 50], 'T')", "np.zeros(2, np.dtype('i1,f8', align=True))"])
+def test_an_unchanged_array_of_other_items_than_numbers_gets_no_warning(notebook, recwarn, array):
+    execute(f"arrays = [{array}] * 3", notebook)
+
+    script = script_of("x = [heavy(p) for p in arrays]", notebook)
+
+    assert (len(script.workflow.steps), list(recwarn)) == (3, [])
+
+
 def test_an_item_may_repeat_if_it_does_not_change(cluster, notebook):
     script = script_of("x = [heavy(values, k) for values in [old, old] for k in (1, 2)]", notebook)
 
