@@ -21,6 +21,7 @@ from mpreg_lab.patches import after_import
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
+    from mpreg_lab.cells.workflows.notation import parse_workflow
     from mpreg_lab.client.aio import AsyncClient
     from mpreg_lab.client.cache.cache_check import CacheCheck
     from mpreg_lab.client.cache.prediction import Prediction
@@ -51,7 +52,6 @@ if TYPE_CHECKING:
     from mpreg_lab.transport.tls import Tls
     from mpreg_lab.values.copies.class_rules import register_class
     from mpreg_lab.workflow.model import Group, Ref, Step, Workflow
-    from mpreg_lab.workflow.notation import parse_workflow
     from mpreg_lab.workflow.plan import levels, validate
     from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 
@@ -127,7 +127,7 @@ _MODULES = {
     "transport.tls": ("Tls",),
     "values.copies.class_rules": ("register_class",),
     "workflow.model": ("Group", "Ref", "Step", "Workflow"),
-    "workflow.notation": ("parse_workflow",),
+    "cells.workflows.notation": ("parse_workflow",),
     "workflow.plan": ("levels", "validate"),
     "workflow.record": ("RunRecord", "RunStatus", "StepStatus"),
 }

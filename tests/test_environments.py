@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # They install librar
 
 COLAB = ("ipykernel==6.17.1", "ipython==7.34.0", "ipywidgets==7.7.1", "pandas==2.2.2", "matplotlib==3.10.0")
 TESTED = (
-    "tests/workflow/test_notation.py",
+    "tests/cells/workflows/test_notation.py",
     "tests/values/test_payload.py",
     "tests/test_missing_libraries.py",
     "tests/cluster/sending/test_annotations.py",

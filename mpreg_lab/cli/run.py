@@ -15,6 +15,7 @@ from types import ModuleType
 from typing import Literal, NoReturn
 
 from mpreg_lab import files, terminal
+from mpreg_lab.cells.workflows.notation import format_error, parse, parse_workflow
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.dask import DaskCluster
@@ -30,7 +31,6 @@ from mpreg_lab.view.reports.state import headline, took
 from mpreg_lab.view.reports.text import closing_text, progress_text, run_text
 from mpreg_lab.workflow.cache_options import with_cache
 from mpreg_lab.workflow.model import Workflow
-from mpreg_lab.workflow.notation import format_error, parse, parse_workflow
 from mpreg_lab.workflow.plan import did_you_mean
 
 from .functions import Offered, load_offered, loading

@@ -10,11 +10,11 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from mpreg_lab import terminal
+from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.history import Runs
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.view.formats.style import line, listed
-from mpreg_lab.workflow.cells.outcome import Outcome
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.blocks import Missing
 

@@ -16,9 +16,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple, NoReturn
 
+from mpreg_lab.cells.workflows.typed import pasted_character, without_comment
 from mpreg_lab.errors import MagicError
 from mpreg_lab.system.paths import ESCAPE
-from mpreg_lab.workflow.cells.typed import pasted_character, without_comment
 from mpreg_lab.workflow.steps.names import normal_name
 
 _WIDTH = 80

@@ -8,6 +8,12 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
+from mpreg_lab.cells.reading.effects import Reader
+from mpreg_lab.cells.reading.objects import Existing
+from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.cells.workflows.rewriting import statements_of
+from mpreg_lab.cells.workflows.syntax import Source
+from mpreg_lab.cells.workflows.translation import own_steps
 from mpreg_lab.client.cache.outdated import outdated_results
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
@@ -15,11 +21,6 @@ from mpreg_lab.errors import NotationError
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line
 from mpreg_lab.workflow.cache_notes import CacheNote
-from mpreg_lab.workflow.cells.effects import Reader
-from mpreg_lab.workflow.cells.objects import Existing
-from mpreg_lab.workflow.cells.rewriting import statements_of
-from mpreg_lab.workflow.cells.syntax import Source, free_names
-from mpreg_lab.workflow.cells.translation import own_steps
 from mpreg_lab.workflow.record import RunRecord, RunStatus
 
 

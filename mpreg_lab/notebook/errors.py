@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from mpreg_lab.cells.workflows.notation import format_error
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import (
@@ -25,7 +26,6 @@ from mpreg_lab.values.packing.error_pickling import notes_of
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.view.formats.tracebacks import Frame, folded_trace, own_frame, trace_parts
 from mpreg_lab.view.summaries.failures import failure_groups
-from mpreg_lab.workflow.notation import format_error
 from mpreg_lab.workflow.record import StepRecord
 from mpreg_lab.workflow.steps.text import plain
 

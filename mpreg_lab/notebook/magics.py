@@ -17,6 +17,10 @@ from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 from IPython.display import display
 
 from mpreg_lab import runtime, terminal
+from mpreg_lab.cells.workflows.notation import Draft, Nested, parse
+from mpreg_lab.cells.workflows.outcome import Outcome
+from mpreg_lab.cells.workflows.rewriting import import_ahead
+from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
 from mpreg_lab.client.cache.outdated import mark_outdated
 from mpreg_lab.client.cache.prediction import Prediction
 from mpreg_lab.client.calls.advice import advise
@@ -33,11 +37,7 @@ from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.view.formats.style import duration, line
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.cache_options import every_step, with_cache
-from mpreg_lab.workflow.cells.outcome import Outcome
-from mpreg_lab.workflow.cells.rewriting import import_ahead
-from mpreg_lab.workflow.cells.syntax import WITH_ITEMS
 from mpreg_lab.workflow.model import Keep, Ref, Workflow
-from mpreg_lab.workflow.notation import Draft, Nested, parse
 from mpreg_lab.workflow.plan import with_earlier_results
 from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature

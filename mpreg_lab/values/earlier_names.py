@@ -4,7 +4,7 @@ from __future__ import annotations
 
 _MOVES = {
     ("workflow", "workflow.steps"): "attributes containers limits names notices step_options text wrappers",
-    ("workflow", "workflow.cells"): "export statements syntax typed",
+    ("workflow", "cells.workflows"): "export notation statements syntax typed",
     ("workflow", "workflow.scheduling"): """
         batch_sizes fallbacks job_limit ready results retries rows scheduler throttles
     """,
@@ -42,6 +42,20 @@ _SINCE_0_4 = {
 }
 _IN_0_4 = {new: old for old, new in _SINCE_0_4.items()}
 
+_ONCE_IN_CELLS = {
+    "reading": "conventions effects library_calls objects seeds",
+    "workflows": """
+        export flow joining outcome refitting reused_items rewriting statements syntax translation typed views
+    """,
+}
+_SINCE_0_5 = {
+    f"mpreg_lab.workflow.cells.{name}": f"mpreg_lab.cells.{folder}.{name}"
+    for folder, names in _ONCE_IN_CELLS.items()
+    for name in names.split()
+}
+"""Modules of 0.5.0 that have moved, and their current names."""
+_IN_KEYS = {new: old for old, new in _SINCE_0_5.items()} | _IN_0_4
+
 _ONCE_IN_PROTOCOL = (
     *("blame", "code_pickling", "copying", "differences", "error_pickling", "fingerprint"),
     *("module_state", "moved_values", "payload", "reducers", "skeletons"),
@@ -64,7 +78,7 @@ _MOVED_FUNCTIONS = {
 _FIRST_NAMES = {"mpreg_lab.values.payload:_new_error": "mpreg_lab.protocol.payload:_new_error"}
 """Functions that were part of cache keys before they got their name of 0.4.0."""
 
-MOVED = frozenset((*_BEFORE_0_4, *_SINCE_0_4))
+MOVED = frozenset((*_BEFORE_0_4, *_SINCE_0_4, *_SINCE_0_5))
 """The modules of earlier releases that have another name."""
 
 
@@ -72,11 +86,11 @@ def current_module(module: str, name: str) -> str:
     """Return the module that has the function or class which a pickle names."""
     if module in _BEFORE_0_4:
         module = _MOVED_FUNCTIONS.get(name, _BEFORE_0_4[module])
-    return _SINCE_0_4.get(module, module)
+    return _SINCE_0_4.get(module) or _SINCE_0_5.get(module, module)
 
 
 def name_in_keys(name: str) -> str:
     """Return what stands for "module:name" in cache keys. A move must not change it, or cached results are lost."""
     module, colon, rest = name.partition(":")
-    name = _IN_0_4.get(module, module) + colon + rest
+    name = _IN_KEYS.get(module, module) + colon + rest
     return _FIRST_NAMES.get(name, name)

@@ -30,6 +30,7 @@ LEVELS = {
     "loop_thread": 0,
     "workflow": 1,
     "values": 2,
+    "cells": 3,
     "protocol": 3,
     "view": 3,
     "terminal": 3,
@@ -51,7 +52,8 @@ LEVELS = {
 """The level of each module and package directly in `mpreg_lab`. These units may import units of lower levels."""
 
 INNER_LEVELS = {
-    "workflow": ("steps", "*", "cells", "notation", "scheduling"),
+    "workflow": ("steps", "*", "scheduling"),
+    "cells": ("*", "reading", "workflows", "loops"),
     "values": ("inspection", "*", "copies", "comparing", "packing", "payload items blocks adapters"),
     "view": ("formats", "summaries", "drawing", "reports", "*"),
     "engine": ("*", "settings", "set_ups", "calling", "per_node driver inline"),
@@ -63,7 +65,7 @@ INNER_LEVELS = {
 }
 """The levels within a package, from the lowest. Each may import itself and those before it. "*": all other modules."""
 
-INDEPENDENT = {("node.mpreg", "node.entry")}
+INDEPENDENT = {("node.mpreg", "node.entry"), ("cells.loops", "cells.workflows")}
 """The first must not import the second in spite of their levels."""
 
 SENDING_SEES = ("cluster.sending", "cluster.launcher", "cluster.spec")
@@ -80,6 +82,9 @@ ALSO = {
 }
 """Pairs of units. The first may import the second in spite of their levels: `%mpreg demo` runs the examples, and
 warnings on a loop point at the line that has started their task."""
+
+DOCUMENTED_PATHS = {"workflow.notation"}
+"""These only offer names of a higher level under a path that users import. The package does not import them."""
 
 EVERYWHERE = {"msgspec"}
 """Libraries that everything from level 1 up may import."""
@@ -128,6 +133,7 @@ LIBRARIES = {
 PURE = (
     "workflow",
     "values",
+    "cells",
     "protocol",
     "node.router",
     "node.peers.membership",
@@ -347,6 +353,10 @@ def _inner_problems(module: Module, imported: Import) -> Iterator[str]:
     for stranger in sorted({unit, other} - LEVELS.keys()):
         yield f"{stranger} has no level: say in LEVELS where it belongs"
         return
+    if module.name in DOCUMENTED_PATHS:
+        return
+    if imported.target in DOCUMENTED_PATHS:
+        yield f"{imported.target} is only for users"
     if unit != other and other not in BASE and (unit, other) not in ALSO and LEVELS[other] >= LEVELS[unit]:
         yield f"{unit} (level {LEVELS[unit]}) must not import {other} (level {LEVELS[other]})"
     if unit == other and unit in INNER_LEVELS:

@@ -123,7 +123,11 @@ def test_the_package_is_found_at_all():
             "client (level 5) must not import cluster (level 6)",
         ),
         ("client/runs/run.py", "import mpreg_lab.client.session", "client.runs must not import client.session"),
-        ("workflow/model.py", "import mpreg_lab.workflow.cells.syntax", "workflow must not import workflow.cells"),
+        (
+            "workflow/model.py",
+            "import mpreg_lab.cells.workflows.syntax",
+            "workflow (level 1) must not import cells (level 3)",
+        ),
         ("workflow/steps/text.py", "import mpreg_lab.workflow.model", "workflow.steps must not import workflow.model"),
         ("errors.py", "import msgspec", "msgspec may be imported from level 1 up; not by errors"),
         ("client/aio.py", "import pydantic", "pydantic is no library of ours: say in LIBRARIES who may import it"),

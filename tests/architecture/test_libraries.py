@@ -48,7 +48,7 @@ MAY_NAME = {
     *("values.comparing.differing_parts", "engine.calling.copied_generators"),
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
     # Below the adapters too. They have tables of public names, for reading cells.
-    *("workflow.cells.conventions", "workflow.cells.seeds", "workflow.cells.objects", "workflow.steps.blocks"),
+    *("cells.reading.conventions", "cells.reading.seeds", "cells.reading.objects", "workflow.steps.blocks"),
 }
 PATCHED = {"matplotlib._pylab_helpers"}
 """The private modules in the tables of patches."""

@@ -5,9 +5,8 @@ import itertools
 import pytest
 
 from mpreg_lab import Group, LocalCluster, Step, Workflow, parse_workflow
+from mpreg_lab.cells.workflows import notation, syntax
 from mpreg_lab.errors import MpregError, NotationError, WorkflowError
-from mpreg_lab.workflow import notation
-from mpreg_lab.workflow.cells import syntax
 from mpreg_lab.workflow.steps import limits
 from tests.each import each
 

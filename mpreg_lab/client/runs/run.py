@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 from msgspec.structs import replace
 
 from mpreg_lab import files, runtime, terminal
+from mpreg_lab.cells.workflows.export import python_script
 from mpreg_lab.client.blocking import hide_internal_frames, in_a_thread, wait, wait_async
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.deprecation import user_line, warn_caller, warn_deprecated
@@ -46,7 +47,6 @@ from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.values.payload import Payload, add_note, loaded_error, message_of
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.view.summaries.row_texts import alignment_warnings
-from mpreg_lab.workflow.cells.export import python_script
 from mpreg_lab.workflow.model import Group, GrowingWorkflow, Ref, Step, Workflow
 from mpreg_lab.workflow.plan import (
     DEFINE,

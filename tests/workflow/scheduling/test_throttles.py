@@ -13,9 +13,9 @@ import numpy as np
 import pytest
 
 from mpreg_lab import Ref, Step, parse_workflow
+from mpreg_lab.cells.workflows.export import python_script, to_notation
 from mpreg_lab.engine.inline import InlineEngine
 from mpreg_lab.errors import InvalidStepError
-from mpreg_lab.workflow.cells.export import python_script, to_notation
 from mpreg_lab.workflow.record import LEFT_OUT, Fallback
 from mpreg_lab.workflow.scheduling.fallbacks import LeftOutError, with_fallbacks
 from mpreg_lab.workflow.scheduling.retries import asked_delay_s, delay_s

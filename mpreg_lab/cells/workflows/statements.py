@@ -13,6 +13,7 @@ from collections.abc import Collection, Mapping
 from itertools import count
 from typing import Any, TypeVar
 
+from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.types import StepName
 
 from .syntax import (
@@ -22,10 +23,8 @@ from .syntax import (
     Kind,
     PlainPython,
     Source,
-    free_names,
     loops_over_result,
     only_selects,
-    root_of,
     without_options,
 )
 

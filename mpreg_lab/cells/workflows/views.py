@@ -10,8 +10,9 @@ from numbers import Number
 from types import CodeType, ModuleType
 from typing import Any
 
+from mpreg_lab.cells.reading.objects import is_array, overlap
+
 from .flow import Flow, Statement
-from .objects import is_array, overlap
 from .rewriting import only_looks_up
 
 _PLAIN = (list, tuple, dict, str, Number, slice, ModuleType, type(None))

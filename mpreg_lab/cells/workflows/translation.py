@@ -16,6 +16,11 @@ from functools import partial
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+from mpreg_lab.cells.reading import conventions
+from mpreg_lab.cells.reading.effects import position_of
+from mpreg_lab.cells.reading.library_calls import Act
+from mpreg_lab.cells.reading.objects import Trait, has
+from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
 from mpreg_lab.errors import NotationError
 from mpreg_lab.parsing import parse_expression
 from mpreg_lab.types import StepName
@@ -32,12 +37,8 @@ from mpreg_lab.workflow.steps.blocks import (
 )
 from mpreg_lab.workflow.steps.step_options import option_name
 
-from . import conventions
-from .effects import position_of
 from .flow import Flow, Rules, Statement, Version, flow_of
 from .joining import Groups, link, shows
-from .library_calls import Act
-from .objects import Trait, has
 from .outcome import Outcome
 from .rewriting import (
     Options,
@@ -46,7 +47,6 @@ from .rewriting import (
     has_work,
     in_order,
     is_too_long,
-    names_in,
     note_functions,
     statements_of,
     with_calls_apart,
@@ -54,7 +54,7 @@ from .rewriting import (
     with_options,
 )
 from .statements import Statements, at, free_name, is_call
-from .syntax import ITEMS, Assignment, Kind, Line, PlainPython, Source, are_strings, free_names, root_of
+from .syntax import ITEMS, Assignment, Kind, Line, PlainPython, Source, are_strings
 
 Scope = Mapping[str, Any]
 

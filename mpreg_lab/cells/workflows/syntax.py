@@ -13,11 +13,12 @@ import tokenize
 import unicodedata
 import zlib
 from collections import ChainMap
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from types import CodeType, MappingProxyType, ModuleType
 from typing import Any, Literal, NamedTuple, NoReturn, Self, cast
 
+from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.errors import NotationError
 from mpreg_lab.parsing import parse_module
 from mpreg_lab.types import FunctionName, StepName
@@ -242,8 +243,6 @@ UNPACKS = " = …"
 """Follows the names in the text of a step of a line such as `a, b = f()`."""
 ZIP = "<zip>"
 """A name of `zip` that the notebook cannot redefine."""
-
-_COMPREHENSIONS = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 
 
 class Assignment(NamedTuple):
@@ -843,13 +842,6 @@ def _function(parameters: Iterable[str], body: ast.expr) -> ast.Lambda:
     return ast.copy_location(ast.Lambda(arguments, body), body)
 
 
-def root_of(function: ast.expr) -> ast.expr:
-    """Return the first part of a dotted name. For a method of another value, this value."""
-    while isinstance(function, ast.Attribute):
-        function = function.value
-    return function
-
-
 def show_source(function: Any) -> None:
     """Let tracebacks in this process show the source code of a function, if it evaluates an expression."""
     code, text = getattr(function, "__code__", None), getattr(function, "__doc__", None)
@@ -892,28 +884,3 @@ def only_selects(value: ast.expr, steps: Collection[str]) -> bool:
         return False
     targets = {node.id for loop in value.generators for node in ast.walk(loop.target) if isinstance(node, ast.Name)}
     return value.elt.id in targets and any(name.id in steps for name in free_names(value))
-
-
-def free_names(node: ast.AST, bound: frozenset[str] = frozenset()) -> Iterator[ast.Name]:
-    """Yield the names that an expression uses but does not define."""
-    if isinstance(node, ast.Name):
-        if isinstance(node.ctx, ast.Load) and node.id not in bound:
-            yield node
-    elif isinstance(node, ast.Lambda):
-        yield from free_names(node.args, bound)  # Default values are evaluated outside the lambda.
-        args = node.args
-        parameters = [*args.posonlyargs, *args.args, *args.kwonlyargs, args.vararg, args.kwarg]
-        yield from free_names(node.body, bound.union(p.arg for p in parameters if p))
-    elif isinstance(node, _COMPREHENSIONS):
-        first = node.generators[0].iter  # Evaluated outside the comprehension.
-        yield from free_names(first, bound)
-        targets = (name for g in node.generators for name in ast.walk(g.target) if isinstance(name, ast.Name))
-        inner = bound.union(name.id for name in targets if isinstance(name.ctx, ast.Store))
-        for child in ast.iter_child_nodes(node):
-            parts = ast.iter_child_nodes(child) if isinstance(child, ast.comprehension) else [child]
-            for part in parts:
-                if part is not first:
-                    yield from free_names(part, inner)
-    else:
-        for child in ast.iter_child_nodes(node):
-            yield from free_names(child, bound)

@@ -8,10 +8,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 
+from mpreg_lab.cells.reading.library_calls import Act
+from mpreg_lab.cells.reading.objects import has_array_formatter
+from mpreg_lab.cells.reading.seeds import SEEDED, seeded_before
+
 from .flow import Flow, Statement, Version
-from .library_calls import Act
-from .objects import has_array_formatter
-from .seeds import SEEDED, seeded_before
 
 _PATH = re.compile(r"\S*\.[A-Za-z]\w*")
 _FILES = frozenset((Act.READS_FILE, Act.LISTS_FILES, Act.WRITES_FILE))

@@ -11,12 +11,13 @@ from functools import partial, reduce
 from inspect import iscoroutinefunction
 from types import FunctionType, MethodType
 
+from mpreg_lab.cells.reading import conventions
+from mpreg_lab.cells.reading.effects import Effects, Reader
+from mpreg_lab.cells.reading.library_calls import Act
+from mpreg_lab.cells.reading.objects import NOTHING, Existing, Object, Trait, Value, has, reach, union
+from mpreg_lab.cells.reading.scopes import names_in, root_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
-from . import conventions
-from .effects import Effects, Reader
-from .library_calls import Act
-from .objects import NOTHING, Existing, Object, Trait, Value, has, reach, union
 from .refitting import (
     forgets_fits,
     is_bare_fit,
@@ -27,8 +28,7 @@ from .refitting import (
     parameters_of,
     takes_learned,
 )
-from .rewriting import Written, call_place, is_definition, names_in, only_looks_up
-from .syntax import root_of
+from .rewriting import Written, call_place, is_definition, only_looks_up
 
 
 @dataclass(eq=False)

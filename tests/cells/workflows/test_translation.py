@@ -16,11 +16,11 @@ import numpy as np
 import pytest
 
 from mpreg_lab import LocalCluster
+from mpreg_lab.cells.workflows.export import python_script
+from mpreg_lab.cells.workflows.syntax import WITH_ITEMS, Source
+from mpreg_lab.cells.workflows.translation import translate
 from mpreg_lab.errors import NotationError, WorkflowError
 from mpreg_lab.workflow.cache_options import with_cache
-from mpreg_lab.workflow.cells.export import python_script
-from mpreg_lab.workflow.cells.syntax import WITH_ITEMS, Source
-from mpreg_lab.workflow.cells.translation import translate
 from mpreg_lab.workflow.notation import parse, to_notation
 from mpreg_lab.workflow.plan import validate
 
@@ -780,9 +780,9 @@ def test_only_called_functions_of_the_user_are_read_and_only_once(
     ],
 )
 def test_a_loop_that_turns_out_too_long_for_a_fan_out_is_one_step(cluster, notebook, monkeypatch, loop, assigns):
-    for module in ("notation", "growth", "plan", "cells.syntax"):
-        monkeypatch.setattr(f"mpreg_lab.workflow.{module}.MAX_STEPS", 20)
-    monkeypatch.setattr("mpreg_lab.workflow.notation.MAX_FAN_OUT", 20)
+    for module in ("cells.workflows.notation", "workflow.growth", "workflow.plan", "cells.workflows.syntax"):
+        monkeypatch.setattr(f"mpreg_lab.{module}.MAX_STEPS", 20)
+    monkeypatch.setattr("mpreg_lab.cells.workflows.notation.MAX_FAN_OUT", 20)
     execute("def counted(): return range(30)", notebook)
     text = f"{loop}\ny = []\nfor v in x:\n    y.append(heavy(old, v))\nz = max(x[2], len(x)), y"
     expected = execute(text, dict(notebook))

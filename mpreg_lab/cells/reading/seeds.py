@@ -16,8 +16,8 @@ from mpreg_lab.workflow.steps.attributes import attribute_of
 from . import conventions
 from .effects import Reader
 from .library_calls import Act
-from .objects import Definition, Existing
-from .syntax import root_of
+from .objects import Existing
+from .scopes import Definition, root_of
 
 SEEDED = {"random.seed": "random", "np.random.seed": "numpy.random", "torch.manual_seed": "torch"}
 _SEEDING = re.compile(r"[\w.]*seed(_everything|_all)?")

@@ -18,7 +18,6 @@ from .library_calls import ACTS_BY_NAME, Act, LibraryCall
 from .objects import (
     NOTHING,
     Code,
-    Definition,
     Existing,
     Object,
     Trait,
@@ -35,8 +34,8 @@ from .objects import (
     reach,
     union,
 )
+from .scopes import IN_QUERY, Definition, outer_names
 
-_IN_QUERY = re.compile(r"(?<![\w.])@([^\W\d]\w*)")
 _IS_CODE = re.compile(r"\w.*~|\bselect\b.*\bfrom\b", re.I | re.S)
 _WORD = re.compile(r"[^\W\d]\w*")
 _ANY = "*"
@@ -649,7 +648,7 @@ class Reader:
             self._act(Act.NEEDS_FRONTEND)
         for text in sorted(each.text for each in part(call.given) if each.text and not is_builtin):
             if call.name in ("query", "eval"):
-                names += _IN_QUERY.findall(text)
+                names += IN_QUERY.findall(text)
             if _IS_CODE.match(text.strip()):
                 names += _WORD.findall(text)
         for name in names:
@@ -763,30 +762,6 @@ def _is_selection(index: ast.expr) -> bool:
 def position_of(node: ast.expr) -> object:
     """Return what identifies an expression in each syntax tree of a text."""
     return node.lineno, node.col_offset, node.end_lineno, node.end_col_offset
-
-
-def outer_names(node: ast.AST) -> frozenset[str]:
-    """Return the variables that a function or comprehension takes from outside, also in queries."""
-    used, own, shared = set[str](), set[str](), set[str]()
-    todo = list(ast.iter_child_nodes(node))
-    for each in todo:
-        if isinstance(each, Definition | ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp | ast.ClassDef):
-            used |= outer_names(each)
-            own.add(getattr(each, "name", ""))
-            continue
-        todo += ast.iter_child_nodes(each)
-        match each:
-            case ast.Name(ctx=ast.Load()):
-                used.add(each.id)
-            case ast.Name(id=name) | ast.arg(arg=name):
-                own.add(name)
-            case ast.Global() | ast.Nonlocal():
-                shared.update(each.names)
-            case ast.Constant(value=str(text)):
-                used.update(_IN_QUERY.findall(text))
-    for loop in getattr(node, "generators", ())[:1]:
-        shared |= outer_names(ast.Expr(loop.iter))
-    return frozenset(used - own | shared)
 
 
 def _imported(node: ast.Import | ast.ImportFrom) -> Iterator[tuple[str, str]]:

@@ -23,8 +23,7 @@ from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.blocks import is_local, parts_in
 
 from . import conventions
-
-Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
+from .scopes import Definition, global_names
 
 _OF_THE_KERNEL = (
     "mpreg_lab.",
@@ -371,13 +370,6 @@ def definition_of(code: CodeType, _file: str) -> Definition | None:
     found = [node for node in ast.walk(tree) if isinstance(node, Definition)]
     found = [node for node in found if getattr(node, "name", "<lambda>") == code.co_name]
     return found[0] if len(found) == 1 else None
-
-
-@functools.lru_cache(1024)
-def global_names(code: CodeType) -> frozenset[str]:
-    """Return the global variables that the functions in some code name."""
-    names = frozenset(each.argval for each in dis.get_instructions(code) if each.opname.endswith("_GLOBAL"))
-    return names.union(*[global_names(inner) for inner in code.co_consts if type(inner) is CodeType])
 
 
 def may_change(code: CodeType) -> bool:

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from mpreg_lab.cells.workflows.export import python_script
 from mpreg_lab.errors import WorkflowError
 from mpreg_lab.workflow import model
-from mpreg_lab.workflow.cells.export import python_script
 from mpreg_lab.workflow.notation import parse_workflow
 
 untyped: Any = model

@@ -7,11 +7,10 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import reduce
 from types import FunctionType, ModuleType
 
+from mpreg_lab.cells.reading import conventions
+from mpreg_lab.cells.reading.objects import definition_of
+from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
-
-from . import conventions
-from .objects import definition_of
-from .syntax import free_names, root_of
 
 
 def only_fits(

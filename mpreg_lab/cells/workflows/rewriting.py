@@ -14,14 +14,15 @@ from dataclasses import dataclass, field
 from types import ModuleType
 from typing import Any
 
+from mpreg_lab.cells.reading import conventions
+from mpreg_lab.cells.reading.objects import defines
+from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in, root_of
 from mpreg_lab.parsing import parse_module
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
 from mpreg_lab.workflow.steps.step_options import FIRST_OPTIONS, option_name
 
-from . import conventions
-from .objects import defines
 from .statements import at, is_call
-from .syntax import FILENAME, Source, are_strings, free_names, root_of
+from .syntax import FILENAME, Source, are_strings
 
 Options = list[tuple[ast.operator, ast.expr]]
 
@@ -65,10 +66,13 @@ def statements_of(source: Source, namespace: Mapping[str, object]) -> list[Writt
         SyntaxError: If it is not valid Python.
     """
     nodes = _tree(source, has_magics="get_ipython" in namespace).body
-    assigned = {name for node in nodes for name in _assigned(node)}
+    assigned = {name for node in nodes for name in assigned_names(node)}
     # A text of the cell can name a resource.
     assigned -= {
-        name for node in nodes if isinstance(node, ast.Assign) and are_strings(node.value) for name in _assigned(node)
+        name
+        for node in nodes
+        if isinstance(node, ast.Assign) and are_strings(node.value)
+        for name in assigned_names(node)
     }
     found = []
     for node in nodes:
@@ -172,24 +176,6 @@ def _is_option(value: ast.BinOp, namespace: Mapping[str, object], assigned: Coll
     return False
 
 
-def names_in(node: ast.AST) -> set[str]:
-    """Return all names in a statement, except local ones of its expressions."""
-    return {name.id for name in free_names(node)} | set(_assigned(node))
-
-
-def _assigned(node: ast.AST) -> Iterator[str]:
-    match node:
-        case ast.Name(ctx=ast.Store() | ast.Del()):
-            yield node.id
-        case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
-            yield node.name
-        case ast.alias():
-            yield node.asname or node.name.partition(".")[0]
-        case _ if not isinstance(node, ast.comprehension):
-            for child in ast.iter_child_nodes(node):
-                yield from _assigned(child)
-
-
 def is_definition(node: ast.AST, is_small: Callable[[str], bool]) -> bool:
     """Whether a statement only imports, defines, or computes with constants."""
     match node:
@@ -234,7 +220,7 @@ def only_looks_up(statement: ast.Assign) -> bool:
 def note_functions(statements: Sequence[Written], namespace: Mapping[str, object]) -> None:
     """Find the calls that mean a function although a step has its name, as after `clean = clean(raw)`."""
     results: set[str] = set()
-    assigned = {name for each in statements for name in _assigned(each.node)}
+    assigned = {name for each in statements for name in assigned_names(each.node)}
     for each in statements:
         calls = [call.func for call in ast.walk(each.node) if isinstance(call, ast.Call)]
         called = {function.id for function in calls if isinstance(function, ast.Name)}
@@ -245,7 +231,7 @@ def note_functions(statements: Sequence[Written], namespace: Mapping[str, object
         roots = {name.id for name in free_names(each.node) if name in starts}
         # Otherwise, the text uses registered functions, whose names are not known here.
         if all(name in namespace or name in results or hasattr(builtins, name) for name in roots):
-            for name in _assigned(each.node):
+            for name in assigned_names(each.node):
                 known = namespace.get(name, getattr(builtins, name, None))
                 if not callable(known) or getattr(known, "__qualname__", "") != name:
                     results.add(name)
@@ -260,9 +246,9 @@ def in_order(statements: Sequence[Written], defined: Collection[str]) -> tuple[l
     Returns:
         The statements, and the line that uses each name too early.
     """
-    counts = Counter(name for each in statements for name in _assigned(each.node))
+    counts = Counter(name for each in statements for name in assigned_names(each.node))
     simple = [each for each in statements if isinstance(each.node, ast.Assign | ast.Expr)]
-    makers = {name: each for each in simple for name in _assigned(each.node) if counts[name] == 1}
+    makers = {name: each for each in simple for name in assigned_names(each.node) if counts[name] == 1}
     needs = {}
     for each in simple:
         if not isinstance(getattr(each.node, "value", None), ast.Lambda):
@@ -337,7 +323,7 @@ def with_fan_outs(
             as_list = ast.List([ast.Starred(loop.iter, ast.Load())], ast.Load())
             found.append(Written(at(loop, ast.Assign([ast.Name(step, ast.Store())], as_list)), loop=loop))
             items.generators[0].iter = at(loop.iter, ast.Name(step, ast.Load()))
-        targets = set(_assigned(loop))
+        targets = set(assigned_names(loop))
         needs_targets = assigns or any(targets & _reads(later.node) for later in statements[position + 1 :])
         last = next((other for other in reversed(found) if name in names_in(other.node)), None)
         if last is not None and ast.unparse(last.node) == f"{name} = []":
@@ -365,7 +351,7 @@ def with_fan_outs(
 
 def _reads(node: ast.AST) -> set[str]:
     names = {name.id for name in free_names(node)}
-    return names - set(_assigned(node.target)) | _reads(node.iter) if isinstance(node, ast.For) else names
+    return names - set(assigned_names(node.target)) | _reads(node.iter) if isinstance(node, ast.For) else names
 
 
 def _collected(loop: ast.For, namespace: Mapping[str, object]) -> tuple[str, ast.ListComp] | None:

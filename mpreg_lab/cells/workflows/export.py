@@ -18,6 +18,7 @@ from typing import Any
 
 import msgspec
 
+from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.errors import WorkflowError
 from mpreg_lab.parsing import parse_expression
 from mpreg_lab.types import StepName
@@ -38,7 +39,7 @@ from mpreg_lab.workflow.plan import expression_of, map_steps
 from mpreg_lab.workflow.steps.blocks import AFTER, body_of, without_waits
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, StepOption, released_in_cells
 
-from .syntax import UNPACKS, free_names
+from .syntax import UNPACKS
 
 _VERSION = re.compile(r"^(\w+) \(\d+\)")
 _NEEDS = "\n# From the notebook:"

@@ -1,0 +1,97 @@
+"""Which variables a piece of code reads and assigns, by Python's rules of scope."""
+
+from __future__ import annotations
+
+import ast
+import dis
+import functools
+import re
+from collections.abc import Iterator
+from types import CodeType
+
+IN_QUERY = re.compile(r"(?<![\w.])@([^\W\d]\w*)")
+"""A variable in a query of pandas."""
+_COMPREHENSIONS = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
+Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
+
+
+def root_of(function: ast.expr) -> ast.expr:
+    """Return the first part of a dotted name. For a method of another value, this value."""
+    while isinstance(function, ast.Attribute):
+        function = function.value
+    return function
+
+
+def free_names(node: ast.AST, bound: frozenset[str] = frozenset()) -> Iterator[ast.Name]:
+    """Yield the names that an expression uses but does not define."""
+    if isinstance(node, ast.Name):
+        if isinstance(node.ctx, ast.Load) and node.id not in bound:
+            yield node
+    elif isinstance(node, ast.Lambda):
+        yield from free_names(node.args, bound)  # Default values are evaluated outside the lambda.
+        args = node.args
+        parameters = [*args.posonlyargs, *args.args, *args.kwonlyargs, args.vararg, args.kwarg]
+        yield from free_names(node.body, bound.union(p.arg for p in parameters if p))
+    elif isinstance(node, _COMPREHENSIONS):
+        first = node.generators[0].iter  # Evaluated outside the comprehension.
+        yield from free_names(first, bound)
+        targets = (name for g in node.generators for name in ast.walk(g.target) if isinstance(name, ast.Name))
+        inner = bound.union(name.id for name in targets if isinstance(name.ctx, ast.Store))
+        for child in ast.iter_child_nodes(node):
+            parts = ast.iter_child_nodes(child) if isinstance(child, ast.comprehension) else [child]
+            for part in parts:
+                if part is not first:
+                    yield from free_names(part, inner)
+    else:
+        for child in ast.iter_child_nodes(node):
+            yield from free_names(child, bound)
+
+
+def names_in(node: ast.AST) -> set[str]:
+    """Return all names in a statement, except local ones of its expressions."""
+    return {name.id for name in free_names(node)} | set(assigned_names(node))
+
+
+def assigned_names(node: ast.AST) -> Iterator[str]:
+    """Yield the variables that a statement assigns or deletes."""
+    match node:
+        case ast.Name(ctx=ast.Store() | ast.Del()):
+            yield node.id
+        case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
+            yield node.name
+        case ast.alias():
+            yield node.asname or node.name.partition(".")[0]
+        case _ if not isinstance(node, ast.comprehension):
+            for child in ast.iter_child_nodes(node):
+                yield from assigned_names(child)
+
+
+def outer_names(node: ast.AST) -> frozenset[str]:
+    """Return the variables that a function or comprehension takes from outside, also in queries."""
+    used, own, shared = set[str](), set[str](), set[str]()
+    todo = list(ast.iter_child_nodes(node))
+    for each in todo:
+        if isinstance(each, Definition | ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp | ast.ClassDef):
+            used |= outer_names(each)
+            own.add(getattr(each, "name", ""))
+            continue
+        todo += ast.iter_child_nodes(each)
+        match each:
+            case ast.Name(ctx=ast.Load()):
+                used.add(each.id)
+            case ast.Name(id=name) | ast.arg(arg=name):
+                own.add(name)
+            case ast.Global() | ast.Nonlocal():
+                shared.update(each.names)
+            case ast.Constant(value=str(text)):
+                used.update(IN_QUERY.findall(text))
+    for loop in getattr(node, "generators", ())[:1]:
+        shared |= outer_names(ast.Expr(loop.iter))
+    return frozenset(used - own | shared)
+
+
+@functools.lru_cache(1024)
+def global_names(code: CodeType) -> frozenset[str]:
+    """Return the global variables that the functions in some code name."""
+    names = frozenset(each.argval for each in dis.get_instructions(code) if each.opname.endswith("_GLOBAL"))
+    return names.union(*[global_names(inner) for inner in code.co_consts if type(inner) is CodeType])

@@ -1,0 +1,1 @@
+"""Translates the text of a `%%mpreg_workflow` cell into steps, and steps back into text."""

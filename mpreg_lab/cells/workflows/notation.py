@@ -1,0 +1,695 @@
+"""The notation of %%mpreg_workflow cells: `parse` reads a text, and `Draft.build` evaluates it to create the steps.
+
+`translation.py` turns Python into lines of the notation, `statements.py` turns these into assignments, and
+`syntax.py` parses each assignment.
+"""
+
+from __future__ import annotations
+
+import ast
+import dataclasses
+import difflib
+import operator
+import re
+import warnings
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
+from itertools import chain, count, islice
+from types import CodeType, MappingProxyType
+from typing import Any, NamedTuple
+
+import msgspec
+
+from mpreg_lab.cells.reading.scopes import free_names, root_of
+from mpreg_lab.errors import InvalidStepError, NotationError
+from mpreg_lab.types import FunctionName, StepName
+from mpreg_lab.workflow.model import (
+    EACH,
+    Attr,
+    FanOut,
+    Group,
+    GrowingWorkflow,
+    Ref,
+    ReferenceKeyError,
+    Step,
+    Workflow,
+    substitute,
+    wrong_field,
+)
+from mpreg_lab.workflow.parameters import parameters_of, step_with
+from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
+from mpreg_lab.workflow.steps.blocks import AFTER, VALUE, Missing, body_of, with_globals
+from mpreg_lab.workflow.steps.containers import TemporaryList, find
+from mpreg_lab.workflow.steps.limits import MAX_STEPS
+from mpreg_lab.workflow.steps.names import line_of, normal_name
+from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS
+
+from .export import described_cell
+from .export import to_notation as to_notation
+from .outcome import Outcome
+from .reused_items import warning_of_reuse
+from .statements import free_name, items_of
+from .syntax import INNER_STEP, ITEM, ITEMS, KNOWN, ONCE, PART, WITH_ITEMS, ZIP, Line, Source, show_source
+from .syntax import format_error as format_error
+from .translation import Cell, translate
+from .views import views_of
+
+MAX_FAN_OUT = MAX_STEPS
+"""The maximum number of steps of a fan-out. An infinite iterable causes an error instead of an endless loop."""
+
+_ALL_VARIABLES = compile("(lambda: 0).__globals__", "<variables>", "eval")
+
+Evaluate = Callable[[CodeType, Mapping[str, object]], object]
+"""Evaluates code in the notebook. The names in the mapping take precedence, also in nested functions.
+
+The code also uses the function WITH_ITEMS, which returns the variable itself, or references to its items."""
+
+
+class Script(msgspec.Struct, frozen=True):
+    """A workflow and the lines on which its steps are defined.
+
+    Attributes:
+        workflow: The workflow. It is a GrowingWorkflow if a fan-out iterates over a result.
+        lines: The line of each step, from 1. Members of a fan-out have the line of the fan-out.
+        outcome: Where the final values of the variables are.
+    """
+
+    workflow: Workflow
+    lines: dict[StepName, int]
+    outcome: Outcome = msgspec.field(default_factory=Outcome)
+
+
+class Nested(NamedTuple):
+    """A call inside the arguments of a step.
+
+    Attributes:
+        function: The name of the function, such as `score` or `pkg.score`.
+        root: The first part of the name, which must exist in the notebook.
+        line: The line number, from 1.
+        text: The source code of the call.
+        advice: The lines to write so that the call becomes a separate step.
+    """
+
+    function: str
+    root: str
+    line: int
+    text: str
+    advice: tuple[str, ...]
+
+
+class Draft:
+    """A parsed and validated text whose expressions have not been evaluated.
+
+    Attributes:
+        names: The steps and fan-outs in the order of the text, with their lines, from 1.
+        free_names: All other names except functions. They must exist in the notebook or be built-in.
+        undefined: The names that its plain Python uses and the notebook does not have.
+        doubts: Messages about lines that can be read in two ways.
+    """
+
+    def __init__(self, source: Source, cell: Cell) -> None:
+        self.names = {name: line.statement.lineno for name, line in cell.lines.items()}
+        self.free_names, self.doubts = frozenset(cell.free_names - {ZIP}), tuple(dict.fromkeys(source.doubts))
+        self.undefined = frozenset(cell.undefined)
+        self._source, self._cell, self._lines = source, cell, cell.lines
+        self._order = _evaluation_order(source, cell.lines)
+
+    def build(
+        self,
+        evaluate: Evaluate,
+        *,
+        retries: int = 0,
+        backoff_s: float = 0.0,
+        scope: dict[str, Any] | None = None,
+        is_dry: bool = False,
+    ) -> Script:
+        """Return the workflow. Evaluates each expression once, in the order of the lines.
+
+        A fan-out that is used before it is defined is evaluated just before the line that uses it.
+
+        Args:
+            evaluate: Evaluates expressions in the notebook.
+            retries: The number of retries for steps without `retries(n)`.
+            backoff_s: The backoff for these steps.
+            scope: Where imports, definitions and constants run. None: in a copy of the notebook's variables.
+            is_dry: Whether to refuse a cell that would do its work in the notebook.
+
+        Raises:
+            NotationError: If an expression raises an exception, or its value is invalid.
+        """
+        defaults = {"retries": retries, "backoff_s": backoff_s} if retries else {}
+        evaluation = _Evaluation(self._source, self._cell, evaluate, defaults)
+        evaluation.run_first(scope, is_dry=is_dry)
+        evaluation.add_all(self._order)
+        return evaluation.script()
+
+    def nested(self, *, repeated: bool = False) -> Iterator[Nested]:
+        """Yield the calls inside arguments, which run in the notebook, in the order of the lines.
+
+        Args:
+            repeated: Whether to yield only those that are made for each step of a fan-out.
+        """
+        for line in self._lines.values():
+            for call in line.local_calls if line.is_group or not repeated else ():
+                function = ast.unparse(call.func)
+                step = next(name for n in count(1) if (name := f"{function.rpartition('.')[2]}_{n}") not in self.names)
+                advice = _advice(self._source, line, call, step)
+                advice = advice if _is_valid("\n".join(advice)) else advice[:1]
+                root = ast.unparse(root_of(call.func))
+                yield Nested(function, root, call.lineno, self._source.segment(call), advice)
+
+    def __repr__(self) -> str:
+        return f"Draft({', '.join(self.names)})"
+
+
+def parse(
+    text: str,
+    namespace: Mapping[str, object] = MappingProxyType({}),
+    *,
+    assigns: bool = False,
+    earlier: Collection[str] = (),
+) -> Draft:
+    """Parse the text of a cell without evaluating it.
+
+    Args:
+        namespace: The variables of the notebook. Its functions take precedence over options that 0.1.0 did not have.
+        assigns: Whether the variables of the cell are used after it, so that each change in place counts.
+        earlier: The names in `namespace` that are from earlier workflow cells, so that no cluster finds them by name.
+
+    Raises:
+        NotationError: If a line is invalid. Reports the first invalid line.
+    """
+    source = Source(text, namespace)
+    try:
+        return Draft(source, translate(source, namespace, assigns=assigns, earlier=earlier))
+    except SyntaxError as exc:
+        raise source.syntax_error(exc) from exc
+    except (RecursionError, MemoryError) as exc:
+        raise source.too_deep() from exc
+
+
+def _is_valid(text: str) -> bool:
+    try:
+        return parse(text)._cell.flow is None
+    except NotationError:
+        return False
+
+
+def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
+    """Parse a text and evaluate it. Names that are not steps are looked up in `namespace`.
+
+    Raises:
+        NotationError: If a line is invalid, or an expression in it raises an exception.
+    """
+    variables = {normal_name(name): value for name, value in namespace.items()} | dict(namespace)
+
+    def evaluate(code: CodeType, local: Mapping[str, object]) -> object:
+        # A single dict, because nested lambdas and comprehensions cannot access the locals of eval.
+        names = {**variables, WITH_ITEMS: lambda variable, *_keys: variable, **local}
+        return eval(code, names)  # noqa: S307 expressions that the caller wrote
+
+    draft = parse(text, variables)
+    for doubt in draft.doubts:
+        warnings.warn(doubt, stacklevel=2)
+    return draft.build(evaluate)
+
+
+def _evaluation_order(source: Source, lines: Mapping[StepName, Line]) -> list[Line]:
+    """Return the lines in order, but each fan-out before the lines that use it, as they need to know its length."""
+    order: dict[StepName, Line] = {}
+    fan_outs = [line for line in lines.values() if line.is_group]
+
+    def add(line: Line, users: tuple[StepName, ...]) -> None:
+        if line.name in users:
+            ring = " needs ".join(map(repr, [*users[users.index(line.name) :], line.name]))
+            message = f"fan-outs depend on each other: {ring}. Remove one of these references"
+            raise source.error(line.statement, message, step=line.name)
+        for fan_out in fan_outs:
+            if fan_out.name in line.uses.values() and fan_out.name not in order:
+                add(fan_out, (*users, line.name))
+        order[line.name] = line
+
+    for line in lines.values():
+        if line.name not in order:
+            add(line, ())
+    return list(order.values())
+
+
+def _advice(source: Source, line: Line, call: ast.Call, step: str) -> tuple[str, ...]:
+    """Return the call as a step, and the line that uses this step instead. The latter is not always valid notation."""
+    text, value = source.segment(call), line.statement.value
+    if isinstance(value, ast.ListComp) and line.variables.keys() & {name.id for name in free_names(call)}:
+        loops = " ".join(ast.unparse(loop).strip() for loop in value.generators)
+        first = f"{step} = [{text} {loops}]"
+        rest = re.sub(rf"(?<![\w.]){re.escape(text)}", "each", source.segment(value.elt), count=1)
+        if not line.name.isidentifier() or {*re.findall(r"\w+", source.segment(value.elt).replace(text, "", 1))} & {
+            *line.variables,
+            "each",
+        }:
+            return (first,)
+        return first, f"{line.name} = [{rest} for each in {step}]"
+    replaced = re.sub(rf"(?<![\w.]){re.escape(text)}", step, source.segment(line.statement), count=1)
+    return (f"{step} = {text}", replaced)
+
+
+# --- evaluation ---
+
+
+class _InnerStep(NamedTuple):
+    """An expression in an argument that uses results, so that it is a step of its own.
+
+    Attributes:
+        text: The source code.
+        function: The name of the function to call, or a function that evaluates the expression.
+        args, kwargs: Its arguments.
+    """
+
+    text: str
+    function: str | Callable[..., object]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+
+class _UnknownValueError(Exception):
+    """An expression uses a result, but must be known before the run. The message is complete."""
+
+
+def _inner_step(text: str, function: str | Callable[..., object], /, *args: Any, **kwargs: Any) -> object:
+    """Return a step, or the value of the expression if no loop variable in it represents a result."""
+    if not isinstance(function, str) and not _uses_results(args):
+        return function(*args)
+    return _InnerStep(text, function, args, kwargs)
+
+
+def _part(text: str, reference: Callable[[], object], function: Callable[..., object], /, *args: Any) -> object:
+    """Return a reference to a part of a result. If its key is a list or slice, return a step that evaluates it."""
+    try:
+        return reference()
+    except ReferenceKeyError:
+        return _InnerStep(text, function, args, {})
+
+
+def _once() -> Callable[[object, Callable[[], object]], object]:
+    """Return a function that returns the same value for each call with the same key."""
+    known: dict[object, object] = {}
+
+    def value(key: object, function: Callable[[], object]) -> object:
+        if key not in known:
+            known[key] = function()
+        return known[key]
+
+    return value
+
+
+def _known_value(text: str, function: Callable[..., object], /, *args: Any) -> object:
+    """Return the value of an expression that must be known before the run."""
+    if _uses_results(args):
+        raise _UnknownValueError(
+            f"{text} uses the result of a step, which exists only when the workflow runs, "
+            "but this value is needed earlier"
+        )
+    return function(*args)
+
+
+def _uses_results(values: tuple[Any, ...]) -> bool:
+    return bool(find((values,), Ref))
+
+
+class _Evaluation:
+    """Evaluates each line once, and collects the steps.
+
+    Args:
+        source: The text.
+        cell: Its lines.
+        evaluate: Evaluates expressions in the notebook.
+        defaults: Options of the steps that do not have the option `retry`.
+    """
+
+    def __init__(self, source: Source, cell: Cell, evaluate: Evaluate, defaults: Mapping[str, Any]) -> None:
+        lines = cell.lines
+        self._cell = cell
+        self._outcome = dataclasses.replace(cell.outcome, ran_here=bool(cell.first))
+        self._values: dict[str, object] = {}
+        self._scope: dict[str, Any] = {}
+        self._described = ""
+        self._source, self._evaluate, self._defaults = source, evaluate, defaults
+        self._known: dict[StepName, object] = {name: Ref(name) for name in lines}
+        self._groups: dict[StepName, Group] = {}
+        self._calls = 0
+        self._names: set[str] = set(lines)
+        self._made = {name: _LineSteps(line) for name, line in lines.items()}
+
+    def run_first(self, scope: dict[str, Any] | None, *, is_dry: bool) -> None:
+        """Run the statements that belong in the notebook. See `Draft.build`."""
+        flow = self._cell.flow
+        if flow is None:
+            return
+        if is_dry and flow.rules.here:
+            message = f"{flow.rules.reason}, so the lines up to this one would really run. Move them to another cell"
+            raise self._source.error(flow.here[flow.rules.here - 1].node, message)
+        notebook: Any = self._evaluate(_ALL_VARIABLES, {})
+        # Functions keep their scope alive. With all variables of the notebook, it would have all earlier runs.
+        needed = notebook.keys() - {WITH_ITEMS} if flow.rules.here else flow.needed & notebook.keys()
+        names = {"__name__": "__main__"} | {name: notebook[name] for name in needed}
+        if scope is None:
+            scope = names
+            for name in {name for statement in flow.here for name in statement.detached} - flow.made_here.keys():
+                scope[name] = with_globals(scope[name], scope)
+        else:
+            # A rerun looks for functions, and for their global variables, in the notebook.
+            kept = {*flow.latest, *(name for each in flow.steps for name in each.late)}
+            kept.update(name for each in flow.here if each.effects.defined for name in each.effects.assigns)
+            self._outcome.replaced = {name: scope.get(name, Missing()) for name in flow.made_here.keys() - kept}
+        for statement, code in self._cell.first:
+            with self._blaming(statement.node):
+                exec(code, scope)  # noqa: S102  # statements that the caller wrote
+        self._outcome.last = scope.pop(VALUE, self._outcome.last)
+        self._values = {name: scope[name] for name in flow.made_here if name in scope}
+        self._outcome.values = {name: value for name, value in self._values.items() if name not in flow.latest}
+        names = names | self._values
+        used = sorted(self._cell.free_names & names.keys())
+        self._described = described_cell(self._source.text, {name: names[name] for name in used})
+        self._outcome.views = views_of(flow)
+        for view in self._outcome.views:
+            view.constants = {name: names[name] for name in view.reads if name in names and name not in flow.latest}
+        self._scope = names
+        self._make_helpers()
+
+    def _make_helpers(self) -> None:
+        for name, make in self._cell.helpers.items():
+            self._values[name] = make(self._scope)
+            if body := body_of(self._values[name]):
+                body.__doc__ = self._described
+
+    def _local(self, line: Line) -> dict[str, object]:
+        return self._values | {name: self._known[step] for name, step in line.uses.items()}
+
+    def add_all(self, order: Sequence[Line]) -> None:
+        """Evaluate the lines. Each must follow the fan-outs that it uses.
+
+        Raises:
+            NotationError: If an expression raises an exception, or its value is invalid.
+        """
+        done: dict[StepName, _LineSteps] = {}
+        todo = list(reversed(order))
+        while todo:
+            line = todo.pop()
+            made = done[line.name] = self._add_line(self._made[line.name])
+            if made.line is line.whole:
+                # The later lines were compiled for a list of steps, and it has become one step.
+                assert self._cell.with_whole is not None
+                self._cell = self._cell.with_whole(line.name)
+                todo = [each for each in reversed(self._cell.lines.values()) if each.name not in done]
+                self._made = done | {each.name: _LineSteps(each) for each in reversed(todo)}
+                self._known |= {each.name: Ref(each.name) for each in todo}
+                self._names.update(self._made)
+                self._outcome.results = self._cell.outcome.results
+                self._make_helpers()
+
+    def _add_line(self, made: _LineSteps, all_items: object = None) -> _LineSteps:
+        """Evaluate a line, and return its steps or those of its `whole`."""
+        line = made.line
+        local: dict[str, object] = {INNER_STEP: _inner_step, PART: _part, KNOWN: _known_value, ONCE: _once(), ZIP: zip}
+        local |= self._local(line) | {ITEMS: all_items}
+        with self._blaming(line.statement, line.options):
+            if line.items is not None:
+                made.items = line.items if isinstance(line.items, str) else self._items(made, line.items, local)
+                item, count = Ref(made.items, (EACH,)), len(line.variables)
+                local[ITEM] = (item,) if count == 1 else tuple([item[i] for i in range(count)])
+            value: Any = self._evaluate(line.code, local)
+            if line.is_group:
+                value = warning_of_reuse(value, line.statement.lineno)
+            calls: list[Any] = list(islice(value, MAX_FAN_OUT + 1)) if line.is_group else [((), value)]
+            total = self._calls + len(self._made) + len(calls) * (1 + line.inner_steps)
+            if line.whole is not None and line.is_group and total > MAX_STEPS:
+                all_items = [values[0] if len(values) == 1 else values for values, _ in chain(calls, value)]
+        if line.whole is not None and all_items is not None:
+            return self._add_line(_LineSteps(line.whole), all_items)
+        if line.whole is not None and made.items is not None:
+            made.whole = self._add_line(_LineSteps(line.whole), Ref(made.items)).steps[0]
+        if len(calls) > MAX_FAN_OUT:
+            message = f"{line.name!r} would have more than {MAX_FAN_OUT:,} steps. Do more work in each step"
+            raise self._source.error(line.statement.value, message, step=line.name)
+        self._calls += len(calls) if line.items is None else 0
+        if self._calls > MAX_STEPS:
+            message = f"with {line.name!r}, the workflow has more than {MAX_STEPS:,} steps. Split it into several"
+            raise self._source.error(line.statement.value, message, step=line.name)
+        if line.is_group:
+            made.groups[line.name] = []
+        for position, (_, (args, mappings, options)) in enumerate(calls):
+            made.position = position if line.is_group else None
+            made.seen.clear()
+            kwargs = self._merged(line, mappings)
+            if line.inner_steps:
+                args, kwargs = substitute((args, kwargs), partial(self._inner, made), _InnerStep)
+            if line.is_expression:
+                self._describe(args[0], line.text, line)
+            self._add(made, line.name, line.function, args, kwargs, options)
+        if line.is_group:
+            columns = dict(zip(line.variables, zip(*(values for values, _ in calls), strict=True), strict=False))
+            parameters = parameters_of(columns, self._groups.values())
+            for name, steps in made.groups.items():
+                self._groups[name] = Group(name, steps, parameters if len(steps) == len(calls) else {})
+            self._known[line.name] = _Members(self._groups[line.name])
+        if line.key_variables is not None:
+            items = Ref(made.items) if made.items is not None else [_item(line, values) for values, _ in calls]
+            self._known[items_of(line.name)] = items
+        return made
+
+    def script(self) -> Script:
+        """Return the workflow with the steps of all lines, in the order of the text."""
+        lines = self._made.values()
+        steps = tuple([step for made in lines for step in made.steps])
+        groups = tuple([self._groups[name] for made in lines for name in made.groups])
+        fan_outs = tuple([fan_out for made in lines for fan_out in made.fan_outs])
+        returned = self._cell.returned
+        returns = self._unused() if returned is None else self._returns(returned)
+        numbers = {
+            step.name: made.line.statement.lineno
+            for made in lines
+            for step in (*made.steps, *(fan_out.step for fan_out in made.fan_outs))
+        }
+        if fan_outs:
+            return Script(GrowingWorkflow(steps, returns, groups, fan_outs=fan_outs), numbers, self._outcome)
+        return Script(Workflow(steps, returns, groups), numbers, self._outcome)
+
+    # --- steps ---
+
+    def _items(self, made: _LineSteps, code: CodeType, local: Mapping[str, object]) -> StepName:
+        """Add the step whose result is the list of items of a fan-out, and return its name."""
+        values: Any = self._evaluate(code, local)
+        self._describe(values[0], made.line.loops, made.line)
+        name = self._free_name(made.line.loops)
+        self._add(made, name, SENT_FUNCTION, values, {}, {})
+        return name
+
+    def _inner(self, made: _LineSteps, inner: _InnerStep) -> Ref:
+        """Add the step for an expression in an argument, and return a reference to it."""
+        made.seen[inner.text] += 1
+        key = inner.text, made.seen[inner.text]
+        if key not in made.inner:
+            made.inner[key] = self._free_name(inner.text)
+        args, kwargs = substitute((inner.args, inner.kwargs), partial(self._inner, made), _InnerStep)
+        function = inner.function
+        if not isinstance(function, str):
+            self._describe(function, inner.text, made.line)
+            function, args = SENT_FUNCTION, (function, *args)
+        return self._add(made, made.inner[key], FunctionName(function), args, kwargs, {})
+
+    def _describe(self, function: Callable[..., object], text: str, line: Line) -> None:
+        """Store the source code of an expression in its function, which is sent to nodes."""
+        function.__name__, function.__doc__ = text, self._described or self._source.only(line.statement)
+        show_source(function)
+
+    def _free_name(self, text: str) -> StepName:
+        name = free_name(text, self._names)
+        self._names.add(name)
+        return name
+
+    def _merged(self, line: Line, mappings: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+        kwargs: dict[str, Any] = {}
+        for mapping in mappings:
+            for key in mapping.keys() & kwargs.keys():
+                raise self._source.error(line.statement.value, f"the argument {key!r} is given twice", step=line.name)
+            kwargs |= mapping
+        return kwargs
+
+    def _add(
+        self,
+        made: _LineSteps,
+        name: StepName,
+        function: FunctionName,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        options: dict[str, Any],
+    ) -> Ref:
+        """Add a step, and return a reference to it."""
+        line = made.line
+        if made.position is not None:
+            group = made.groups.setdefault(name, [])
+            name = StepName(f"{name}[{made.position}]")
+            group.append(name)
+        defaults = {} if "retries" in line.options else self._defaults
+        if line.after:
+            kwargs = {**kwargs, AFTER: self._ends(line.after)}
+        is_output = line.always_runs and "cache" not in options and line_of(name) == line_of(line.name)
+        if options.get("cache") is False or is_output:
+            options = {**options, "always_run": True}
+        try:
+            step = Step(name, function, args, kwargs, **{**defaults, **options})
+        except (InvalidStepError, TypeError) as exc:  # TypeError: resources that cannot be iterated
+            invalid = isinstance(exc, InvalidStepError)
+            message = str(exc) if invalid else f"step {name!r}: resources must be names of resources"
+            field, demand = wrong_field(exc) or ("", "")
+            if field in line.options:
+                message = f"step {name!r}: {line.written.get(field, field)} takes {demand}"
+            raise self._source.error(line.options.get(field, line.statement.value), message, step=name) from exc
+        if made.items is None:
+            made.steps.append(step)
+            return Ref(name)
+        made.fan_outs.append(FanOut(step, made.items, line.loops, made.whole))
+        return Ref(name, (EACH,))
+
+    def _ends(self, names: Sequence[StepName]) -> list[Ref]:
+        """Return references that wait for steps. No result has their field, so they do not copy it."""
+        steps = [step for name in names for step in (self._groups[name].steps if name in self._groups else [name])]
+        return [Ref(step, (Attr("_"),), "") for step in steps]
+
+    def _unused(self) -> tuple[StepName, ...] | None:
+        """Return the results that no line uses, if they are not simply those of the last steps."""
+        lines = self._cell.lines
+        if not any(line.after for line in lines.values()):
+            return None
+        used = {step for line in lines.values() for step in line.uses.values()}
+        return tuple([name for name in lines if name not in used and not name.startswith(("assert ", "after "))])
+
+    def _returns(self, returned: Line) -> tuple[StepName, ...]:
+        with self._blaming(returned.statement):
+            found: Any = self._evaluate(returned.code, self._local(returned))
+            names = [each.name if isinstance(each, _Members) else each.step for each in found]
+        last, value = list(map(Ref, names)), returned.statement.value
+        if isinstance(value, ast.Tuple):
+            self._outcome.last = tuple(last)
+        else:
+            self._outcome.last = last if isinstance(value, ast.List) else last[0]
+        return tuple(dict.fromkeys(names))
+
+    # --- errors ---
+
+    @contextmanager
+    def _blaming(self, node: ast.stmt | ast.expr, options: Mapping[str, ast.expr] | None = None) -> Iterator[None]:
+        """Convert exceptions of the notebook's code to a NotationError at the expression that raised them."""
+        try:
+            yield
+        except Exception as exc:  # The notebook's code may raise any exception.
+            raise self._raised(exc, node, options or {}) from exc
+
+    def _raised(self, exc: Exception, node: ast.stmt | ast.expr, options: Mapping[str, ast.expr]) -> NotationError:
+        place, frames = None, exc.__traceback__
+        while frames:
+            # A lambda from another cell has different globals.
+            frame = frames.tb_frame
+            is_of_text = is_expression(frame.f_code) or frame.f_code.co_filename.startswith("<cell ")
+            if is_of_text and (not place or frame.f_globals is place.tb_frame.f_globals):
+                place = frames
+            frames = frames.tb_next
+        text = " ".join(str(exc).split())
+        if isinstance(exc, _UnknownValueError):
+            return self._source.error(node, str(exc))
+        message = f"this raised {type(exc).__name__}{': ' if text else ''}{text:.300}"
+        if not place:
+            return self._source.error(node, message)
+        step = None
+        if (
+            isinstance(exc, NameError)
+            and exc.name in self._made
+            and self._made[StepName(str(exc.name))].line.statement is node
+        ):
+            step = exc.name
+            message = f"step {step!r} refers to itself: neither the notebook nor a line above assigns {step!r}"
+        elif isinstance(exc, NameError) and exc.name and not place.tb_next:
+            near = self._near(exc.name, [*place.tb_frame.f_globals, *place.tb_frame.f_locals])
+            message = " ".join(filter(None, [f"{message}.", near, _quotes(exc.name, options)])).removesuffix(".")
+        positions = list(place.tb_frame.f_code.co_positions())[place.tb_lasti // 2]
+        error = self._source.error_inside(node, positions, message)
+        error.step = step
+        return error
+
+    def _near(self, name: str, known: Sequence[str]) -> str:
+        """Return a hint for a name that does not exist in the notebook."""
+        near = difflib.get_close_matches(
+            name, [*(n for n in self._made if n != name), *(n for n in known if not n.startswith("_"))], 1
+        )
+        return f"Did you mean {'the step ' if near[0] in self._made else ''}{near[0]!r}?" if near else ""
+
+
+class _LineSteps:
+    """The steps of a line.
+
+    Attributes:
+        line: The line.
+        steps: The steps, in order. They follow the steps for expressions in their arguments.
+        fan_outs: The templates of steps, if the line is a fan-out over a result.
+        groups: The names of the members, by the name of the fan-out.
+        items: The step whose result is the list of items, for a fan-out over a result.
+        whole: See `FanOut`.
+        inner: The names of the steps for expressions in arguments, by the expression and its number.
+        position: The position of the current call in a fan-out whose number of steps is known. None: there is none.
+        seen: How often each expression has occurred in the arguments of the current call.
+    """
+
+    def __init__(self, line: Line) -> None:
+        self.line = line
+        self.steps: list[Step] = []
+        self.fan_outs: list[FanOut] = []
+        self.groups: dict[StepName, list[StepName]] = {}
+        self.items: StepName | None = None
+        self.whole: Step | None = None
+        self.inner: dict[tuple[str, int], StepName] = {}
+        self.position: int | None = None
+        self.seen = Counter[str]()
+
+
+def _item(line: Line, values: Sequence[object]) -> object:
+    """Return the values of the loop variables for one entry of a dict. Those that its key does not use are None."""
+    used = line.key_variables or ()
+    item = tuple([value if name in used else None for name, value in zip(line.variables, values, strict=True)])
+    return item[0] if len(item) == 1 else item
+
+
+def _quotes(name: str, options: Mapping[str, ast.expr]) -> str:
+    """Return a hint for missing quotation marks, as in `@ gpu` and `| node(worker)`."""
+    strings = {option.value.field: option.value.placeholder for option in STEP_OPTIONS.values() if option.takes_string}
+    for option, placeholder in strings.items():
+        if any(isinstance(part, ast.Name) and part.id == name for part in _names_in(options.get(option))):
+            kind = placeholder.strip('"')
+            return f'A {kind} is a string: "{name}"'
+    return ""
+
+
+def _names_in(option: ast.expr | None) -> Sequence[ast.AST]:
+    """Return the direct values of an option, without the operands of expressions."""
+    return option.elts if isinstance(option, (ast.Tuple, ast.List, ast.Set)) else [option] if option else []
+
+
+class _Members(TemporaryList):
+    """The value of the name of a fan-out while expressions are evaluated."""
+
+    def __init__(self, group: Group) -> None:
+        super().__init__(map(Ref, group.steps))
+        self._group, self.name = group, group.name
+
+    def __getitem__(self, index: Any) -> Any:
+        if isinstance(index, slice):
+            return list(self)[index]
+        if isinstance(index, (str, tuple)):
+            return Ref(step_with(self._group, index if isinstance(index, tuple) else (index,)))
+        count = len(self)
+        if not hasattr(index, "__index__"):
+            raise TypeError(f"{self.name!r} is a list of steps: the index must be an int, not {type(index).__name__}")
+        position = operator.index(index)
+        if not -count <= position < count:
+            raise IndexError(f"{self.name!r} has {count} step{'' if count == 1 else 's'}, but no index {position}")
+        return super().__getitem__(position)
