@@ -103,7 +103,7 @@ __all__ = [
     "validate",
 ]
 
-__version__ = "0.4.0"
+__version__ = "0.6.0.dev0"
 
 _MODULES = {
     "client.aio": ("AsyncClient",),

@@ -185,7 +185,7 @@ def test_the_cached_items_of_a_map_are_used_after_an_upgrade(tmp_path):
         assert statuses == ["cached"] * 18
 
 
-@pytest.mark.parametrize("fixture", ["format-4-ranges", "format-5-ranges", "66c23634-loops"])
+@pytest.mark.parametrize("fixture", ["format-4-ranges", "format-5-ranges", "66c23634-loops", "8728cc5a-loops"])
 def test_the_ranges_of_store_4_can_be_read_and_run_again(fixture, tmp_path):
     with LocalCluster(1, store=copy_of_store(fixture, tmp_path)) as cluster:
         cluster.register(lambda x: x * x, name="square")
@@ -205,9 +205,10 @@ def test_the_ranges_of_store_4_can_be_read_and_run_again(fixture, tmp_path):
             assert objects.rerun()["predict"] == objects["predict"]
 
 
-def test_the_items_of_apply_and_joblib_can_be_read_and_run_again(tmp_path):
+@pytest.mark.parametrize("fixture", ["66c23634-loops", "8728cc5a-loops"])
+def test_the_items_of_apply_and_joblib_can_be_read_and_run_again(fixture, tmp_path):
     saved = [squares(40), [False, True], [11, 41, 91], [6, 60], [(0, 40), (1, 20)], [[0], [1], [4], [9], [16]]]
-    with LocalCluster(1, store=copy_of_store("66c23634-loops", tmp_path)) as cluster:
+    with LocalCluster(1, store=copy_of_store(fixture, tmp_path)) as cluster:
         for run, results in zip(cluster.runs[4:], saved, strict=True):
             assert [run[name] for name in run.record.steps] == results
             if HAS_THIS_PYTHON:

@@ -8,7 +8,7 @@ import pytest
 
 from tests.stored.hits import FOLDER, WAYS, answers_in, fixture_of, run_in
 
-RELEASES = ["66c23634"]
+RELEASES = ["66c23634", "8728cc5a"]
 
 
 def without_stamps(results):
