@@ -21,6 +21,7 @@ MAY_NAME = {
     *(
         "values.copies.class_rules",
         "engine.settings.caller_context",
+        "engine.settings.process_marks",
         "engine.settings.process_settings",
         "node.execution.process_state",
     ),
@@ -45,7 +46,7 @@ MAY_NAME = {
         "values.mappings",
         "workflow.parameters",
     ),
-    *("values.comparing.differing_parts", "engine.calling.copied_generators"),
+    *("values.comparing.differing_parts", "values.comparing.lasting", "engine.calling.copied_generators"),
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
     # Below the adapters too. They have tables of public names, for reading cells.
     *("cells.reading.conventions", "cells.reading.seeds", "cells.reading.objects", "workflow.steps.blocks"),

@@ -14,7 +14,9 @@ from mpreg_lab.values.copies.class_rules import Rules
 
 
 def rules_for(kind: type) -> Rules | None:
-    """Return the rules for figures."""
+    """Return the rules for figures, and for their registries of callbacks, which count their pickles."""
+    if (kind.__module__, kind.__name__) == ("matplotlib.cbook", "CallbackRegistry"):
+        return Rules(lasting=lambda _: ())
     is_figure = any((base.__module__, base.__name__) == ("matplotlib.figure", "Figure") for base in kind.__mro__)
     return Rules(reduce=_reduce_figure) if is_figure else None
 
@@ -50,6 +52,17 @@ class _Png:
         return type(None), ()
 
 
+def open_figures() -> list[object]:
+    """Return a summary of the figures that pyplot has open, which changes when something is added or labelled."""
+    managers = sys.modules["matplotlib._pylab_helpers"].Gcf.get_all_fig_managers()
+    figures = sorted((manager.canvas.figure for manager in managers), key=id)
+    return [(id(figure), len(figure.get_children()), *map(_summary, figure.axes)) for figure in figures]
+
+
+def _summary(axes: Any) -> object:
+    return len(axes.get_children()), axes.get_title(), axes.get_xlabel(), axes.get_ylabel()
+
+
 # --- parameters -----------------------------------------------------------------------------------------------------
 
 _OF_THE_FRONTEND = ("backend", "backend_fallback", "interactive")
@@ -66,6 +79,14 @@ def parameters() -> dict[str, Any]:
     found[_COLORS] = {
         code: named[code] for code, color in matplotlib.colors.BASE_COLORS.items() if named[code] is not color
     }
+    return found
+
+
+def style() -> dict[str, Any]:
+    """Return `parameters` without those that pyplot sets when it draws for the first time."""
+    found = parameters()
+    for name in _OF_THE_FRONTEND:
+        found.pop(name, None)
     return found
 
 

@@ -241,6 +241,11 @@ def float_format() -> Any:
     return tree.get("display", _NONE).get("float_format")
 
 
+def all_options() -> tuple[Options, Any]:
+    """Return `options` and `float_format`."""
+    return options(), float_format()
+
+
 def called_to_set_option() -> tuple[Any, str]:
     """Return the module and the name of a function that `set_option` calls, and `get_option` does not.
 

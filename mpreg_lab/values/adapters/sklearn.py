@@ -1,4 +1,4 @@
-"""scikit-learn. Each thread has its own configuration. Its objects need no rules."""
+"""scikit-learn. Each thread has its own configuration. Its trees of neighbours count their queries."""
 
 from __future__ import annotations
 
@@ -6,7 +6,14 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+from mpreg_lab.values.copies.class_rules import Rules
 from mpreg_lab.values.inspection.libraries import imported
+
+
+def rules_for(kind: type) -> Rules | None:
+    """Return the rules for `KDTree` and `BallTree`."""
+    is_tree = kind.__module__.startswith("sklearn.neighbors.") and hasattr(kind, "get_n_calls")
+    return Rules(lasting=lambda tree: tuple(tree.get_arrays())) if is_tree else None
 
 
 def settings() -> dict[str, Any]:

@@ -319,7 +319,7 @@ class _Reader:
                 return _joined(b"many sets", self._of(kind), self._of_plain(list(map(sorted, items))))
             if not self._reads_data and (inner := _parts_with_code(items[1:], kind)) is not None:
                 return _joined(self._of(items[0]), self._of_items(inner))
-            if (reduced := _reduced_items(items, kind)) is not None:
+            if (reduced := self._reduced(items, kind)) is not None:
                 self._temporary.append(reduced)
                 return _joined(b"many objects", self._of(kind), self._of_group(reduced))
         addresses = list(map(id, items))
@@ -366,7 +366,7 @@ class _Reader:
         if kind is MethodType and self._reads_data:
             value = _with_function_of_class(value)
         try:
-            contents = _contents(value, kind, with_lazy=not self._reads_data or self._snapshots is not None)
+            contents = self._contents_of(value, kind)
         except RecursionError:
             raise
         except Exception:  # noqa: BLE001 - runs code of the value's class; the step then counts as changed
@@ -380,6 +380,12 @@ class _Reader:
             self._libraries.add(module_of(kind).partition(".")[0])
             return self._of_items(tuple(contents))
         return _joined(b"object", self._of(kind), self._of_items(tuple(contents)))
+
+    def _contents_of(self, value: Any, kind: type) -> Iterable[Any]:
+        return _contents(value, kind, with_lazy=not self._reads_data or self._snapshots is not None)
+
+    def _reduced(self, items: list[Any], kind: type) -> list[Any] | None:
+        return _reduced_items(items, kind)
 
     def _of_reference(self, value: Any, kind: type) -> bytes:
         name, library = _named(value, kind)
@@ -540,11 +546,14 @@ def _reduced_items(items: list[Any], kind: type) -> list[Any] | None:
     return list(map(operator.itemgetter(slice(3)), reduced))
 
 
-def _contents(value: Any, kind: type, *, with_lazy: bool) -> Iterable[Any]:
+def _contents(
+    value: Any, kind: type, *, with_lazy: bool, state_of: Callable[[Any, Any], Any] | None = None
+) -> Iterable[Any]:
     """Return the values that determine an object, apart from its type. Raises any exception if it has none.
 
     Args:
         with_lazy: Whether attributes count that were only filled because they were read.
+        state_of: Receives the object and the state from its pickle, and returns the part of it that counts.
     """
     if (contents := _CONTENTS.get(kind)) is not None:
         return contents(value)
@@ -586,6 +595,8 @@ def _contents(value: Any, kind: type, *, with_lazy: bool) -> Iterable[Any]:
         state = {key: item for key, item in state.items() if key != "_stop_words_id"}
     if type(state) is dict and not with_lazy:
         state = without_traffic(kind, without_derived(value, state, _apart_from))
+    if state_of is not None:
+        state = state_of(value, state)
     state = None if type(state) is dict and not state else state
     if loses_attributes(kind):
         state = state, lost_attributes(value)

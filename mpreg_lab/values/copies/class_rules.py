@@ -19,7 +19,7 @@ from mpreg_lab.workflow.steps.notices import NoticeKind
 from .step_warnings import warn_of_step
 
 _T = TypeVar("_T")
-_ADAPTED = frozenset(("matplotlib", "numpy", "pandas", "pint", "polars", "pyarrow", "torch"))
+_ADAPTED = frozenset(("matplotlib", "numpy", "pandas", "pint", "polars", "pyarrow", "scipy", "sklearn", "torch"))
 _NEVER_REDUCED = (type(None), bool, int, float, str, bytes, bytearray, list, tuple, dict, set, frozenset, object, type)
 
 
@@ -36,6 +36,7 @@ class Rules:
         copy: Copies an object, with a memo of `copying`.
         is_sole_owner: Whether nothing else can reach the parts of an object, so that a result needs no copy.
         contents: Returns the arrays and other values by which an object is compared, or None.
+        lasting: Returns the values that tell whether an object has changed, if reading it changes its pickle.
         size: Estimates the bytes of an object, with a function that does so for a collection. May return None.
         is_flat: Whether an object consists of a few buffers, and can certainly be pickled.
         has_no_code: Whether an object certainly holds no functions, classes or objects of the user.
@@ -50,6 +51,7 @@ class Rules:
     copy: Callable[[Any, Any], Any] | None = None
     is_sole_owner: Callable[[Any], bool] | None = None
     contents: Callable[[Any], tuple[Any, ...] | None] | None = None
+    lasting: Callable[[Any], tuple[Any, ...]] | None = None
     size: Callable[[Any, Callable[[Collection[Any]], int]], int | None] | None = None
     is_flat: Callable[[Any], bool] = _no
     has_no_code: Callable[[Any], bool] = _no

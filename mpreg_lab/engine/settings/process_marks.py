@@ -1,0 +1,136 @@
+"""Notes the settings, the open figures and the global generators of this process, to tell which have changed."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import sys
+import warnings
+from collections.abc import Callable, Collection
+from functools import cache, partial
+from typing import Any, Literal, NamedTuple
+
+from mpreg_lab.patches import after_import
+from mpreg_lab.system.environment import variables
+from mpreg_lab.values.copies.class_rules import adapter
+from mpreg_lab.values.copies.differences import generator_state
+from mpreg_lab.values.inspection.libraries import imported
+
+from .caller_context import CallerContext
+
+Kind = Literal["generator", "setting", "figure"]
+
+
+class _Probe(NamedTuple):
+    """Reads one part of the process.
+
+    Attributes:
+        module: The module that it needs, and that `read` receives.
+        setters: If imports change this part too: the names with which code of the user does so.
+    """
+
+    name: str
+    kind: Kind
+    module: str
+    read: Callable[[Any], object]
+    setters: tuple[str, ...] = ()
+
+
+def _numpy_state(module: Any) -> object:
+    state = module.get_state(legacy=False)
+    numbers = {name: item.tobytes() if hasattr(item, "tobytes") else item for name, item in state["state"].items()}
+    return state | {"state": numbers}
+
+
+_FILTERS = _Probe(
+    "warnings.filters",
+    "setting",
+    "warnings",
+    lambda _: list(warnings.filters),
+    ("filterwarnings", "simplefilter", "resetwarnings"),
+)
+_PROBES = (
+    _Probe("random", "generator", "random", lambda module: module.getstate()),
+    _Probe("numpy.random", "generator", "numpy.random", _numpy_state),
+    _Probe("torch", "generator", "torch", lambda module: generator_state(module.default_generator)),
+    _Probe("rcParams", "setting", "matplotlib", lambda _: adapter("matplotlib").style()),
+    _Probe("pandas options", "setting", "pandas", lambda _: adapter("pandas").all_options()),
+    _Probe("os.environ", "setting", "os", lambda _: dict(variables()), ("environ", "putenv", "load_dotenv")),
+    _Probe("the working directory", "setting", "os", lambda _: os.getcwd()),  # noqa: PTH109  # A Path is slower.
+    _Probe("sys.path", "setting", "sys", lambda _: list(sys.path), ("path",)),
+    _Probe("the level of logging", "setting", "logging", lambda _: logging.root.level, ("basicConfig", "setLevel")),
+    _Probe("figure", "figure", "matplotlib.pyplot", lambda _: adapter("matplotlib").open_figures()),
+)
+
+_after_import: dict[str, object] = {}
+"""The marks of the libraries that were imported while a check was open, before code could use them."""
+
+
+class ProcessMarks:
+    """The state of the process, as the current thread or step sees it now.
+
+    Args:
+        names: The names of variables and attributes in the code that will run.
+    """
+
+    def __init__(self, names: Collection[str]) -> None:
+        self._named = {probe for probe in (*_PROBES, _FILTERS) if any(name in names for name in probe.setters)}
+        # Libraries change the filters for a moment, also on other threads.
+        self._probes = (*_PROBES, _FILTERS) if _FILTERS in self._named else _PROBES
+        self._marks = {}
+        for probe in self._probes:
+            if imported(probe.module) is None:
+                _read_after_import(probe)
+            else:
+                self._marks[probe.name] = _read(probe)
+        self._of_context = _settings_of_context()
+        self._modules = len(sys.modules)
+
+    def changes(self) -> list[tuple[str, Kind]]:
+        """Return the names and kinds of the parts that have changed."""
+        has_imported = len(sys.modules) != self._modules
+        found: list[tuple[str, Kind]] = []
+        for probe in self._probes:
+            if imported(probe.module) is None or (has_imported and probe.setters and probe not in self._named):
+                continue
+            mark = _read(probe)
+            if _differ(self._marks.get(probe.name, _after_import.get(probe.name, mark)), mark):
+                found.append((probe.name, probe.kind))
+        settings = _settings_of_context()
+        if settings != self._of_context:
+            before = json.loads(self._of_context or "{}")
+            after = json.loads(settings or "{}")
+            changed = [name for name in before | after if name != "pandas" and before.get(name) != after.get(name)]
+            found += [(f"the settings of {name}", "setting") for name in changed]
+        return found
+
+
+def _read(probe: _Probe) -> object:
+    try:
+        return probe.read(sys.modules[probe.module])
+    except Exception:  # noqa: BLE001  # The directory can be deleted, and libraries change their internals.
+        return None
+
+
+def _differ(before: object, after: object) -> bool:
+    try:
+        return bool(before != after)
+    except Exception:  # noqa: BLE001  # A setting has become an object such as an array.
+        return True
+
+
+def _settings_of_context() -> str:
+    try:
+        return CallerContext().settings
+    except Exception:  # noqa: BLE001  # Another thread can be importing one of the libraries.
+        return ""
+
+
+@cache
+def _read_after_import(probe: _Probe) -> None:
+    after_import(probe.module, partial(_note_import, probe))
+
+
+def _note_import(probe: _Probe, _: object) -> None:
+    _after_import[probe.name] = _read(probe)

@@ -1,0 +1,23 @@
+"""SciPy. A sparse matrix sorts its entries, and adds those at the same place, when an operation needs that."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from mpreg_lab.values.copies.class_rules import Rules
+
+
+def rules_for(kind: type) -> Rules | None:
+    """Return the rules for the sparse formats that have no fixed order."""
+    is_sparse = kind.__module__.startswith("scipy.sparse.") and hasattr(kind, "sum_duplicates")
+    return Rules(lasting=_sorted_entries) if is_sparse else None
+
+
+def _sorted_entries(matrix: Any) -> tuple[Any, ...]:
+    if not matrix.has_canonical_format:
+        matrix = matrix.copy()
+        matrix.sum_duplicates()
+    if matrix.format != "coo":
+        return matrix.shape, matrix.data, matrix.indptr, matrix.indices
+    places = matrix.coords if hasattr(matrix, "coords") else (matrix.row, matrix.col)
+    return matrix.shape, matrix.data, *places
