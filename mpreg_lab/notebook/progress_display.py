@@ -80,8 +80,9 @@ class ProgressDisplay:
 
     def display(self) -> None:
         """Add the line to the current cell."""
-        # Without text, because the output below has it.
-        display(self.box._repr_mimebundle_() | {"text/plain": ""}, raw=True)  # type: ignore[no-untyped-call]
+        # The containers of ipywidgets 7 cannot return this. It has no text, because the output below has it.
+        view = {"version_major": 2, "version_minor": 0, "model_id": self.box.model_id}
+        display({"application/vnd.jupyter.widget-view+json": view, "text/plain": ""}, raw=True)  # type: ignore[no-untyped-call]
         self.update()
 
     def follow(self, progress: Progress) -> None:

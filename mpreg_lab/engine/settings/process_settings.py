@@ -191,10 +191,12 @@ class Follower:
 
 
 def _replace_display(module: Any) -> list[Patch]:
-    return [Patch(module, "display", lambda _: display)]
+    return [Patch(module, "display", lambda _: display)] if "display" in vars(module) else []
 
 
-_imported_display = Patches({"IPython.core.display_functions": _replace_display, "IPython.display": _replace_display})
+_WITH_DISPLAY = ("IPython.display", "IPython.core.display_functions", "IPython.core.display")
+"""IPython 7 defines the function in the last one."""
+_imported_display = Patches(dict.fromkeys(_WITH_DISPLAY, _replace_display))
 
 
 class _Stream:
