@@ -14,6 +14,7 @@ from types import FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 
 from mpreg_lab.values.copies.class_rules import adapter
+from mpreg_lab.values.copies.reducers import attributes_of
 from mpreg_lab.values.inspection.libraries import is_library, is_of_library, module_of
 
 from .duckdb import literals_in
@@ -109,5 +110,5 @@ class Named:
         is_opaque = package in _OF_DATA or (package in sys.stdlib_module_names and kind is not SimpleNamespace)
         if issubclass(kind, type) or (is_opaque and is_library(package)):
             return ()
-        state = object.__getstate__(value)
-        return state if type(state) is tuple else [state]
+        # Not `object.__getstate__`, which calls `__getattr__` for empty slots. That can raise, or fill them.
+        return attributes_of(value)

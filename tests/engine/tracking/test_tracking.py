@@ -33,6 +33,7 @@ import pytest
 from polars import read_csv as polars_read_csv
 
 from mpreg_lab.engine.tracking import FileWatch, digests, file_changes, keep_digests_in
+from mpreg_lab.engine.tracking.named import Named
 from mpreg_lab.values.comparing.parts import Parts
 from tests.engine.observing import observe
 
@@ -565,3 +566,16 @@ def test_an_unchanged_file_is_read_once_also_by_a_later_program(folder, monkeypa
 def test_the_functions_of_os_are_the_original_ones_between_steps():
     observe(os.path.exists, "data")
     assert os.stat is sys.modules[os.name].stat
+
+
+def test_the_search_for_paths_does_not_fill_empty_slots():
+    class Lazy:
+        __slots__ = ("connection", "path")
+
+        def __getattr__(self, name):  # as the listeners of an engine of SQLAlchemy
+            raise TypeError(f"cannot create {name}")
+
+    lazy = Lazy()
+    lazy.path = "shop.db"
+
+    assert "shop.db" in Named(lazy).texts
