@@ -9,14 +9,20 @@ import sys
 import tomllib
 from pathlib import Path
 
+import nbformat
 import pytest
+from nbformat.v4 import new_code_cell, new_notebook
 
 from scripts import binder, kernels
 from tests.environments import ROOT, UV, environment
+from tests.limited_service import LimitedService
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # They install libraries.
 
-COLAB = ("ipykernel==6.17.1", "ipython==7.34.0", "ipywidgets==7.7.1", "pandas==2.2.2", "matplotlib==3.10.0")
+COLAB = (
+    *("ipykernel==6.17.1", "ipython==7.34.0", "ipywidgets==7.7.1"),
+    *("pandas==2.2.2", "matplotlib==3.10.0", "psutil==5.9.5"),
+)
 TESTED = (
     "tests/cells/workflows/test_notation.py",
     "tests/values/test_payload.py",
@@ -83,19 +89,53 @@ def test_dask_clusters_work_with_the_lowest_version_of_distributed(tmp_path: Pat
 
 
 def test_tutorials_run_with_the_libraries_of_colab(tmp_path: Path):
-    home = environment(tmp_path / "colab", "notebook", *COLAB, "nbclient")
+    home = environment(tmp_path / "colab", "notebook,examples,dask,profile,test", *COLAB, "nbclient")
     notebooks = [ROOT / "notebooks" / name for name in ("01_first_workflow.ipynb", "09_resources_and_routing.ipynb")]
-    inside = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    own = tmp_path / "own.ipynb"
+    cells = [
+        "%load_ext mpreg_lab\n%mpreg start 2 --processes\nimport time, mpreg_lab, pandas as pd",
+        "mpreg_lab.parallel_map(time.sleep, [1.5, 1.5])",
+        "%%mpreg_workflow --assign\ntable = pd.DataFrame({'sold': [1]})\ndisplay(table);",
+    ]
+    nbformat.write(new_notebook(cells=list(map(new_code_cell, cells))), own)
+    inside = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "MPREG_PROGRESS")}
 
-    done = subprocess.run(
-        [home / "jupyter", "execute", "--timeout=120", *notebooks],
-        env=inside | {"PATH": f"{home}{os.pathsep}{os.environ['PATH']}"},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    for arguments in (notebooks, ["--inplace", own]):
+        done = subprocess.run(
+            [home / "jupyter", "execute", "--timeout=120", *arguments],
+            env=inside | {"PATH": f"{home}{os.pathsep}{os.environ['PATH']}"},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 0, done.stderr[-3000:]
 
-    assert done.returncode == 0, done.stderr[-3000:]
+    _, loop, step = [[output.get("data", {}) for output in cell.outputs] for cell in nbformat.read(own, 4).cells]
+    assert "application/vnd.jupyter.widget-view+json" in loop[0]
+    assert loop[1]["text/plain"].startswith("sleep: 2 of 2 done")
+    assert any("<th>sold</th>" in forms.get("text/html", "") and "sold" in forms["text/plain"] for forms in step)
+
+
+def test_errors_of_aiohttp_keep_their_class_on_processes(tmp_path: Path):
+    home = environment(tmp_path / "aiohttp", "test", "aiohttp")
+    program = """
+import sys, aiohttp, mpreg_lab
+
+async def ask(url):
+    async with aiohttp.ClientSession(raise_for_status=True) as session:
+        await session.get(url)
+
+with mpreg_lab.LocalCluster(1, processes=True) as cluster:
+    error = cluster.submit(ask, sys.argv[1]).exception()
+print(type(error).__name__, error.status, error.headers["retry-after"], error.request_info.method)
+"""
+
+    with LimitedService(at_once=0, per_second=1, work_s=0) as service:
+        done = subprocess.run(
+            [home / "python", "-c", program, service.url], capture_output=True, text=True, check=False
+        )
+
+    assert done.stdout.split() == ["ClientResponseError", "429", "1", "GET"], done.stderr[-3000:]
 
 
 def test_waiting_cells_work_with_the_oldest_kernel():

@@ -10,6 +10,7 @@ from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import UNSENDABLE_REMEDY, FunctionError
 from mpreg_lab.node.functions import Function
 from mpreg_lab.types import FunctionName, Resource
+from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
 
 from .shared_buffers import with_shared_buffers
@@ -80,6 +81,6 @@ class SentFunctions:
     def _as_code(self) -> Payload:
         """The functions for nodes that cannot import their module, such as a script."""
         try:
-            return Payload.as_code(self.functions, *{function.__module__ for function in self.functions.values()})
+            return Payload.as_code(self.functions, *set(map(module_of, self.functions.values())))
         except CannotTravelError as exc:
             raise FunctionError(f"a function cannot be sent to the process of a node as code: {exc}") from exc

@@ -28,7 +28,7 @@ from weakref import WeakKeyDictionary, finalize
 
 from msgspec import Struct
 
-from mpreg_lab.values.inspection.compiled import may_be_compiled_function, name_of_compiled
+from mpreg_lab.values.inspection.compiled import may_be_compiled_function, name_of_compiled, name_without_module
 from mpreg_lab.values.inspection.dropped_attributes import is_unknown_to_base, may_drop_attributes
 from mpreg_lab.values.inspection.libraries import is_library, is_variable_of_module, own_variable
 from mpreg_lab.workflow.steps.notices import NoticeKind
@@ -106,6 +106,8 @@ def registered_reducer(kind: type) -> Reducer | None:
 def _find_reducer(kind: type) -> Reducer | None:
     if registration_of(kind) is not None and (own := rules_of(kind).reduce) is not None:
         return own
+    if (kind.__module__, kind.__name__) == ("numpy", "ufunc"):
+        return _reduce_ufunc
     if registered_reducer(kind) is not None or issubclass(kind, type):
         return None
     if is_connection_class(kind):
@@ -205,6 +207,16 @@ def reduce_compiled(function: Any) -> Any:
     if name is None:
         return NotImplemented
     from pkgutil import resolve_name  # Few programs need it.
+
+    return resolve_name, (name,)
+
+
+def _reduce_ufunc(function: Any) -> Any:
+    """Those of SciPy have no module. Pickle would take any that has imported them, even the user's program."""
+    name = name_without_module(function)
+    if name is None:
+        return NotImplemented
+    from pkgutil import resolve_name  # as in `reduce_compiled`
 
     return resolve_name, (name,)
 

@@ -13,6 +13,7 @@ from typing import Any
 _OF_PYTHON = (FunctionType, type, staticmethod, weakref.ref)
 _names: dict[int, tuple[Any, str]] = {}
 """The functions that were found, by address. A search takes milliseconds."""
+_without_module: dict[int, tuple[Any, str]] = {}
 
 
 def may_be_compiled_function(kind: Any) -> bool:
@@ -39,6 +40,27 @@ def name_of_compiled(function: Any) -> str | None:
     if (name := _search(function)) is not None:
         _names[id(function)] = function, name
     return name
+
+
+def name_without_module(function: Any) -> str | None:
+    """Return "module:name" for a compiled function that has a name, but no `__module__`. None for other functions."""
+    if hasattr(function, "__module__"):
+        return None
+    if (known := _without_module.get(id(function))) is not None:
+        return known[1]
+    # A module is listed after those that it imports, so the first one has defined the function.
+    holders = {
+        name: str(vars(module).get("__file__"))
+        for name, module in sys.modules.copy().items()
+        if isinstance(module, ModuleType) and vars(module).get(function.__name__) is function
+    }
+    origin = next((name for name, file in holders.items() if file.endswith(tuple(EXTENSION_SUFFIXES))), None)
+    if origin is None:
+        return None
+    # The outermost package that offers it, because private modules change between versions.
+    public = min([name for name in holders if f"{origin}.".startswith(f"{name}.")], key=len)
+    _without_module[id(function)] = function, f"{public}:{function.__name__}"
+    return _without_module[id(function)][1]
 
 
 def _search(function: Any) -> str | None:

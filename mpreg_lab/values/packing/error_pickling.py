@@ -14,10 +14,11 @@ from types import CodeType, TracebackType
 from typing import Any
 
 from mpreg_lab.errors import RemoteError
-from mpreg_lab.values.copies.reducers import exception_parts, set_chain, set_exception_state
+from mpreg_lab.values.copies.reducers import set_chain, set_exception_state
 from mpreg_lab.values.unpickling import Packed, loads
 
 from .code_pickling import code_pickler
+from .http_errors import sendable_parts
 
 
 def message_of(error: BaseException) -> str:
@@ -94,7 +95,7 @@ def _blob(error: BaseException, under_way: set[int]) -> bytes:
     """Pickle the exception without the attributes that are set afterwards. Empty if it cannot be restored."""
     under_way.add(id(error))
     try:
-        blob = _dump_error(exception_parts(error), under_way)
+        blob = _dump_error(sendable_parts(error), under_way)
         return blob if type(_from_parts(*loads((blob, ())))) is type(error) else b""
     except Exception:  # noqa: BLE001 - runs code of the exception's class
         return b""
@@ -124,7 +125,7 @@ def _set_state(error: BaseException, state: tuple[list[str], Any, Any, Any, bool
 
 def reduce_contained_error(error: BaseException) -> tuple[Any, ...]:
     """Take apart an exception that is a part of a value. Its causes become RemoteErrors if they cannot be pickled."""
-    make, args, state = exception_parts(error)
+    make, args, state = sendable_parts(error)
     causes = error.__cause__, error.__context__
     blob = b"" if causes == (None, None) else _dump_error(causes, {id(error)})
     chain = blob, error.__suppress_context__, _frames(error.__traceback__)

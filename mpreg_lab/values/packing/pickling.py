@@ -6,6 +6,7 @@ import functools
 import io
 import pickle
 from collections.abc import Callable, Mapping, Sequence
+from types import FunctionType
 from typing import Any
 from weakref import getweakrefcount
 
@@ -135,10 +136,13 @@ class _ByName(ValuePickler):
     """Gives up at the first class that must be sent as code, instead of pickling all of its objects in vain."""
 
     def reducer_override(self, obj: Any) -> Any:
-        reducer = reducer_of(type(obj))
+        kind = type(obj)
+        reducer = reducer_of(kind)
         if reducer is not None:
             return reduce_contained_error(obj) if reducer is reduce_exception else reducer(obj)
-        if issubclass(type(obj), type) and is_always_code(module_of(obj)):
+        if issubclass(kind, type) and is_always_code(module_of(obj)):
+            raise pickle.PicklingError(obj)
+        if kind is FunctionType and obj.__module__ is None:  # Pickle would name any module that has it.
             raise pickle.PicklingError(obj)
         return NotImplemented
 

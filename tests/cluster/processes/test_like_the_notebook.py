@@ -8,6 +8,7 @@ import os
 import ssl
 import subprocess
 import sys
+import types
 import warnings
 
 import numpy as np
@@ -217,6 +218,23 @@ def test_a_compiled_function_that_pickle_refuses_travels_by_name_and_is_cached(c
     assert list(cached.map(dnrm2, [[3.0, 4.0]])) == [5]
     assert [step.status for step in cluster.runs[-1].record.steps.values()] == ["cached"]
     assert cluster.submit(lambda: dasum).result() is dasum
+
+
+def test_a_function_without_a_module_travels_although_the_program_has_imported_it(cluster, monkeypatch):
+    import scipy.special
+
+    names = {}
+    exec("def twice(number): return 2 * number", names)
+    # As multiprocessing lists the program once more, before the libraries that this imports.
+    program = types.ModuleType("__main__")
+    program.expit, program.twice = scipy.special.expit, names["twice"]
+    monkeypatch.setitem(sys.modules, "__mp_main__", program)
+    for name in [name for name in sys.modules if name.startswith("scipy")]:
+        sys.modules[name] = sys.modules.pop(name)
+
+    assert list(cluster.map(program.expit, [0])) == [0.5]
+    assert list(cluster.map(lambda function: function(0), [program.expit, program.twice])) == [0.5, 0]
+    assert cluster.submit(lambda function: function, program.expit).result() is scipy.special.expit
 
 
 def test_os_system_prints_with_its_item_also_as_a_value(cluster, capsys):
