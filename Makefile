@@ -29,7 +29,7 @@ LOCK := $(RUN) uv pip compile --quiet --universal --python-version 3.11 --all-ex
 unexport PYTHONDONTWRITEBYTECODE
 
 .DELETE_ON_ERROR:
-.PHONY: check check-all check-slow check-long format lint types javascript notebooks test other-ways coverage hunt oracle conformance kernels binder newest oldest lock fmt execute images \
+.PHONY: check check-all check-slow check-long share touched first-seeds format lint types javascript notebooks test other-ways coverage hunt oracle conformance kernels binder newest oldest lock fmt execute images \
 	windows conda docs lite bench demo lab package clean
 
 # The tests come last, so that the last line of a good run is theirs.
@@ -43,7 +43,7 @@ check-all: check check-slow check-long
 # wait: browsers and kernels that share a processor only slow each other down. The order keeps the files of tests/browser
 # together, which share a browser.
 SLOW := $(ORDERED) -n 2 --durations=40 -m "slow or hypothesis" --hypothesis-profile=thorough
-# These take too long for CI on each change.
+# These take the longest, or need large libraries.
 LONG_TESTS := $(addprefix tests/,test_environments.py::test_clusters_work_with_each_python oracle/test_programs.py \
 	browser/test_site.py browser/test_marimo.py docs/test_exercises.py docs/test_comparison.py conformance examples \
 	cluster/faults/test_load.py cluster/copies/test_torch_and_pint.py cluster/copies/test_jax.py benchmarks \
@@ -54,6 +54,18 @@ check-slow: $(READY) $(NODE_READY) notebooks other-ways
 
 check-long: $(READY) $(NODE_READY) $(LARGE_LIBRARIES)/installed
 	PYTHONPATH=$(abspath $(LARGE_LIBRARIES)) $(SLOW) $(LONG_TESTS)
+
+# One share of all tests that `make check` leaves out: that of the last commit, or `make share SHARE=3`.
+share: $(READY) $(NODE_READY)
+	$(RUN) scripts.ci_plan share $(SHARE)
+
+# Those of them that test recently changed files. `make touched BASE=main MINUTES=5` sets the change and a time limit.
+touched: $(READY) $(NODE_READY)
+	$(RUN) scripts.ci_plan touched --base="$(BASE)" $(if $(MINUTES),--minutes=$(MINUTES)) $(if $(WITHOUT_SHARE),--without-share)
+
+# The first programs of the oracle, which are also part of other-ways.
+first-seeds: $(READY)
+	$(RUN) pytest -n 2 -m other_way tests/oracle/test_programs.py
 
 $(LARGE_LIBRARIES)/installed: $(READY)
 	$(VENV)/bin/pip install --quiet --upgrade --target $(@D) --constraint constraints.txt torch==2.13.0 jax pint

@@ -11,7 +11,8 @@ permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  # A push must not cancel the weekly run.
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
@@ -21,9 +22,11 @@ jobs:
     container:
       image: python:3.11-bookworm
       options: --init --shm-size=1g
-    timeout-minutes: 60
+    timeout-minutes: ${{ github.event_name == 'schedule' && 240 || 60 }}
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # The history shows which files have changed.
       # The checkout belongs to another user than that of the container, and tests call git.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # It installs actionlint, the newest Python, and Python for Windows, which runs in Wine.
@@ -33,6 +36,8 @@ jobs:
           init-shell: none
       - name: The commands of the README, and the slow checks
         run: .ci/run ${{ github.event_name == 'schedule' && 'all' || '' }}
+        env:
+          CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
 
   windows:
     runs-on: windows-latest
