@@ -58,11 +58,13 @@ def test_clusters_work_with_each_python(tmp_path: Path):
         "pydantic",
     )
     constraints = f"--constraint={ROOT / 'constraints.txt'}"
+    # `make check-long` adds libraries that are compiled for this Python.
+    inside = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
     failed = {}
     for minor, python in other_pythons().items():
         home = environment(tmp_path / f"3.{minor}", "notebook,test", *needed, constraints, python=python)
         tests = [str(home / "python"), "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not slow", *TESTED]
-        done = subprocess.run(tests, cwd=ROOT, capture_output=True, text=True, check=False)
+        done = subprocess.run(tests, cwd=ROOT, env=inside, capture_output=True, text=True, check=False)
         if done.returncode:
             failed[f"3.{minor}"] = done.stdout[-3000:] + done.stderr[-1000:]
 
