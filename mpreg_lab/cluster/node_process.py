@@ -74,8 +74,9 @@ async def _live(orders: int, answers: int) -> None:
     websocket.load()  # Otherwise, the first heartbeats would be late.
     setup = await given.get()
     began_s = runtime.thread_time()
-    if isinstance(setup, ImportLibraries):
+    while isinstance(setup, ImportLibraries):
         _import(setup.modules)
+        os.write(answers, encode(Answer()))
         setup = await given.get()
     loading_s = runtime.thread_time() - began_s
     assert isinstance(setup, SetUp), setup
@@ -190,7 +191,7 @@ class SetUp(msgspec.Struct, frozen=True, tag="set-up"):
 
 
 class ImportLibraries(msgspec.Struct, frozen=True, tag="import"):
-    """Import these modules. Can only be sent before SetUp. There is no answer."""
+    """Import these modules. Can only be sent before SetUp."""
 
     modules: tuple[str, ...]
 

@@ -35,6 +35,7 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.system.children import Child, describe_end, interrupt, start_python
 from mpreg_lab.system.crash_memory import CrashMemory
 from mpreg_lab.system.environment import key_of
+from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.faulty import NetworkFaults
@@ -98,6 +99,10 @@ _SLOW_S = 0.25
 """If a function takes longer than this to load, a spare process is prepared for the next node restart."""
 _SPARE_AFTER_S = 2.0
 """The pause before that process starts, because steps probably follow the registration of a function."""
+_SPARE_LOOK_S = 0.25
+"""How often to look whether a processor has become free for that process."""
+_SPARE_MODULES = 20
+"""How many modules it imports at a time. When steps begin, it competes with them only for the rest of these."""
 
 
 LOG_BYTES = 256 * 1024
@@ -184,9 +189,8 @@ class ProcessHandle(Handle):
         await self.relocate(Location.here().since(self._location))
 
     async def prepare(self, libraries: tuple[str, ...]) -> None:
-        """Let the process import libraries before it is launched."""
-        await self.open()
-        self._write(encode(ImportLibraries(libraries)))
+        """Let the open process import libraries before it is launched. Raises ClusterError if it ends."""
+        await self._execute(ImportLibraries(libraries))
 
     async def libraries(self) -> tuple[str, ...]:
         """Return the imported modules of libraries. Raises ClusterError if the process ends."""
@@ -604,15 +608,28 @@ class ProcessLauncher(Launcher):
         with contextlib.suppress(ClusterError):
             libraries = await like.libraries()  # Ask now, because its steps may hold the GIL.
             await asyncio.sleep(_SPARE_AFTER_S)
+            await self._free_processor()
             async with self._starting_spare:  # All nodes ask at about the same time, and one process is enough.
                 has_spare = self._spare is not None and self._spare.alive
                 if self._closed or (has_spare and {*libraries} <= {*self._spare_libraries}):
                     return
                 spare = self._start_process(msgspec.structs.replace(like.spec, name=NodeName("spare")))
-                await spare.prepare(libraries)
+                await spare.open()
                 old, self._spare, self._spare_libraries = self._spare, spare, libraries
             if old is not None:
                 await old.kill()
+            # A low priority would be simpler, but the process could not raise it again when it becomes a node.
+            for first in range(0, len(libraries), _SPARE_MODULES):
+                await self._free_processor()
+                if self._spare is not spare:  # It has become a node, or has been replaced.
+                    return
+                await spare.prepare(libraries[first : first + _SPARE_MODULES])
+
+    async def _free_processor(self) -> None:
+        """Wait until the spare process would take no processor from the steps, or from the program that sends them."""
+        most_steps = max(0, usable_processors() - 2)
+        while sum(map(self.steps_on, self.alive)) > most_steps:  # noqa: ASYNC110 - no event tells of this
+            await asyncio.sleep(_SPARE_LOOK_S)
 
     def _losing(self, name: NodeName) -> str:
         """Return why a node is being lost, if its process has crashed.

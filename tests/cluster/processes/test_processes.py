@@ -772,6 +772,86 @@ def test_the_next_node_that_is_replaced_has_already_imported_the_libraries(monke
         until(lambda: launcher._spare not in (None, spare))
 
 
+@contextmanager
+def busy(cluster: LocalCluster, folder: Path) -> Iterator[None]:
+    """Keep a step running on node-1."""
+    wait = (
+        "import pathlib, time\n"
+        "pathlib.Path(folder, 'began').touch()\n"
+        "while not pathlib.Path(folder, 'end').exists(): time.sleep(0.01)"
+    )
+    future = cluster.submit(exec, wait, {"folder": str(folder)})
+    until((folder / "began").exists)
+    try:
+        yield
+    finally:
+        (folder / "end").touch()
+    future.result()
+
+
+def let_it_look_for_a_processor(launcher: ProcessLauncher, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Wait until the launcher has counted the steps several times."""
+    looks = []
+    steps_on = launcher.steps_on
+    monkeypatch.setattr(launcher, "steps_on", lambda handle: looks.append(handle) or steps_on(handle))
+    until(lambda: len(looks) >= 3)
+
+
+@pytest.mark.parametrize(("processors", "is_free"), [(1, False), (2, False), (3, True)])
+def test_the_spare_process_starts_only_if_steps_and_program_leave_a_processor(
+    processors, is_free, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(processes, "_SLOW_S", float("inf"))
+    monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.0)
+    monkeypatch.setattr(processes, "usable_processors", lambda: processors)
+    with LocalCluster(1, processes=True) as cluster:
+        launcher = cluster._launcher
+        node = launcher.handles["node-1"]
+        with busy(cluster, tmp_path):
+            node._loop.call_soon_threadsafe(launcher._plan_spare, node)
+            if is_free:
+                until(lambda: launcher._spare)
+            else:
+                let_it_look_for_a_processor(launcher, monkeypatch)
+                assert launcher._processes == {node}
+
+        until(lambda: launcher._spare)
+
+
+def test_the_spare_process_interrupts_its_imports_for_steps(tmp_path, monkeypatch):
+    monkeypatch.setattr(processes, "_SLOW_S", float("inf"))
+    monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.0)
+    monkeypatch.setattr(processes, "usable_processors", lambda: 2)
+    prepare, portions = ProcessHandle.prepare, []
+    is_importing, step_runs = threading.Event(), threading.Event()
+
+    async def prepare_until_a_step_runs(handle, libraries):
+        is_importing.set()
+        await asyncio.to_thread(step_runs.wait, GONE_S)
+        await prepare(handle, libraries)
+        portions.append(libraries)
+
+    monkeypatch.setattr(ProcessHandle, "prepare", prepare_until_a_step_runs)
+    with LocalCluster(1, processes=True) as cluster:
+        launcher = cluster._launcher
+        node = launcher.handles["node-1"]
+        cluster.submit(exec, "import colorsys", {}).result()
+        node._loop.call_soon_threadsafe(launcher._plan_spare, node)
+        until(is_importing.is_set)
+        with busy(cluster, tmp_path):
+            step_runs.set()
+            until(lambda: portions)
+            let_it_look_for_a_processor(launcher, monkeypatch)
+            assert len(portions) == 1
+
+        until(lambda: sum(portions, ()) == launcher._spare_libraries)
+        spare = launcher._spare
+        kill(node.pid)
+        until(lambda: launcher.handles.get("node-1") is spare)
+
+        assert cluster.submit(eval, "'colorsys' in __import__('sys').modules", {}).result()
+
+
 def test_equal_requests_at_the_same_moment_prepare_one_process(monkeypatch):
     monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.0)
     with LocalCluster(1, processes=True) as cluster:
