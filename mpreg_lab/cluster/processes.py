@@ -217,6 +217,11 @@ class ProcessHandle(Handle):
         return self._popen.returncode is None
 
     @property
+    def is_loading(self) -> bool:
+        """Whether it is loading a function or executing an order, both of which can import libraries."""
+        return self._registering.locked() or bool(self._asked)
+
+    @property
     def log(self) -> str:
         return self._log.text
 
@@ -627,9 +632,14 @@ class ProcessLauncher(Launcher):
 
     async def _free_processor(self) -> None:
         """Wait until the spare process would take no processor from the steps, or from the program that sends them."""
-        most_steps = max(0, usable_processors() - 2)
-        while sum(map(self.steps_on, self.alive)) > most_steps:  # noqa: ASYNC110 - no event tells of this
+        most_busy = max(0, usable_processors() - 2)
+        while self._busy_processors() > most_busy:  # noqa: ASYNC110 - no event tells of this
             await asyncio.sleep(_SPARE_LOOK_S)
+
+    def _busy_processors(self) -> int:
+        nodes = [handle for handle in self.alive if isinstance(handle, ProcessHandle)]
+        # The steps of a loop begin when the last node has loaded its function, which can be long after the first.
+        return sum(max(self.steps_on(node), node.is_loading) for node in nodes)
 
     def _losing(self, name: NodeName) -> str:
         """Return why a node is being lost, if its process has crashed.

@@ -17,6 +17,7 @@ import time
 import traceback
 import warnings
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -814,6 +815,36 @@ def test_the_spare_process_starts_only_if_steps_and_program_leave_a_processor(
             else:
                 let_it_look_for_a_processor(launcher, monkeypatch)
                 assert launcher._processes == {node}
+
+        until(lambda: launcher._spare)
+
+
+def test_the_spare_process_waits_for_a_node_that_is_still_importing(tmp_path, monkeypatch):
+    monkeypatch.setattr(processes, "_SLOW_S", float("inf"))
+    monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.0)
+    monkeypatch.setattr(processes, "usable_processors", lambda: 2)
+    (tmp_path / "slow_on_a_node.py").write_text(
+        "import os, pathlib, time\n"
+        f"if os.getpid() != {os.getpid()}:\n"
+        "    pathlib.Path(__file__).with_name('began').touch()\n"
+        "    while not pathlib.Path(__file__).with_name('end').exists(): time.sleep(0.01)\n"
+        "def work(): ..."
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    work = importlib.import_module("slow_on_a_node").work
+    with LocalCluster(1, processes=True) as cluster, ThreadPoolExecutor() as threads:
+        launcher = cluster._launcher
+        node = launcher.handles["node-1"]
+        registered = threads.submit(cluster.register, work)
+        try:
+            until((tmp_path / "began").exists)
+            monkeypatch.setattr(node, "libraries", partial(asyncio.sleep, 0, ()))  # as another node would answer
+            node._loop.call_soon_threadsafe(launcher._plan_spare, node)
+            let_it_look_for_a_processor(launcher, monkeypatch)
+            assert launcher._processes == {node}
+        finally:
+            (tmp_path / "end").touch()
+        registered.result()
 
         until(lambda: launcher._spare)
 
