@@ -11,6 +11,7 @@ import sys
 from base64 import b64decode
 from typing import Any, TextIO
 
+from mpreg_lab.inline_figures import current_formats, displayed_forms
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.values.copies.step_warnings import issuing
 from mpreg_lab.workflow.steps.notices import NOTICE_MARK, is_repeat, parts_of, without_notices
@@ -106,7 +107,8 @@ def without_repeats(printed: str, notes: set[str]) -> str:
 def _show_figure(image: str) -> None:
     display = _notebook_display()
     if image and display is not None:
-        display({"image/png": image, "text/plain": "<Figure>"}, raw=True)
+        forms, metadata = displayed_forms(image, current_formats())
+        display(forms, raw=True, **({"metadata": metadata} if metadata else {}))
     else:
         say(_why_not_shown(), sys.stderr)
 

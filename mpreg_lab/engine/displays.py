@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from functools import wraps
 from typing import Any
 
+from mpreg_lab.inline_figures import displayed_forms
 from mpreg_lab.patches import Patch, Patches
 from mpreg_lab.workflow.steps.text import DISPLAY_KEY, FIGURE, display_mark, figure_mark, whole
 
@@ -36,7 +37,8 @@ def display(*values: Any, raw: bool = False, metadata: Mapping[str, Any] | None 
             if not (found := FIGURE.fullmatch(line)) or not found[1]:
                 sys.stdout.write(f"{value!r}\n" if found else line)
                 continue
-            forms, details = {"text/plain": repr(value), "image/png": found[1]}, dict[str, Any]()
+            forms, details = displayed_forms(found[1], painter.formats)
+            forms["text/plain"] = repr(value)
         elif raw:
             forms, details = value, {}
         else:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import builtins
-import io
 import sys
-from base64 import b64encode
 from bisect import bisect_right
 from collections import OrderedDict
 from typing import Any
 
 from mpreg_lab import runtime
+from mpreg_lab.inline_figures import Formats, current_formats, image_of
 from mpreg_lab.step_context import place_of_step
 from mpreg_lab.types import RunId
 from mpreg_lab.workflow.steps.text import FIGURE_MARK, MOST_FIGURES, OPEN_FIGURE_MARK, figure_mark, whole
@@ -33,12 +32,14 @@ class Painter:
         knows_caller: Whether this process follows the settings of the program, which give it `display` in a notebook.
         display_key: The `DISPLAY_KEY` of that program.
         is_for_kernel: Whether that program is a kernel, and not a shell in a terminal.
+        formats: The settings of its inline backend.
     """
 
     def __init__(self) -> None:
         self.knows_caller = False
         self.display_key = ""
         self.is_for_kernel = False
+        self.formats = Formats()
         self._keys: OrderedDict[RunId, list[int]] = OrderedDict()
         """For each of the latest runs, the sorted keys of the steps of its first figures."""
         self._lock = runtime.Lock()  # The text layout of matplotlib is not thread-safe.
@@ -53,12 +54,11 @@ class Painter:
         with self._lock:
             if not self._is_among_first(run, key):
                 return figure_mark("")
-            image = io.BytesIO()
+            formats = current_formats() if is_in_kernel() else self.formats if self.is_for_kernel else None
             try:
-                figure.savefig(image, format="png", dpi="figure", bbox_inches="tight")
+                return figure_mark(image_of(figure, formats))
             except Exception as error:  # noqa: BLE001  # As in a notebook, the function itself has succeeded.
                 return whole(f"a figure cannot be drawn: {type(error).__name__}: {error!s:.500}\n")
-        return figure_mark(b64encode(image.getvalue()).decode())
 
     def may_display(self, run: RunId, key: int) -> bool:
         """Count a displayed value, apart from the figures, and return whether it is among the first of its run."""

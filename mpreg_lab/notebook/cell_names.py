@@ -19,7 +19,7 @@ from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.blocks import Missing
 
 from .earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
-from .step_output import line_of, say_if_cached
+from .step_output import line_of
 
 _VARIABLE = "_mpreg_cell_names"
 _UNDEFINED = re.compile(r"name '(\w+)' is not defined")
@@ -91,6 +91,10 @@ class CellNames:
         if first in self._cells:
             self.add(self._cells[first], rerun)
 
+    def outcome_of(self, run: Run) -> Outcome | None:
+        """Return where the values of the cell of a run are. None if it is not the run of a cell."""
+        return self._cells[run].outcome if run in self._cells else None
+
     def update(self) -> None:
         """Take the names of the runs that have ended. Called between cells, so that no variable changes during one."""
         for source in [each for each in self._running if each.run is None or each.run.done]:
@@ -104,7 +108,6 @@ class CellNames:
     def _take(self, source: _Source) -> None:
         outcome = source.cell.outcome
         if source.run is not None and source.run.status is RunStatus.DONE:
-            say_if_cached(source.run, outcome.printing)
             try:
                 outcome.finish(source.run.__getitem__)
             except MpregError as error:

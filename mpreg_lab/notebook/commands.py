@@ -446,7 +446,7 @@ def _wait(notebook: Notebook, run: str = "-1", *, cluster: str | None = None) ->
     awaited = notebook.run(run, cluster)
     if isinstance(awaited, Run):
         # The cell that started the run shows its progress.
-        watch(notebook._replace(silent=True), awaited, None)
+        watch(notebook._replace(silent=True), awaited, None, cell=awaited.cell)
     return awaited
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import json
+import shlex
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import NamedTuple
@@ -17,11 +18,14 @@ from mpreg_lab.cells.workflows.translation import own_steps
 from mpreg_lab.client.cache.outdated import outdated_results
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
+from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import NotationError
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.record import RunRecord, RunStatus
+
+from .clusters import AnyCluster
 
 
 class Mentioned(NamedTuple):
@@ -119,6 +123,25 @@ def _has(record: RunRecord, name: str) -> bool:
 def variable_of(run: Run, variables: Mapping[str, object]) -> str:
     """Return the name of a variable that holds a run. Empty if there is none."""
     return next((name for name, value in dict(variables).items() if value is run and name[:1] != "_"), "")
+
+
+def expression_for(run: Run, variables: Mapping[str, object]) -> str:
+    """Return code that gives a run in the next cell, also if no variable holds it."""
+    if variable := variable_of(run, variables):
+        return variable
+    for name, value in dict(variables).items():
+        if name[:1] != "_" and isinstance(value, AnyCluster) and run in value.runs:
+            return f"{name}.runs[{value.runs.index(run) - len(value.runs)}]"
+    return f"get_ipython().run_line_magic('mpreg', {shlex.join(['run', *words_for(run, variables)])!r})"
+
+
+def words_for(run: Run, variables: Mapping[str, object]) -> list[str]:
+    """Return the words by which a command of %mpreg in the next cell names the latest run of a cluster."""
+    if variable := variable_of(run, variables):
+        return [variable]
+    clusters = running_clusters()
+    owner = next((cluster for cluster in clusters if run in cluster.runs), None)
+    return ["-c", owner.name] if owner is not None and len(clusters) > 1 else []
 
 
 def item_of(variable: str, key: str) -> str:

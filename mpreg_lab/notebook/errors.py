@@ -23,8 +23,9 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.types import StepName
 from mpreg_lab.values.packing.error_pickling import notes_of
-from mpreg_lab.view.formats.style import listed
+from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.view.formats.tracebacks import Frame, folded_trace, own_frame, trace_parts
+from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.view.summaries.failures import failure_groups
 from mpreg_lab.workflow.record import StepRecord
 from mpreg_lab.workflow.steps.text import plain
@@ -68,7 +69,7 @@ def error_lines(
     Args:
         cell: The text of the cell. lines: The line of each step in the cell.
         run: The failed run, if there is one.
-        variable: The variable that has the run.
+        variable: The code by which the user gets the run.
     """
     lines = lines or {}
     if isinstance(error, EmptyWorkflowError):
@@ -85,6 +86,11 @@ def error_lines(
     return [_title(error, plain(str(error))), *_mark(cell, lines, step or ""), *_elsewhere(error)]
 
 
+def interrupt_lines(error: KeyboardInterrupt) -> list[str]:
+    """Return the lines to display for an interrupt of a magic that was not waiting for a run."""
+    return [_title(error, "the cell was stopped"), *map(plain, notes_of(error))]
+
+
 def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: str) -> list[str]:
     failed = run.record.failed
     error = run.exception
@@ -97,8 +103,9 @@ def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: str) -
         shown += [*group.others, ""] if group.others else []
     if others := sum(len(group.steps) for group in groups[_SHOWN:]):
         shown += [f"... and {others} more: {variable}.record.failed", ""]
-    if skipped := run.record.skipped:
-        shown.append(f"Skipped as a result: {listed((plain(step.name) for step in skipped), 8)}")
+    lines_only = by_lines(run.record)
+    if skipped := [line(lines_only.title(step.name), 60) for step in lines_only.skipped]:
+        shown.append(f"Skipped as a result: {listed(skipped, 8)}")
     return [*shown, _kept(run), *map(plain, run._advice_for(variable))]
 
 
@@ -135,10 +142,10 @@ def _mark(cell: str, lines: Mapping[StepName, int], step: str, trace: str = "") 
     """Return the line of the cell that defines a step. Of several lines, return the one in its traceback."""
     text = cell.split("\n")
     in_block = _BLOCK_LINE.findall(trace)
-    line = int(in_block[-1]) if in_block else line_of(step, lines)
-    if not 1 <= line <= len(text):
+    number = int(in_block[-1]) if in_block else line_of(step, lines)
+    if not 1 <= number <= len(text):
         return []
-    return [f"  line {line}: {plain(text[line - 1].strip())[:200]}"]
+    return [f"  line {number}: {plain(text[number - 1].strip())[:200]}"]
 
 
 def _elsewhere(error: BaseException) -> list[str]:

@@ -16,9 +16,10 @@ from mpreg_lab.client.calls.futures import CallFuture
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.cluster.local import Launched, running_clusters
 
+from .cell_identity import begin_cell
 from .cell_names import cell_names
 from .cluster_display import ClusterDisplay
-from .run_display import release_views, release_with_cell
+from .run_display import forget_outputs, release_views, release_with_cell
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionInfo, ExecutionResult, InteractiveShell
@@ -106,6 +107,8 @@ class Rebinding:
             undo.callback(self._shell.events.unregister, event, hook)
 
     def _before(self, info: ExecutionInfo) -> None:
+        begin_cell(getattr(info, "cell_id", None))
+        forget_outputs()
         cell_names(self._shell.user_ns).update()
         for shown in release_views(getattr(info, "cell_id", None)):
             self._forget_output(shown)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import ast
 import contextlib
+import io
+import tokenize
 import traceback
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -14,7 +16,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 import msgspec
 from IPython.core import magic as ipython
 from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
-from IPython.display import display
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.cells.workflows.notation import Draft, Nested, parse
@@ -37,6 +38,7 @@ from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.view.formats.style import duration, line
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.cache_options import every_step, with_cache
+from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.model import Keep, Ref, Workflow
 from mpreg_lab.workflow.plan import with_earlier_results
 from mpreg_lab.workflow.steps.containers import find
@@ -44,12 +46,13 @@ from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
 from . import notebook_shell, settings
+from .cell_identity import identities_of
 from .cell_names import BuiltCell, cell_names
 from .clusters import AnyCluster, Notebook, client_of, members
 from .command_line import PARAMETERS, Command, in_columns, typed_line
 from .commands import command, overview
 from .earlier_runs import UsedResults, hint_for, names_of_cell
-from .errors import displayed_as, error_lines
+from .errors import displayed_as, error_lines, interrupt_lines
 from .run_display import WorkflowPreview, shown_if_slow, watch
 
 if TYPE_CHECKING:
@@ -168,10 +171,6 @@ class WorkflowCell:
                     run.cancel()
                 raise
             watched = watch(notebook, run, out, detach=detach, cell=(self._text, self._lines), shown=shown)
-        last = self._outcome.last
-        if self._outcome.has_value and last is not None and not find(((last,),), Ref):
-            # It was computed in the notebook, so the view does not have it.
-            display(last)  # type: ignore[no-untyped-call]  # IPython has no hints here
         if not notebook.silent:
             advise(run.record)
         return watched
@@ -249,7 +248,15 @@ class WorkflowCell:
         self._evaluated.clear()
         self._outcome = script.outcome
         self._lines, self._build_s = dict(script.lines), runtime.monotonic() - begun_s
-        return msgspec.structs.replace(script.workflow, name=name, keep=keep)
+        lines = draft.captions(script, self._notebook.names)
+        last = find(((script.outcome.last,),), Ref) if script.outcome.has_value else ()
+        cell = CellLines(
+            lines,
+            identities_of(self._text, name, script.outcome.names or lines),
+            tuple(dict.fromkeys(ref.step for ref in last)),
+            shows_results=draft.has_only_steps and not assign,
+        )
+        return msgspec.structs.replace(script.workflow, name=name, keep=keep, cell=cell)
 
     def _advised(self, error: NotationError, draft: Draft, cluster: AnyCluster) -> NotationError:
         """Add a suggestion to the error if a function of the cluster was called in the notebook."""
@@ -279,9 +286,9 @@ class WorkflowCell:
             nested = [call for call in own if call in reported]
         first = {call.function: call for call in reversed(nested)}
         for call in reversed(first.values()):
-            advice = " and ".join(line(written, _ADVISED) for written in call.advice)
+            advice = "".join(f"\n    {line(written, _ADVISED)}" for written in call.advice)
             ran = f"line {call.line}: {line(call.text)} ran here, in the notebook"
-            self._notebook.say(f"{ran}. To run it on the cluster, write: {advice}")
+            self._notebook.say(f"{ran}. To run it on the cluster, write:{advice}")
 
     def _evaluate(self, code: CodeType, local: Mapping[str, object]) -> object:
         names = {**self._earlier, **self._notebook.names, WITH_ITEMS: self._with_items, **local}
@@ -421,8 +428,8 @@ OPTIONS
   scores["svc", 10]       The result for these values of the loop variables
   merge(*scores)          Each result is an argument
   report, scores          The last line names the results to return. Default:
-                          the results that no step uses. The last one is shown
-                          below the graph
+                          the results that no step uses. Its value is shown,
+                          as in any cell
   if  for  with  x += 1   Other statements work too. Lines that depend on one
                           object, such as a figure, are joined into one step
   ;                       At the end: run the workflow, but show no view
@@ -489,13 +496,25 @@ class MpregMagics(Magics):
     def _notebook(self, text: str) -> Notebook:
         """Return the notebook, which shows nothing if the text ends with a semicolon."""
         view = settings.current.view
-        plain, silent = view == "plain" or notebook_shell() is None, view == "none" or text.rstrip().endswith(";")
+        plain, silent = view == "plain" or notebook_shell() is None, view == "none" or _ends_with_semicolon(text)
         return Notebook(self._shell.user_ns, terminal.say, plain, silent)
 
     @property
     def _shell(self) -> InteractiveShell:
         assert self.shell is not None
         return self.shell
+
+
+def _ends_with_semicolon(text: str) -> bool:
+    """Whether the last sign before any comments is a semicolon, as IPython decides it."""
+    if ";" not in text:
+        return False
+    try:
+        tokens = list(tokenize.generate_tokens(io.StringIO(text).readline))
+    except (tokenize.TokenError, SyntaxError):  # The line of a command is not Python.
+        return text.rstrip().endswith(";")
+    code = [token.string for token in tokens if token.type != tokenize.COMMENT and token.string.strip()]
+    return code[-1:] == [";"]
 
 
 def _run(magic: Command, line: str, target: Notebook | WorkflowCell | FunctionsCell) -> Any:
@@ -508,12 +527,14 @@ def _run(magic: Command, line: str, target: Notebook | WorkflowCell | FunctionsC
 
 @contextlib.contextmanager
 def _without_traceback() -> Iterator[None]:
-    """Show errors of mpreg_lab without a traceback."""
+    """Show errors of mpreg_lab and interrupts without a traceback."""
     try:
         yield
-    except MpregError as error:
+    except (MpregError, KeyboardInterrupt) as error:
         if "_render_traceback_" in vars(error):
             raise
+        if isinstance(error, KeyboardInterrupt):
+            raise displayed_as(error, interrupt_lines(error)) from None
         raise displayed_as(error, error_lines(error)) from None
 
 

@@ -36,6 +36,7 @@ from mpreg_lab.view.formats.style import counted, line
 from mpreg_lab.view.formats.values import Rendered, rendered
 from mpreg_lab.view.reports.html import note_html, run_html, timing, without_math
 from mpreg_lab.view.reports.state import headline
+from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.growth import sketch
 from mpreg_lab.workflow.model import Workflow
@@ -44,7 +45,7 @@ from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 
 from . import settings
 from .cell_names import cell_names
-from .earlier_runs import is_refused, variable_of
+from .earlier_runs import expression_for, is_refused, variable_of
 from .errors import displayed_as, error_lines
 from .step_output import StepOutput
 
@@ -76,7 +77,7 @@ class WorkflowPreview:
         return f"{self.workflow!r}, {counted(depth, 'level')}, not run"
 
     def _repr_html_(self) -> str:
-        return run_html(self.record, {}, begun=False)
+        return run_html(by_lines(self.record), {}, begun=False)
 
 
 class RunDisplay:
@@ -110,6 +111,7 @@ class RunDisplay:
             step_at=lambda row: step_at(self._run, row),
             stack=lambda row: RunningStep(self._run, row).stack(),
             refresh=self._refresh,
+            folds_when_done=settings.current.finished == "folded",
         )
         self._again = CellOutput()
         self._cell: int | None = None
@@ -119,7 +121,7 @@ class RunDisplay:
         if isinstance(run, Run):
             self.follow(run)
         else:
-            steps = counted(len(run.record.steps), "step")
+            steps = counted(len(by_lines(run.record).steps), "step")
             text = f"{steps}: the nodes are receiving the functions, and importing their modules"
             self.view.state = {**self.view.state, "headline": text}
 
@@ -128,6 +130,7 @@ class RunDisplay:
         """Show the progress of a run from now on. Has no effect if the view already does this."""
         if self._feed is None or run is not self._run:
             self._run = run
+            self.view.has_output = run._has_output
             self._feed = RunFeed(run, self.view.update, partial(self.view.shows, "Results"))
 
     def switch_to(self, run: Run) -> None:
@@ -140,7 +143,7 @@ class RunDisplay:
         """Add a line for saved notebooks if the cell waits for longer than a moment. `remove_note` must follow."""
         if is_wanted():
             self._stop_note = _after_a_moment(
-                lambda: self._note.show(in_progress(headline(self._run.record)), awaits=self.view)
+                lambda: self._note.show(in_progress(headline(by_lines(self._run.record))), awaits=self.view)
             )
 
     def remove_note(self) -> None:
@@ -265,6 +268,17 @@ _views_by_cell: dict[str, list[Callable[[], object]]] = {}
 def release_with_cell(release: Callable[[], object]) -> None:
     """Call this function when the current cell runs again. It returns the object that the view has shown."""
     _views.append(release)
+
+
+_with_output = WeakSet[Run]()
+"""The runs whose output is in the current cell."""
+
+
+def forget_outputs() -> None:
+    """Note that another cell begins. A view in it cannot leave the last value to the output of the run."""
+    for run in tuple(_with_output):
+        run._has_output = False
+        _with_output.discard(run)
 
 
 def release_views(cell: str | None) -> list[object]:
@@ -525,6 +539,11 @@ def watch(
         Exception: The exception of the run, shown with the line of its step and without our own frames.
     """
     run.plain, run.cell = notebook.plain, cell
+    run._is_folded = settings.current.finished == "folded"
+    if not detach:
+        run._has_output = True
+        _with_output.add(run)
+    outcome = cell_names(notebook.names).outcome_of(run)
     undo_if_refused = _keep_in(notebook.names, out, run) if out else lambda: None
     live = next(iter(shown), None)
     try:
@@ -535,7 +554,7 @@ def watch(
             live = RunDisplay(run, out or "", notebook.names)
             live.display()
         if not detach:
-            with StepOutput(run, has_view=live is not None).following():
+            with StepOutput(run, outcome, notebook.names).following():
                 _join(run, live)
         elif run.flush is not None:
             run.flush(_SAVED_S)
@@ -557,7 +576,7 @@ def watch(
     if run.done and (error := run.exception):
         if not notebook.silent and (run.record.failed or run.status is RunStatus.CANCELLED):
             show_end(run, live)
-        raise displayed_as(error, error_lines(error, *cell, run, out or "run")) from None
+        raise displayed_as(error, error_lines(error, *cell, run, expression_for(run, notebook.names))) from None
     if run.done and live:
         live.wait(LAST_LOOK_S)
     return None if settings.current.view == "none" else run

@@ -21,6 +21,9 @@ SETTINGS = {
     "view": Parameter(
         "plain", "how a cell shows its run: live, plain or none", choices=("live", "plain", "none"), default="live"
     ),
+    "finished": Parameter(
+        "folded", "the view of a finished run: open or folded", choices=("open", "folded"), default="open"
+    ),
     "variable": Parameter("run", "the variable for runs of cells without -o", read=identifier),
     "assign": Parameter("on", "whether cells have --assign: on or off", choices=("on", "off"), default="off"),
 }

@@ -1,18 +1,31 @@
-"""Shows the prints, warnings and figures of a run under its cell, in the order of the lines."""
+"""Shows under a cell what it would show without the magic: prints, warnings, figures, and the last value."""
 
 from __future__ import annotations
 
 import contextvars
+import shlex
+import sys
 import threading
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
+from IPython.display import display
+
 from mpreg_lab import terminal
+from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.client.runs.saved_run import DRAWING
 from mpreg_lab.types import StepName
-from mpreg_lab.view.formats.values import is_picture
-from mpreg_lab.workflow.record import RunStatus, StepStatus
-from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, OPEN_FIGURE_MARK, figure_mark, unmarked
+from mpreg_lab.view.formats.style import listed
+from mpreg_lab.workflow.model import Ref
+from mpreg_lab.workflow.record import RunStatus
+from mpreg_lab.workflow.steps import names
+from mpreg_lab.workflow.steps.blocks import Missing
+from mpreg_lab.workflow.steps.containers import find
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, without_notices
+from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, MARKED, OPEN_FIGURE_MARK, figure_mark, unmarked
+
+from .earlier_runs import expression_for, words_for
 
 MOST_CHARACTERS = 100_000
 """How much text a cell shows. The notebook is saved with it."""
@@ -27,24 +40,20 @@ def line_of(step: str, lines: Mapping[StepName, int]) -> int:
     return lines.get(StepName(step.rpartition("[")[0]), 0)
 
 
-def say_if_cached(run: Run, printing: Iterable[StepName]) -> None:
-    """Name the lines whose prints are missing because their step did not run."""
-    record = run.record
-    for name in printing:
-        if cached := [step for step in record.members(name) if record.steps[step].status is StepStatus.CACHED]:
-            terminal.say(f"line {line_of(cached[0], run.cell[1])}: its step is cached, so it has not printed again")
-
-
 class StepOutput:
     """Writes the output of each step once, when it has ended and those of all earlier lines have.
 
     Args:
-        has_view: Whether the cell also shows a view, which contains the figures that the run returns.
+        outcome: Where the value of the last line is. None: the run is not that of a cell.
+        variables: Those of the notebook, by which advice names the run.
     """
 
-    def __init__(self, run: Run, *, has_view: bool) -> None:
+    def __init__(self, run: Run, outcome: Outcome | None, variables: Mapping[str, object]) -> None:
         self._run = run
-        self._has_view = has_view
+        self._outcome = outcome
+        self._variables = variables
+        self._without_output: dict[StepName, None] = {}
+        """The steps and fan-outs whose results were cached without their output."""
         self._written: set[int] = set()
         self._notes: set[str] = set()
         self._room = MOST_CHARACTERS
@@ -75,7 +84,32 @@ class StepOutput:
                 thread.join()
             for key in sorted(self._run.record.table.printed.copy(), key=self._place):
                 self._write(key)
+            self._say_what_is_missing()
+            self._show_last_value()
             self._show(self._open)
+
+    def _show_last_value(self) -> None:
+        outcome = self._outcome
+        if outcome is None or not outcome.has_value or self._run.status is not RunStatus.DONE:
+            return
+        value = outcome.value(self._run._shown) if find(((outcome.last,),), Ref) else outcome.last
+        if type(value) is Missing:
+            terminal.say(f"<a {value.kind}, which cannot leave its node>")
+        elif value is not None:
+            with DRAWING:
+                display(value)  # type: ignore[no-untyped-call]  # IPython has no hints here
+
+    def _say_what_is_missing(self) -> None:
+        if not self._without_output:
+            return
+        numbers = sorted({line_of(name, self._run.cell[1]) or self._first_line(name) for name in self._without_output})
+        lines = f"line{'s' * (len(numbers) > 1)} {listed(map(str, numbers), 8)}"
+        first = next(iter(self._without_output))
+        rerun = shlex.join(["%mpreg", "rerun", *words_for(self._run, self._variables), "--from", first])
+        terminal.say(f"{lines}: cached with no output, as by earlier releases. To compute {first!r} again: {rerun}")
+
+    def _first_line(self, fan_out: StepName) -> int:
+        return line_of(self._run.record.members(fan_out)[0], self._run.cell[1])
 
     def _place(self, key: int) -> tuple[int, int]:
         return line_of(self._run.record.table.names[key], self._run.cell[1]), key
@@ -94,30 +128,23 @@ class StepOutput:
         growing = [line_of(each.step.name, run.cell[1]) for each in run.template.fan_outs] if run.template else []
         while self._places:
             line, key = self._places[-1]
-            if not table.status[key].ended or line > min(growing, default=line) or self._may_return_figure(key):
+            if not table.status[key].ended or line > min(growing, default=line):
                 return
             self._write(key)
             self._places.pop()
-
-    def _may_return_figure(self, key: int) -> bool:
-        record = self._run.record
-        if not self._has_view or len(FIGURE.findall(record.table.printed.get(key, ""))) != 1:
-            return False
-        return any(record.table.names[key] in record.members(name) for name in self._run.plan.returns)
-
-    def _is_figure_in_view(self, key: int) -> bool:
-        run = self._run
-        if run.status is not RunStatus.DONE or not self._may_return_figure(key):
-            return False
-        return is_picture(run._shown(run.record.table.names[key]))
 
     def _write(self, key: int) -> None:
         printed = self._run.record.table.printed.get(key)
         if not printed or key in self._written:
             return
         self._written.add(key)
-        if self._is_figure_in_view(key):
-            printed = FIGURE.sub("", printed)
+
+        def is_about_output(notice: Notice) -> bool:
+            if notice.kind == NoticeKind.NO_OUTPUT:
+                self._without_output[names.line_of(self._run.record.table.names[key])] = None
+            return notice.kind == NoticeKind.NO_OUTPUT
+
+        printed = without_notices(printed, is_about_output)
         printed, mark, figures = printed.partition(OPEN_FIGURE_MARK)
         if FIGURE_MARK in printed:
             printed = printed.replace(FIGURE_MARK, self._open + FIGURE_MARK, 1)
@@ -135,8 +162,27 @@ class StepOutput:
     def _write_text(self, printed: str) -> None:
         text = unmarked(printed)
         if len(text) <= self._room:
-            terminal.write(printed)
+            _write_streams(printed)
         else:
             terminal.write(text[: self._room])
-            terminal.say(f"\n[... A cell shows {MOST_CHARACTERS:,} characters. For all: run.print_output()]")
+            run = expression_for(self._run, self._variables)
+            terminal.say(f"\n[... A cell shows {MOST_CHARACTERS:,} characters. For all: {run}.print_output()]")
         self._room -= len(text)
+
+
+def _write_streams(printed: str) -> None:
+    """Write each part to its stream. A kernel sends the streams separately, so only a flush keeps their order."""
+    first, *parts = MARKED.split(printed)
+    terminal.write(first)
+    previous = sys.stdout
+    for position, text in enumerate(parts):
+        stream = sys.stdout if position % 2 else sys.stderr
+        if text and stream is not previous:
+            previous.flush()
+            previous = stream
+        if stream is sys.stdout:
+            terminal.write(text)
+        else:
+            terminal.write(unmarked(text), stream)
+    if previous is not sys.stdout:
+        previous.flush()

@@ -50,7 +50,7 @@ def sketch(workflow: Workflow) -> Workflow:
     )
     length = max([1, *(index + 1 if index >= 0 else -index for index in indices if type(index) is int)])
     growth.expand(lambda _: (length, {}))
-    return Workflow(tuple(growth.waiting.values()), workflow.returns, growth.groups, workflow.name)
+    return Workflow(tuple(growth.waiting.values()), workflow.returns, growth.groups, workflow.name, cell=workflow.cell)
 
 
 class Growth:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import compress
 from operator import attrgetter, index, is_not
 from os import PathLike
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, Self, SupportsIndex
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Self, SupportsIndex, cast
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -18,6 +18,7 @@ from mpreg_lab.parsing import parse_expression
 from mpreg_lab.public import public_dir
 from mpreg_lab.types import ATOMS, FunctionName, NodeName, Resource, StepName
 
+from .cell_lines import CellLines
 from .steps.containers import TooDeepError, find, is_container, replaced
 from .steps.limits import limited
 from .steps.names import known_name, normal_name
@@ -353,6 +354,13 @@ class _WorkflowOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Fields that are passed by keyword. They come after those of subclasses, whose positions stored pickles use."""
 
     keep: Keep = "all"
+    cell: CellLines | None = None
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # Pickles are the format of the store, which does not keep the cell.
+        rebuild, (kind, fields) = cast("Any", msgspec.Struct.__reduce__(self))
+        del fields["cell"]
+        return rebuild, (kind, fields)
 
 
 class Workflow(_WorkflowOptions, frozen=True):
@@ -384,6 +392,7 @@ class Workflow(_WorkflowOptions, frozen=True):
             name: str = "",
             *,
             keep: Keep = "all",
+            cell: CellLines | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:

@@ -29,6 +29,7 @@ LEVELS = {
     "step_context": 0,
     "loop_thread": 0,
     "workflow": 1,
+    "inline_figures": 1,
     "values": 2,
     "cells": 3,
     "protocol": 3,
@@ -186,6 +187,8 @@ SEES_ONLY = {
         "workflow.columns",  # These two are the columns of a record, which views of loops read by ranges.
         "workflow.ranges",
         "workflow.cache_notes",
+        "workflow.cell_lines",
+        "workflow.steps.names",
         "workflow.steps.notices",
         "workflow.steps.text",
         "workflow.model",

@@ -47,6 +47,7 @@ MAY_NAME = {
         "workflow.parameters",
     ),
     *("values.comparing.differing_parts", "values.comparing.lasting", "engine.calling.copied_generators"),
+    "inline_figures",  # below the adapters; it finds the functions that IPython has for the class of figures
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
     # Below the adapters too. They have tables of public names, for reading cells.
     *("cells.reading.conventions", "cells.reading.seeds", "cells.reading.objects", "workflow.steps.blocks"),

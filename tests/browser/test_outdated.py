@@ -47,7 +47,7 @@ NEW_CLEAN = """def clean(table, least):
 EDITS = {
     "function": (NEW_CLEAN, "61 of 121", "clean changed"),
     "file": ("_ = (data / 'shop_014.csv').write_text('sold\\n7\\n')", "3 of 121", "shops/shop_014.csv changed"),
-    "parameter": ("LEAST = 70", "61 of 121", "argument least changed"),
+    "parameter": ("LEAST = 70", "61 of 121", "LEAST changed"),
     "module": (
         "pathlib.Path('shop_taxes.py').write_text('RATE = 20')\n_ = importlib.reload(shop_taxes)",
         "1 of 121",

@@ -23,9 +23,8 @@ def test_everything_can_be_read_without_the_live_views(lab: Lab, how: str):
     for cell in (RUN, FAILED, FORTY, DETACHED):
         static = lab.output(CELLS.index(cell)).locator(".mpreg-run-static")
         expect(static).to_be_visible()
-        static.get_by_text("Steps", exact=True).click()
+        static.get_by_text("Details", exact=True).click()
         expect(static.locator("table").last).to_be_visible()
-        static.get_by_text("Timeline", exact=True).click()
         expect(static.get_by_role("img", name="Timeline")).to_be_visible()
     expect(lab.output(CELLS.index(COMPARED)).locator(".mpreg-comparison img")).to_be_visible()
     expect(lab.output(CELLS.index(TIMELINE)).locator("img")).to_be_visible()

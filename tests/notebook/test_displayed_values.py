@@ -1,5 +1,9 @@
 """What a workflow cell displays in a real kernel is what Python displays, in the same order."""
 
+import re
+
+import pytest
+
 from tests.notebook.real_kernel import WAIT_S, real_kernel
 
 SETUP = """
@@ -13,6 +17,15 @@ threads, processes = LocalCluster(1), LocalCluster(1, processes=True)
 import warnings
 warnings.filterwarnings("ignore", "Overwriting the cmap")
 picture = PIL.Image.new("L", (2, 2))
+from matplotlib_inline.backend_inline import set_matplotlib_formats
+def wide():
+    return pd.DataFrame([range(30)]).rename_axis(index="row", columns="column")
+def report(x):
+    print("out", flush=True)
+    print("error", file=sys.stderr, flush=True)
+    display(Markdown(f"*{x}*"))
+    plt.figure(figsize=(1, 1)).gca().plot([x])
+    return x
 """
 CELLS = [
     """
@@ -37,6 +50,50 @@ display({"text/html": "<hr>"}, raw=True)
     "plt.colormaps.register(c.ListedColormap(['k', 'y'], 'own'), force=True)\nplt.rc('image', cmap='own')\n"
     "m = plt.get_cmap()\nprint(c.to_hex(m(1.0)))",
 ]
+
+
+LAST_LINES = [
+    "t = wide()\nt['new'] = 1\nt.head()",
+    "t = wide()\nt.style.set_uuid('a').format('{} crates')",
+    "t = wide()\nMarkdown(f'*{len(t)}*')",
+    "t = wide()\nn = len(t)\nn, {'t': t.shape}",
+    "t = wide()\nt;  # hidden",
+    "t = wide()\nt.shape  # shown;",
+    "n = report(1)\nprint('next')\nn",
+    "t = wide()\nt.T.plot(figsize=(1, 1));  # only the figure",
+]
+
+
+def messages_of(kernel, cell):
+    """Return the outputs of a cell without the view, whose text stands in for it."""
+    messages = []
+    kernel.execute_interactive(cell, output_hook=messages.append, timeout=WAIT_S)
+    found = []
+    for content in (message["content"] for message in messages):
+        if "text" in content:
+            found += [(content["name"], line) for line in content["text"].splitlines()]
+        elif "ename" in content:
+            found.append(content)
+        elif "text/plain" in content.get("data", ()) and "mpreg-" not in content["data"].get("text/html", ""):
+            data = {kind: "" if kind == "image/svg+xml" else form for kind, form in content["data"].items()}
+            data["text/plain"] = re.sub("0x[0-9a-f]+", "", data["text/plain"])
+            found += [(data, content["metadata"])] if data["text/plain"] else []
+    return found
+
+
+@pytest.mark.slow
+def test_the_last_value_and_the_figures_have_the_form_that_python_gives_them():
+    with real_kernel(SETUP + "%mpreg config view live\n%env MPREG_PROGRESS=off") as kernel:
+        for cell in LAST_LINES:
+            expected = messages_of(kernel, cell)
+            for flags in ("-c threads", "-c processes --cache", "-c processes --cache"):
+                assert messages_of(kernel, f"%%mpreg --assign {flags}\n{cell}") == expected, (flags, cell)
+        for setting in ("%config InlineBackend.figure_format = 'retina'", "set_matplotlib_formats('svg', 'jpeg')"):
+            messages_of(kernel, setting)
+            cell = "n = report(2)\ndisplay(plt.figure(figsize=(1, 1)).gca().figure)"
+            expected = messages_of(kernel, cell)
+            for cluster in ("threads", "processes"):
+                assert messages_of(kernel, f"%%mpreg --assign -c {cluster}\n{cell}") == expected, (cluster, setting)
 
 
 def outputs_of(kernel, cell):

@@ -61,13 +61,14 @@ def test_a_cluster_function_that_ran_in_the_notebook_is_reported_once(shell: Int
 
     said = printed(shell, f"%%mpreg_workflow\n{cell}")
 
-    assert said.splitlines()[0] == (
-        "line 2: double(3) ran here, in the notebook. To run it on the cluster, write: "
-        "double_1 = double(3) and a = echos(double_1, here(1))"
-    )
+    assert said.splitlines()[:3] == [
+        "line 2: double(3) ran here, in the notebook. To run it on the cluster, write:",
+        "    double_1 = double(3)",
+        "    a = echos(double_1, here(1))",
+    ]
     assert said.count("ran here") == 1
     assert "ran here" not in printed(shell, f"%%mpreg_workflow\n{cell};")
-    assert len(printed(shell, f"%%mpreg_workflow\na = echo(double({'x' * 9000!r}))").splitlines()[0]) < 500
+    assert len(printed(shell, f"%%mpreg_workflow\na = echo(double({'x' * 9000!r}))").splitlines()[1]) < 500
     assert "ran here" not in printed(shell, "%%mpreg_workflow\nd = double(3)\na = echos(d, here(1))")
     run(shell, "import pandas as pd")
     run(shell, "%%mpreg_workflow\na = pd.DataFrame([1])")
@@ -78,7 +79,7 @@ def test_calls_in_the_notebook_are_reported_if_they_are_slow_or_bypass_the_cache
     run(shell, "%mpreg start 1")
     run(shell, "def read(path): return path")
     cell = "\ntables = [echo(read(p)) for p in 'ab']"
-    advice = "read_1 = [read(p) for p in 'ab'] and tables = [echo(each) for each in read_1]"
+    advice = "read_1 = [read(p) for p in 'ab']\n    tables = [echo(each) for each in read_1]"
 
     monkeypatch.setattr("mpreg_lab.notebook.magics._SLOW_S", 1e9)
     assert advice not in printed(shell, f"%%mpreg{cell}")

@@ -37,9 +37,9 @@ def test_a_dry_run_says_what_will_run_and_why(shell, prepared):
 
     assert predicted is shell.user_ns["plan"]
     headline, reason = repr(predicted).splitlines()
-    assert headline.startswith("3 of 5 steps will run, about ")
+    assert headline.startswith("3 of 4 steps will run, about ")
     assert reason == "  table (3 steps): `double` changed"
-    assert "3 of 5 steps will run" in predicted._repr_html_()
+    assert "3 of 4 steps will run" in predicted._repr_html_()
 
 
 def test_a_dry_run_uses_the_switch_of_the_cluster(shell):
@@ -47,7 +47,7 @@ def test_a_dry_run_uses_the_switch_of_the_cluster(shell):
     run(shell, FUNCTIONS)
     run(shell, f"%%mpreg_workflow\n{CELL}")
 
-    assert run(shell, f"%%mpreg_workflow --dry-run\n{CELL}").headline == "0 of 5 steps will run"
+    assert run(shell, f"%%mpreg_workflow --dry-run\n{CELL}").headline == "0 of 4 steps will run"
 
 
 def test_a_step_of_a_run_without_a_cell_gets_a_hint(shell, prepared):

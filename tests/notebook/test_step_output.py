@@ -87,7 +87,7 @@ def test_a_kernel_shows_warnings_between_the_prints_and_open_figures_last(start)
         assert re.fullmatch("1\n.*UserWarning: no convergence\n(  .*\n)?2\n<figure>", text)  # as in Python
         marks = shown("from mpreg_lab.view.drawing.graph import *\nprint(svg(page_scene(run.record), run.record))")
         assert set(re.findall(r"<title>(\w+)[^<]* has warned", marks)) == {"fits"}
-        assert "<figure>" not in shown("%%mpreg\nax = draw()")  # The view has it.
+        assert shown("%%mpreg -o run\nax = draw()").count("<figure>") == 1
         assert shown("%%mpreg --plain\nax = draw()").count("<figure>") == 1
         saving = "%%mpreg --assign -o run\nimport io\nax = draw()\nax.figure.savefig(io.BytesIO())"
         assert shown(saving).count("<figure>") == 1
@@ -99,8 +99,21 @@ def test_a_last_value_that_needs_no_step_is_shown(printed):
     assert printed("%%mpreg\nk = 4\nearly(k)\nk / 2;") == "early 4\n"
 
 
-def test_a_cached_loop_says_that_it_has_not_printed(printed):
-    cell = "%%mpreg --cache\ntotal = 0\nfor x in range(2):\n    total += x\n    print(x)\nprint('sum', total)"
+def test_a_cached_line_prints_again_and_a_cached_loop_does_not(shell, printed):  # noqa: F811
+    cell = "%%mpreg --cache -o run\ntotal = 0\nfor x in range(2):\n    total += x\n    print(x)\n"
+    cell += "a = [early(x) for x in range(200)]"
+    expected = "0\n1\n" + "".join(f"early {x}\n" for x in range(200))
+    loop = "import mpreg_lab\nfound = mpreg_lab.parallel_map(early, [-1], cache=True, threads=True)"
 
-    assert printed(cell) == "0\n1\nsum 1\n"
-    assert re.fullmatch("sum 1\nline 3: .*cached.*\n", printed(cell))
+    assert printed(cell) == printed(cell) == expected
+    assert {step.status for step in shell.user_ns["run"].record.steps.values()} == {"cached"}
+    assert (printed(loop), printed(loop)) == ("early -1\n", "")
+
+
+def test_a_result_that_was_cached_without_output_says_how_to_get_it(printed):
+    printed("from mpreg_lab import Step, Workflow\ncluster.run(Workflow([Step('b', 'early', (7,), cache=True)]))")
+    cell = "%%mpreg --cache\na = early(7)"
+
+    note = re.fullmatch("line 2: cached with no output.*: (%mpreg .*)\n", printed(cell))
+
+    assert printed(note[1]) == printed(cell) == "early 7\n"

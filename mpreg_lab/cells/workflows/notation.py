@@ -25,6 +25,7 @@ import msgspec
 from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.errors import InvalidStepError, NotationError
 from mpreg_lab.types import FunctionName, StepName
+from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import (
     EACH,
     Attr,
@@ -46,6 +47,7 @@ from mpreg_lab.workflow.steps.limits import MAX_STEPS
 from mpreg_lab.workflow.steps.names import line_of, normal_name
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS
 
+from .captions import Evaluated, captions
 from .export import described_cell
 from .export import to_notation as to_notation
 from .outcome import Outcome
@@ -74,11 +76,13 @@ class Script(msgspec.Struct, frozen=True):
         workflow: The workflow. It is a GrowingWorkflow if a fan-out iterates over a result.
         lines: The line of each step, from 1. Members of a fan-out have the line of the fan-out.
         outcome: Where the final values of the variables are.
+        evaluated: The lines of the notation.
     """
 
     workflow: Workflow
     lines: dict[StepName, int]
     outcome: Outcome = msgspec.field(default_factory=Outcome)
+    evaluated: tuple[Evaluated, ...] = ()
 
 
 class Nested(NamedTuple):
@@ -144,6 +148,15 @@ class Draft:
         evaluation.run_first(scope, is_dry=is_dry)
         evaluation.add_all(self._order)
         return evaluation.script()
+
+    @property
+    def has_only_steps(self) -> bool:
+        """Whether each line is a step or a fan-out of the notation, and none is other Python."""
+        return self._cell.flow is None
+
+    def captions(self, script: Script, namespace: Mapping[str, object]) -> dict[str, CellLine]:
+        """Return what each step and fan-out from `build` is in the text."""
+        return captions(self._source, namespace, self._cell.flow, script.evaluated)
 
     def nested(self, *, repeated: bool = False) -> Iterator[Nested]:
         """Yield the calls inside arguments, which run in the notebook, in the order of the lines.
@@ -471,9 +484,10 @@ class _Evaluation:
             for made in lines
             for step in (*made.steps, *(fan_out.step for fan_out in made.fan_outs))
         }
+        workflow = Workflow(steps, returns, groups)
         if fan_outs:
-            return Script(GrowingWorkflow(steps, returns, groups, fan_outs=fan_outs), numbers, self._outcome)
-        return Script(Workflow(steps, returns, groups), numbers, self._outcome)
+            workflow = GrowingWorkflow(steps, returns, groups, fan_outs=fan_outs)
+        return Script(workflow, numbers, self._outcome, tuple([made.evaluated() for made in lines]))
 
     # --- steps ---
 
@@ -650,6 +664,13 @@ class _LineSteps:
         self.inner: dict[tuple[str, int], StepName] = {}
         self.position: int | None = None
         self.seen = Counter[str]()
+
+    def evaluated(self) -> Evaluated:
+        """Return what views need to know about the line."""
+        steps = [fan_out.step for fan_out in self.fan_outs] or self.steps
+        arguments = {str(name): code for (code, _), name in self.inner.items()}
+        items = None if isinstance(self.line.items, str) else self.items
+        return Evaluated(self.line, steps[-1] if steps else None, arguments, items)
 
 
 def _item(line: Line, values: Sequence[object]) -> object:

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any
 
-from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import Ref, follow, substitute
 from mpreg_lab.workflow.steps.blocks import Missing, set_generators
 
@@ -29,7 +28,6 @@ class Outcome:
         views: The lines whose variables must be parts of other results.
         unseen: See `Flow`.
         deleted: The variables that the cell may delete.
-        printing: The steps whose own lines print, although the cache can skip them.
         ran_here: Whether statements have run in the notebook, so that the cell needs no steps.
         has_value: Whether the last statement is an expression without a semicolon.
         last: Its value, with references in place of results.
@@ -43,7 +41,6 @@ class Outcome:
     views: list[View] = field(default_factory=list)
     unseen: dict[str, int] = field(default_factory=dict)
     deleted: set[str] = field(default_factory=set)
-    printing: list[StepName] = field(default_factory=list)
     ran_here: bool = False
     has_value: bool = False
     last: Any = None

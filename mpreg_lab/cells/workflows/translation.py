@@ -396,8 +396,6 @@ class _Translation:
             for line in filter(None, (self.cell.lines[name], self.cell.lines[name].whole)):
                 line.after = after
                 line.always_runs = _is_for_output(group)
-        if any(Act.PRINTS in each.effects.own_acts for each in group) and not _is_for_output(group):
-            self.cell.outcome.printing += self._ends[group[0]]
 
     def _add_gate(self, node: ast.stmt, after: list[StepName]) -> StepName:
         """Add a step between two fan-outs. Otherwise, each step of one would refer to each step of the other."""
@@ -740,7 +738,7 @@ def _why_not_apart(statement: Statement, group: Sequence[Statement]) -> str:
 
 
 def _is_for_output(group: Sequence[Statement]) -> bool:
-    """Whether statements are there for what they show, which the cache does not keep."""
+    """Whether statements are there for what they show. That can depend on settings that are not in the cache key."""
     if any(Act.PLOTS in each.effects.own_acts for each in group):
         return True
     if all(Act.RUNS_ALONE in each.effects.own_acts and not hasattr(each.node, "body") for each in group):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import reprlib
+import shlex
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain, zip_longest
@@ -50,7 +51,7 @@ _IN_DOUBT = "random numbers, the clock, or an input that the cache cannot see, s
 _ROUNDING = "rounding, such as in a sum on several threads or on a GPU"
 _REMEDY = (
     "The cache is unchanged. Give such a step a seed or its input as an argument, or add | cache(files=...), "
-    "| cache(ttl=...) or | cache(False). To replace a result: run.rerun(from_step=...)"
+    "| cache(ttl=...) or | cache(False). To replace a result"
 )
 
 
@@ -97,7 +98,12 @@ class CacheCheck:
             reasons.setdefault(why, []).append(name)
         for why, names in list(reasons.items())[:_MOST_LINES]:
             texts.append(f"  not checked: {self._named(names)}: {line(why, 200)}")
-        return terminal.readable("\n".join([self.headline, *texts, *[_REMEDY] * bool(self.different)]))
+        if self.different and self._record.cell is None:
+            texts.append(f"{_REMEDY}: run.rerun(from_step=...)")
+        elif self.different:
+            command = shlex.join(["%mpreg", "rerun", "--from", next(iter(self.different))])
+            texts.append(f"{_REMEDY}, after a run of this cell: {command}")
+        return terminal.readable("\n".join([self.headline, *texts]))
 
     def _differences(self) -> list[str]:
         """Return one line for each fan-out or other step that differs, and each cause once, below its steps."""
@@ -139,6 +145,8 @@ def check_cache(cluster: Starter, workflow: Workflow, sample: float | None, time
     record, check = cached.record, CacheCheck(cached.record)
     steps = {}
     for step, row in zip(cached.workflow.steps, record.steps.values(), strict=True):
+        if workflow.cell is not None and workflow.cell.is_part(step.name):
+            continue
         original = given.get(step.name) or given.get(line_of(step.name))
         if original is not None and row.status is StepStatus.CACHED:
             steps[step.name] = replace(original, name=step.name, args=step.args, kwargs=step.kwargs, **_UNCACHED)

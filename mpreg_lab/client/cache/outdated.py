@@ -64,7 +64,7 @@ def _own_changes(cluster: Cluster, workflow: Workflow, lookups: RunRecord) -> di
     ]
     if not alone:
         return {}
-    table = cluster.look_up(Workflow(alone, (), name=lookups.name)).table
+    table = cluster.look_up(Workflow(alone, (), name=lookups.name, cell=lookups.cell)).table
     return {table.names[key]: note for key, note in table.cache.items() if note.reasons}
 
 
@@ -161,7 +161,7 @@ def _look_up_again(
         lookups = [with_references(step, earlier) for step in lookups] if refs else lookups
     else:
         lookups += [Step(name, SENT_FUNCTION, (_same, run[name])) for name in others]
-    return cluster.look_up(Workflow(lookups, (), name=run.record.name), timeout)
+    return cluster.look_up(Workflow(lookups, (), name=run.record.name, cell=run.record.cell), timeout)
 
 
 def _same(value: object) -> object:

@@ -12,6 +12,7 @@ from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.view.drawing.layout import topological
 from mpreg_lab.view.formats.style import counted, duration, line
 from mpreg_lab.view.reports.html import run_html
+from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.view.summaries.outlook import Freshness, Outlook, reason_rows
 from mpreg_lab.view.summaries.reasons import untracked_line
 from mpreg_lab.view.summaries.tables import data_frame
@@ -64,7 +65,7 @@ class Prediction:
         resources = [() if step is None else step.resources for step in given]
         plain = StepTable([*table.names], [*table.functions], [*table.needs], resources)
         self.workflow = workflow
-        self.record = RunRecord(plain, groups=lookups.groups, name=lookups.name)
+        self.record = RunRecord(plain, groups=lookups.groups, name=lookups.name, cell=lookups.cell)
         self.states: dict[StepName, Freshness] = {}
         self.reasons: dict[StepName, str] = {}
         first: dict[str, StepName] = {}
@@ -74,6 +75,7 @@ class Prediction:
                 self.states[found.name], reason = Freshness.OUTDATED, changed[found.name].why
             if reason:
                 self.reasons[found.name] = reason
+        self._drawn = by_lines(self.record)
         own = [key for key, function in enumerate(table.functions) if function != EARLIER_RESULT]
         running = [key for key in own if self.states[table.names[key]] is not Freshness.CURRENT]
         self.will_run = tuple([table.names[key] for key in running])
@@ -86,7 +88,8 @@ class Prediction:
         self._ran_s = {key: fmean(known[each]) for key, each in lines.items() if each in known}
         self.expected_s = _expected_s(plain, self._ran_s, sizes, slots) if self._ran_s or not running else None
         more = sum(max(0, size - 1) for size in sizes.values())
-        self.headline = f"{len(running) + more:,} of {counted(len(own) + more, 'step')} will run"
+        shown = {key for key in own if table.names[key] in self._drawn.steps}
+        self.headline = f"{len(shown.intersection(running)) + more:,} of {counted(len(shown) + more, 'step')} will run"
         if sizes:
             self.headline = f"{'about' if all(sizes.values()) else 'at least'} {self.headline}"
         if running and self.expected_s is not None:
@@ -106,17 +109,19 @@ class Prediction:
         return data_frame(rows, step="str", **columns).set_index("step")
 
     def __repr__(self) -> str:
-        rows = reason_rows(self.record, self._outlook().reasons)
+        rows = reason_rows(self._drawn, self._outlook().reasons)
         texts = [f"  {row.steps}: {row.reason}" for row in rows[:_MOST_REASONS]]
         more = [f"  and {counted(len(rows) - _MOST_REASONS, 'other reason')}"] if len(rows) > _MOST_REASONS else []
         return terminal.readable("\n".join([self._outlook().headline, *texts, *more]))
 
     def _repr_html_(self) -> str:
-        return run_html(self.record, {}, begun=False, outlook=self._outlook())
+        return run_html(self._drawn, {}, begun=False, outlook=self._outlook())
 
     def _outlook(self) -> Outlook:
         name = f"{line(self.record.name)}, " if self.record.name else ""
-        return Outlook(name + self.headline, [*self.states.values()], [self.reasons.get(s, "") for s in self.states])
+        steps = self._drawn.table.names
+        reasons = [self.reasons.get(step, "") for step in steps]
+        return Outlook(name + self.headline, [self.states[step] for step in steps], reasons)
 
 
 def _state(

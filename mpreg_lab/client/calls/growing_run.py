@@ -55,6 +55,7 @@ class GrowingRun(OpenRun):
         fresh: tuple[StepName, ...] = (),
     ) -> None:
         super().__init__(client, workflow.name, timeout=timeout)
+        self._record.cell = workflow.cell
         self._context = context or CallerContext()
         self._whole, inputs = with_earlier_results(workflow)
         self.template = self._whole

@@ -24,6 +24,7 @@ from mpreg_lab.view.reports.files import dot, from_json, mermaid, to_json, trace
 from mpreg_lab.view.reports.html import run_html, run_page
 from mpreg_lab.view.reports.state import time_left
 from mpreg_lab.view.reports.text import run_text
+from mpreg_lab.view.summaries.cell_lines import by_lines, visible_results
 from mpreg_lab.view.summaries.stretches import slowest
 from mpreg_lab.view.summaries.tables import events_frame, fan_out_frame, faults_frame, results_of_steps, sweep_frame
 from mpreg_lab.workflow.model import Group
@@ -71,6 +72,10 @@ class SavedRun:
     def __init__(self, record: RunRecord, results: Mapping[str, Any] | None = None) -> None:
         self.record = record
         self.plain = False
+        self._has_output = False
+        """Whether the current cell has the output of the steps and the last value, which its view then leaves out."""
+        self._is_folded = False
+        """Whether a notebook shows only the first line of its view, if it has succeeded."""
         self._results = dict(results or {})
 
     @classmethod
@@ -123,6 +128,11 @@ class SavedRun:
     def _still(self) -> RunRecord:
         """The record for views, which must not change while they read it."""
         return self.record.copy() if self.record.status is RunStatus.RUNNING else self.record
+
+    @property
+    def _drawn(self) -> RunRecord:
+        """The same without the helper steps of a cell."""
+        return by_lines(self._still)
 
     @property
     def status(self) -> RunStatus:
@@ -180,19 +190,19 @@ class SavedRun:
 
     def events(self) -> DataFrame:
         """Return a table of all events: at_s (seconds since the run began), step, what, node, text."""
-        return events_frame(self._still)
+        return events_frame(self._drawn)
 
     def graph(self) -> Any:
         """Return the dependency graph with the status of the steps, as a matplotlib Figure."""
-        return _figures().graph(self._still)
+        return _figures().graph(self._drawn)
 
     def timeline(self) -> Any:
         """Return a timeline with one lane per node, as a matplotlib Figure. It shows when steps waited and ran."""
-        return _figures().timeline(self._still)
+        return _figures().timeline(self._drawn)
 
     def latency(self) -> Any:
         """Return a breakdown of the time of each step, and percentiles by function, as a matplotlib Figure."""
-        return _figures().latency(self._still)
+        return _figures().latency(self._drawn)
 
     def compare(self, other: SavedRun) -> Comparison:
         """Compare this run with another one: steps that are slower or faster, added or removed, or have another status.
@@ -202,7 +212,7 @@ class SavedRun:
         """
         if not isinstance(other, SavedRun):
             raise TypeError(f"expected a run to compare with, not {type(other).__name__}")
-        return Comparison(self.record, other.record)
+        return Comparison(by_lines(self.record), by_lines(other.record))
 
     # --- debugging ---
 
@@ -306,25 +316,25 @@ class SavedRun:
         Args:
             path: A file to which the text is also written. The other formats have the same parameter.
         """
-        record = self._still
+        record = self._drawn
         return _written(svg(page_scene(record), record, title=line(record.name) or "Workflow"), path)
 
     def to_html(self, path: AnyPath = None) -> str:
         """Return a report with the date, source, results, tables and figures, as one HTML document for any browser."""
         with DRAWING:
-            return _written(run_page(self._still, self.shown_results(), self._source_text), path)
+            return _written(run_page(self._drawn, self.shown_results(), self._source_text), path)
 
     def to_mermaid(self, path: AnyPath = None) -> str:
         """Return the dependency graph with the status of the steps, as a Mermaid flowchart for Markdown pages."""
-        return _written(mermaid(self._still), path)
+        return _written(mermaid(self._drawn), path)
 
     def to_dot(self, path: AnyPath = None) -> str:
         """Return the dependency graph with the status of the steps, in the DOT language of Graphviz."""
-        return _written(dot(self._still), path)
+        return _written(dot(self._drawn), path)
 
     def to_trace(self, path: AnyPath = None) -> str:
         """Return a trace as JSON for ui.perfetto.dev, which shows nodes as processes and slots as threads."""
-        return _written(trace(self._still), path)
+        return _written(trace(self._drawn), path)
 
     def to_json(self, path: AnyPath = None) -> str:
         """Return the run as JSON, which `Run.from_json` loads.
@@ -337,13 +347,15 @@ class SavedRun:
         return self._text("SavedRun")
 
     def _text(self, kind: str) -> str:
-        return f"{kind}({self.record.summary})"
+        return f"{kind}({by_lines(self.record).summary})"
 
     def _repr_mimebundle_(self, **_: Any) -> dict[str, str]:
+        record = self._drawn
+        results = visible_results(record, self.shown_results(), has_output=self._has_output)
         if self.plain:
-            return {"text/plain": run_text(self._still, self.shown_results())}
+            return {"text/plain": run_text(record, results)}
         with DRAWING:
-            return {"text/plain": repr(self), "text/html": run_html(self._still, self.shown_results())}
+            return {"text/plain": repr(self), "text/html": run_html(record, results, is_folded=self._is_folded)}
 
     def _call_of(self, name: str | None, function: Callable[..., Any] | None) -> StepCall:
         """Return the call of a step. See `debug`."""

@@ -19,6 +19,7 @@ from typing import Any
 
 from mpreg_lab.engine.displays import display
 from mpreg_lab.engine.figures import is_in_kernel, painter
+from mpreg_lab.inline_figures import Formats, current_formats
 from mpreg_lab.patches import Patch, Patches, after_import
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.values.copies.class_rules import adapter
@@ -52,7 +53,8 @@ def read() -> str:
     of_jax = {} if imported("jax") is None else adapter("jax").options()
     float_format = None if imported("pandas") is None else adapter("pandas").float_format()
     sources = list(warnings.filters), handlers, parameters, hasattr(builtins, "display"), imports, of_jax, float_format
-    if not has_same_levels or sources != _last[0]:
+    formats = current_formats()
+    if not has_same_levels or (sources, formats) != _last[0]:
         root.isEnabledFor(_UNUSED_LEVEL)
         settings = {
             "loggers": _read_loggers(),
@@ -63,10 +65,11 @@ def read() -> str:
             "float_format": _pickled_format(float_format),
             "display": sources[3] and DISPLAY_KEY,
             "kernel": is_in_kernel(),
+            "figures": formats,
             "assignments": assignments.texts,
             "withheld": unfinished_imports.withheld.copy(),
         }
-        _last = sources, json.dumps(settings)
+        _last = (sources, formats), json.dumps(settings)
     return _last[1]
 
 
@@ -165,6 +168,8 @@ class Follower:
             self._set_float_format(pandas)
         painter.knows_caller = True
         painter.is_for_kernel = now.get("kernel", False)
+        names, options = now.get("figures", Formats())
+        painter.formats = Formats(tuple(names), tuple(map(tuple, options)))
         if now["display"]:
             painter.display_key = now["display"]
             vars(builtins).setdefault("display", display)

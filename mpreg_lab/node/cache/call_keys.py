@@ -36,7 +36,7 @@ from mpreg_lab.values.packing import arriving_classes
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref, follow, substitute
 from mpreg_lab.workflow.plan import SENT_FUNCTION
-from mpreg_lab.workflow.steps.blocks import AFTER
+from mpreg_lab.workflow.steps.blocks import AFTER, ALIASES
 from mpreg_lab.workflow.steps.text import whole
 
 from .key_parts import key_argument, key_parts, name_of, parameter_names
@@ -404,6 +404,9 @@ def read_arguments(
                 found[name] = known._replace(libraries=known.libraries.union(*[each.libraries for _, each in inputs]))
         values.append(value)
         digests = [(step, each.digest) for step, each in inputs]
+        if name == f"argument {ALIASES!r}" and type(value) is dict:
+            # They are one argument of the key, but a reason names the variable that has changed.
+            digests = [(key, combined(key, fingerprint(part, gives_up=True).digest)) for key, part in value.items()]
         described.append(key_argument(title, given, value, found[name].digest, digests))
     return ReadArguments(found, values, tuple(described), is_narrowed)
 

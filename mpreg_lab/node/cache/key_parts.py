@@ -20,6 +20,8 @@ from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import is_expression
 from mpreg_lab.workflow.steps.text import whole
 
+EXPRESSION = "the expression"
+FUNCTION = "its function"
 _MOST_SOURCE_CHARACTERS = 100_000
 """The functions of one call. Changes of further ones are shown without their lines."""
 _LOOP = "for "
@@ -44,9 +46,9 @@ def key_parts(parts: Iterable[tuple[Part, bytes]], environment: Iterable[tuple[s
 def name_of(part: Part) -> str:
     """Return the name of a part in a reason."""
     if type(part.value) is CodeType and is_expression(part.value):
-        return "the expression"
+        return EXPRESSION
     if part.owner is None:
-        return "its function"
+        return FUNCTION
     if part.attribute != CODE and part.name.startswith("the "):
         return whole(part.name)
     return whole(f"`{part.name}`")

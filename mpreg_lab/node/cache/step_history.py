@@ -17,11 +17,13 @@ from mpreg_lab.protocol.messages import CallFailed, CallReturned, Claim, Claimed
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.comparing.fingerprint import combined
 from mpreg_lab.workflow.cache_notes import CacheNote
+from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 from mpreg_lab.workflow.scheduling.rows import Rows
 from mpreg_lab.workflow.steps.names import line_of
 
+from .cell_reasons import in_words_of_cell
 from .changes import NEW, Line, reasons_for
 from .draws import Draws, Numbers, fan_out_of
 
@@ -160,6 +162,7 @@ class RunNotes:
     Args:
         is_current: Returns whether a node has this attempt of the step with this key.
         continues: See `Submit.continues`.
+        cell: The cell of the workflow. Its steps are only compared with those of the same cell.
     """
 
     def __init__(
@@ -169,7 +172,10 @@ class RunNotes:
         record: RunRecord,
         is_current: Callable[[int, int], bool],
         continues: RunId | None = None,
+        cell: CellLines | None = None,
     ) -> None:
+        self._cell = cell
+        self._identities = (record.name,) if cell is None else cell.identities
         self._history, self._run, self._record = history, run, record
         self.is_current, self._continues = is_current, continues
         self.claimed: list[str] = []
@@ -252,13 +258,16 @@ class RunNotes:
         """Write the note of a step, with the reasons why it ran."""
         note, line = lookup.note, line_of(name)
         if line not in self._last:
-            self._last[line] = self._history.last(self._record.name, line)
+            earlier = (self._history.last(identity, line) for identity in self._identities)
+            self._last[line] = next((run for run in earlier if run is not None), None)
         if not note.reasons and not is_hit:
             is_new, ttl_s = self._new.__contains__, options.cache_ttl_s
             reasons = reasons_for(lookup, self._last[line], is_member=line != name, is_new=is_new, ttl_s=ttl_s)
             note = msgspec.structs.replace(note, reasons=reasons)
             if reasons == (NEW,):
                 self._new.add(name)
+        if note.reasons and self._cell is not None and (written := self._cell.of(name)) is not None:
+            note = msgspec.structs.replace(note, reasons=in_words_of_cell(note.reasons, written, lookup.arguments))
         self._record.table.cache[key] = note
 
     def _remember(self, name: StepName, options: Step, lookup: Lookup) -> None:
@@ -289,8 +298,9 @@ class RunNotes:
                 now.add_members_of(last)
             if last is not None:
                 now.add_former(last)
-            if now != last:
-                history.keep(self._record.name, line, now)
+            if now != last or self._cell is not None:  # One of its identities may be new.
+                for identity in self._identities:
+                    history.keep(identity, line, now)
 
 
 def _file_name(workflow: str, line: StepName) -> str:

@@ -47,6 +47,7 @@ from mpreg_lab.workflow.columns import LazyColumn, are_all, compact, fill, read
 from mpreg_lab.workflow.model import Step, references
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.ranges import ranges_of
+from mpreg_lab.workflow.record import StepStatus
 from mpreg_lab.workflow.scheduling.events import (
     Abort,
     Began,
@@ -109,6 +110,7 @@ class RunCalls:
         self._late: dict[int, Callable[[], tuple[FunctionName, Payload] | None]] = {}
         """See `NewSteps.late`."""
         self._fresh = set(submit.fresh)
+        self._cell = submit.workflow.cell
         self._append_starts = [0]
         """The first key of the workflow, and of each group of steps that was appended."""
         self._settings = submit.settings
@@ -150,7 +152,7 @@ class RunCalls:
     def _cache_notes(self) -> RunNotes:
         scheduler = self._scheduler
         self._notes = self._notes or RunNotes(
-            self._history, self.id, scheduler.record, scheduler.attempts.is_current, self._continues
+            self._history, self.id, scheduler.record, scheduler.attempts.is_current, self._continues, self._cell
         )
         return self._notes
 
@@ -282,7 +284,7 @@ class RunCalls:
             caching = self._caching(key, step) if step.cache or step.always_run else None
             # An item has the options of the first call, and the reasons of a cached step name its inputs.
             is_alike = caching == first.caching and _seed_of(step) == first.seed and not (needs and caching)
-            is_alike = is_alike and self._loop_of(key) == first.loop
+            is_alike = is_alike and self._loop_of(key) == first.loop and not first.is_part
             if is_alike and list(results.shared_with(key)) == shared and not (needs and self._fallbacks):
                 own = item_for(self._arguments[key], needs, self._value_of, name)
             items.append(own or b"")
@@ -349,6 +351,7 @@ class RunCalls:
             item,
             self._loop_of(key),
             step.function == SENT_FUNCTION and bool(self._scheduler.attempts.jobs_of(step)),
+            self._cell is not None and self._cell.is_part(step.name),
         )
 
     def _loop_of(self, key: int) -> OfLoop | None:
@@ -362,10 +365,20 @@ class RunCalls:
         if step.always_run:
             self._scheduler.record.table.cache[key] = ALWAYS_RUNS
             return None
+        if self._cell is not None and self._cell.is_part(step.name):
+            return None  # Comparing and storing a variable takes much longer than taking it out of a result.
         fan_out = self._cache_notes().fan_out(step)
         resources, fresh = tuple(sorted(step.resources)), step.name in self._fresh
         batch = self._append_starts[bisect(self._append_starts, key) - 1]
-        return Caching(resources, step.cache_ttl_s, fresh, step.cache_files or (), step.cache_only, batch, fan_out)
+        files, with_output = step.cache_files or (), self._cell is not None and not step.cache_only
+        return Caching(resources, step.cache_ttl_s, fresh, files, step.cache_only, batch, fan_out, with_output)
+
+    def _is_part_of_cached(self, key: int) -> bool:
+        """Whether a step takes a variable out of a cached result. It then counts as cached too."""
+        if self._cell is None or not self._cell.is_part(self._name(key)):
+            return False
+        status = self._scheduler.record.table.status
+        return any(status[need] is StepStatus.CACHED for need in self._rows.needs[key][:1])
 
     def _add_values(self, message: Calls, key: int, node: NodeName, made: Collection[int]) -> tuple[StepName, ...]:
         """Add the values that a step needs, except those that the node has or computes earlier in its chain.
@@ -468,12 +481,16 @@ class RunCalls:
         started_s, printed = ended_s - outcome.ran_s, outcome.printed
         report_s = 0.0 if outcome.value is None else outcome.value.packed_bytes / RESULT_BYTES_PER_S
         report_s = min(report_s, _LONGEST_REPORT_S)
+        is_cached = outcome.cached or (self._cell is not None and self._is_part_of_cached(key))
         return Returned(
-            now_s, key, outcome.attempt, started_s, ended_s, value, printed, known_s, outcome.cached, usage, report_s
+            now_s, key, outcome.attempt, started_s, ended_s, value, printed, known_s, is_cached, usage, report_s
         )
 
     def returned_many(self, node: NodeName, outcome: BatchReturned, now_s: float) -> Sequence[Event]:
         """Return the events for results of a batch. None of them stays on the node."""
+        if self._cell is not None and self._notes is not None:
+            parts = [key for key in outcome.keys if 0 <= key < len(self._rows) and self._is_part_of_cached(key)]
+            outcome = replace(outcome, cached=outcome.cached.union(parts))
         events = returned_many(node, outcome, len(self._rows), now_s, by_range=self._scheduler.record.table.has_ranges)
         if self._notes is not None and events:
             self._notes.take_many(outcome.lookups, outcome.cached, self._rows)

@@ -12,9 +12,12 @@ from types import FunctionType
 from typing import Any
 
 import msgspec
+from msgspec.structs import asdict
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.invoke import Arguments
+from mpreg_lab.engine.figures import painter
+from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.tracking import FileWatch, file_changes
 from mpreg_lab.errors import MpregError, NotCachedError
 from mpreg_lab.node.cache.cache import Answer, Cache
@@ -33,8 +36,8 @@ from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
 from mpreg_lab.workflow.steps.names import line_of
-from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
-from mpreg_lab.workflow.steps.text import whole
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, without_notices
+from mpreg_lab.workflow.steps.text import DISPLAY_KEY, DISPLAY_MARK, whole
 
 from .jobs import Job
 
@@ -45,6 +48,8 @@ _CHECKED_BYTES = 64 << 10
 _KEEP_S = 0.02
 """How long the result of an equal call may still be on its way to the cache."""
 _RERUN = Reason(ReasonKind.REQUESTED, "a rerun started from it")
+_NO_OUTPUT = Notice(NoticeKind.NO_OUTPUT, (), "the result was cached with no output, as by earlier releases")
+_ABOUT_ONE_RUN = (NoticeKind.COSTLY_COPIES, NoticeKind.IMPORTED_MODULES)
 _CERTIFICATES = Notice(
     NoticeKind.NOT_IN_KEY,
     ("TLS certificates",),
@@ -76,10 +81,27 @@ class _About(msgspec.Struct, frozen=True, tag="result 1"):
 
     @staticmethod
     def decoded(text: bytes | memoryview) -> _About:
+        found: _About
         try:
-            return msgspec.json.decode(text, type=_About)
+            found = _DECODER.decode(text)
         except msgspec.DecodeError:  # Likewise.
-            return msgspec.convert(json.loads(bytes(text)), _About)
+            found = msgspec.convert(json.loads(bytes(text)), _DECODER.type)
+        return found
+
+
+class _AboutWithOutput(_About, frozen=True, tag="result 2"):
+    """The same for a line of a cell. Loops keep the first format, because their hits are quiet.
+
+    Attributes:
+        output: What the step has printed, displayed and drawn, with the marks of `workflow/steps/text.py`.
+        display_key: The key in its marks of displayed values.
+    """
+
+    output: str
+    display_key: str
+
+
+_DECODER = msgspec.json.Decoder(_About | _AboutWithOutput)
 
 
 class CachedCall:
@@ -93,6 +115,7 @@ class CachedCall:
     Attributes:
         problem: Why the result is not cached. Empty: there is no reason so far, or another step of its fan-out has
             given the same one.
+        output: The output that `keep` has taken from the step, or that a cached result has.
         asking_s: How long `find_now` has taken for questions of this call alone. In a batch, it would not need them.
     """
 
@@ -117,6 +140,7 @@ class CachedCall:
         self._began_s: float | None = None
         self._is_hit = False
         self.problem = ""
+        self.output = ""
         self.asking_s = 0.0
         self._key: CallKey | None = None
         self._cache_key = ""
@@ -308,6 +332,10 @@ class CachedCall:
         except MpregError:  # The class of the result has been changed or removed.
             return None
         self._about, self._reasons, self._is_hit = about, (), True
+        if self._caching.with_output and isinstance(about, _AboutWithOutput):
+            self.output = about.output.replace(DISPLAY_MARK + about.display_key, DISPLAY_MARK + _display_key())
+        elif self._caching.with_output:
+            self.output = _NO_OUTPUT.as_output()
         return found
 
     # --- around the call ---
@@ -326,7 +354,7 @@ class CachedCall:
         self._began_s = runtime.monotonic()
         return arguments
 
-    def keep(self, result: Payload) -> None:
+    def keep(self, result: Payload, printed: Printed) -> None:
         """Cache the result of the function, or set `problem`. It is encoded in the calling thread."""
         if self._incomparable:
             said = self._job.run, self._caching.batch, line_of(self._call.step), self._incomparable
@@ -347,6 +375,10 @@ class CachedCall:
         except CannotTravelError as exc:
             self.problem = f"{exc.culprit} at {exc.path} cannot be stored"
             return
+        if self._caching.with_output:
+            self.output = printed.take()  # Only now, because drawing the figures reads files of fonts.
+            lasting = without_notices(self.output, lambda notice: notice.kind in _ABOUT_ONE_RUN)
+            self._about = _AboutWithOutput(**asdict(self._about), output=lasting, display_key=_display_key())
         text = self._about.encoded()
         self.problem = self._cache.keep(self._cache_key, (head, (*buffers, text)), self._job.run) or ""
         if not self.problem and not WITH_CERTIFICATES.isdisjoint(self._key.parts.libraries):
@@ -382,6 +414,11 @@ class CachedCall:
         if key is None:
             return Lookup(note)
         return Lookup(note, key.arguments, key.described(line_of(self._call.step), again=not self._is_hit))
+
+
+def _display_key() -> str:
+    """Return the `DISPLAY_KEY` of the program, which may be another process."""
+    return painter.display_key or DISPLAY_KEY
 
 
 @functools.lru_cache(256)

@@ -231,7 +231,8 @@ class Caller:
         if call.fallbacks or call.shortened:
             function, call = _with_fallbacks(function, call, printed)
         seed = None if call.seed is None else seed_of(*call.seed, call.step)
-        how = Invocation(job.run, call.step, seed, variables, self.shares_values, self.copies(job, call))
+        shares = self.shares_values or call.is_part
+        how = Invocation(job.run, call.step, seed, variables, shares, self.copies(job, call))
         cached = None if call.caching is None else self._cached_call(job, call, function, values)
         if cached is not None and not cached.has_key and sent is not None and sent.as_sent is not None:
             # An earlier item may have put a connection or the like into a variable, which a new copy does not have.
@@ -244,7 +245,7 @@ class Caller:
 
     def shares(self, call: Call) -> bool:
         """Whether a call receives its arguments without copies."""
-        return self.shares_values or (call.loop is not None and call.loop.shares_values)
+        return self.shares_values or call.is_part or (call.loop is not None and call.loop.shares_values)
 
     def sent_function(self, job: Job, call: Call, name: StepName) -> SentFunction | None:
         """Return the function in a shared argument. That of a loop stays loaded as long as this node has the argument.
@@ -318,7 +319,7 @@ class Caller:
             found_s,
             0.0,
             value,
-            printed.take(),
+            cached.output + printed.take(),
             cached=True,
             usage=usage,
             lookup=cached.lookup(),
@@ -400,7 +401,7 @@ class Caller:
         payload: Payload | None
         payload = result = Payload(value)
         try:
-            if type(value) not in ATOMS and self.checks_results:
+            if type(value) not in ATOMS and self.checks_results and not call.is_part:
                 check_serialisable(value, "its result")
             if cached is not None:
                 payload.fingerprint()  # Now, so that it travels with the result.
@@ -413,7 +414,7 @@ class Caller:
         job.values[call.step] = payload
         lookup = None
         if cached is not None:
-            cached.keep(payload)
+            cached.keep(payload, printed)
             lookup = cached.lookup()
             if cached.problem:
                 problem = whole(cached.problem)
@@ -427,7 +428,8 @@ class Caller:
         if ran_s > _TOO_BRIEF_S and type(value) not in SCALARS:
             self.memory.add(result, job.run)
         waited_s = began_s - job.arrived_s
-        return CallReturned(call.key, call.attempt, waited_s, ran_s, 0.0, payload, printed.take(), False, usage, lookup)
+        output = printed.take() if cached is None else cached.output + printed.take()
+        return CallReturned(call.key, call.attempt, waited_s, ran_s, 0.0, payload, output, False, usage, lookup)
 
     def _captured(
         self, job: Job, call: Call, result: Captured, began_s: float, ran_s: float, usage: Usage, printed: Printed

@@ -107,7 +107,7 @@ export function createRendered({ html, height_px, image }) {
   return withTheme(frame);
 }
 
-/** The figures and the last result of a run that has ended, below the tabs, as a cell would display them. */
+/** The figures and the last result of a run that has ended, below the tabs, unless its cell displays them. */
 export class LastResult {
   /** @param {RunView} run */
   constructor(run) {
@@ -122,8 +122,7 @@ export class LastResult {
 
   update() {
     const { detail, state, panel, tab } = this.run;
-    const isShown = (/** @type {Result} */ result) => result.pictures.length || result === detail.results.at(-1);
-    const results = state.status === "done" ? detail.results.filter(isShown) : [];
+    const results = state.status === "done" ? detail.results.filter((result) => result.is_below_graph) : [];
     for (const result of results) this.request(result);
     // The tab with all results contains them too.
     this.element.hidden = !results.length || tab instanceof ResultsTab;
@@ -189,6 +188,7 @@ export class ResultsTab {
     this.shown = detail;
     this.key = key;
     const sections = [...this.createErrors(), ...detail.results.map((result) => createResult(this.run, result))];
+    if (detail.withholds_results) sections.push(this.run.createPending());
     if (!sections.length) {
       const text = state.status === "running" ? "Results appear here as steps end." : "No results.";
       sections.push(element("p", { class: "mpreg-muted" }, text));

@@ -27,6 +27,7 @@ import { formatClock, formatTimeLeft } from "./text.js";
  * @property {Encoded} state A RunState.
  * @property {Encoded} detail A RunDetail.
  * @property {string[]} actions
+ * @property {boolean} folds_when_done
  * @property {{ count?: number, text?: string, outdated?: boolean }} reruns
  */
 
@@ -134,7 +135,10 @@ export class RunView {
     /** @type {Map<number, { onAnswer: (answer: Answer) => void, timeout: number }>} */
     this.questions = new Map();
     this.questionCount = 0;
+    /** @type {boolean | null} Whether the user has folded the view to its first line. null: the setting decides. */
+    this.wantsFolded = null;
 
+    this.foldButton = createButton("mpreg-quiet mpreg-fold-view", "", () => this.toggleFolded());
     this.statusMark = element("span", { class: "mpreg-head-mark" });
     this.headline = element("span", { class: "mpreg-headline", role: "status" });
     this.clock = element("span", { class: "mpreg-elapsed" });
@@ -182,7 +186,7 @@ export class RunView {
       },
       element(
         "div",
-        { class: "mpreg-header" },
+        { class: "mpreg-header", onclick: (event) => this.handleHeaderClick(event) },
         this.statusMark,
         this.headline,
         this.clock,
@@ -190,6 +194,7 @@ export class RunView {
         this.rerunNote,
         this.outdatedButton,
         this.cancelButton,
+        this.foldButton,
       ),
       this.reasons,
       element("div", { class: "mpreg-progress", "aria-hidden": "true" }, ...this.progress),
@@ -284,6 +289,7 @@ export class RunView {
     }
     this.updateRerun();
     this.updateHeader();
+    this.updateFolded();
     this.tab.update();
     this.panel.update();
     this.lastResult.update();
@@ -338,6 +344,34 @@ export class RunView {
       setText(this.clock, took);
       setText(this.timeLeft, "");
     } else if (!this.isDisconnected) this.showKernelNote("");
+  }
+
+  get isFolded() {
+    const isComplete = this.state.status === "done" && !this.state.partial;
+    // Nothing disappears while the user is looking at it. Below a progress line, the view has no header to click.
+    const isInUse =
+      this.openedSteps !== null || this.tab !== this.graph || this.root.closest(".mpreg-details") !== null;
+    return this.wantsFolded ?? (this.model.get("folds_when_done") && isComplete && !isInUse);
+  }
+
+  toggleFolded() {
+    this.wantsFolded = !this.root.classList.contains("mpreg-first-line");
+    this.updateFolded();
+  }
+
+  /** @param {MouseEvent} event */
+  handleHeaderClick({ target }) {
+    const isOnButton = target instanceof Element && target.closest("button");
+    if (!isOnButton && document.getSelection()?.type !== "Range") this.toggleFolded();
+  }
+
+  updateFolded() {
+    const { isFolded } = this;
+    const name = isFolded ? "Show the whole view" : "Show only this line";
+    this.root.classList.toggle("mpreg-first-line", isFolded);
+    this.foldButton.title = name;
+    this.foldButton.setAttribute("aria-label", name);
+    this.foldButton.setAttribute("aria-expanded", String(!isFolded));
   }
 
   /** Clocks tick only during a run: a finished run costs nothing. */

@@ -20,6 +20,7 @@ from mpreg_lab.view.formats.tracebacks import trace_parts
 from mpreg_lab.view.formats.values import encodable
 from mpreg_lab.view.reports import state as summary
 from mpreg_lab.view.reports.state import Estimate, Wanted
+from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.view.summaries.step_states import MOST_LISTED, Squares, StepChanges, step_columns
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.model import Group, Step, Workflow
@@ -77,6 +78,10 @@ class RunView(View):
         step_at: Returns the step of a row without building the whole workflow.
         stack: Returns the stack of the running step in a row.
         refresh: Asks for a call of `update`, because a page has opened something that the last one lacks.
+        folds_when_done: Whether the view folds to its first line when the run has succeeded.
+
+    Attributes:
+        has_output: See `visible_results`.
     """
 
     _esm = script("run_view.js")
@@ -93,6 +98,7 @@ class RunView(View):
     """A RunDetail."""
     actions = traitlets.List(traitlets.Unicode()).tag(sync=True)
     """The requests that Python can answer, such as `cancel` and `fetch`. The page shows buttons for them."""
+    folds_when_done = traitlets.Bool().tag(sync=True)
     reruns = traitlets.Dict().tag(sync=True)
     """The number of re-runs from this view, `count`, and a note about the last one, `text`.
 
@@ -114,14 +120,18 @@ class RunView(View):
         step_at: Callable[[int], Step | None] | None = None,
         stack: Callable[[int], str] | None = None,
         refresh: Callable[[], object] = lambda: None,
+        folds_when_done: bool = False,
     ) -> None:
+        self.has_output = False
         self._workflow = workflow
-        self._step_at = step_at or self._step_of_workflow
+        self._step_of_run = step_at
         self._stack = stack
         self._refresh = refresh
         self._cancel, self._fetch, self._rerun, self._debug = cancel, fetch, rerun, debug
         self._rerun_failed, self._rerun_outdated = rerun_failed, rerun_outdated
-        self._record = RunRecord()
+        self._whole = RunRecord()
+        self._record = self._whole
+        """The record without the helper steps of a cell. The rows of the page are its rows."""
         self._count = 0
         """The number of steps in the scene."""
         self._groups: tuple[tuple[Group, ...], object] = (), None
@@ -151,7 +161,8 @@ class RunView(View):
             "rerun_failed": rerun_failed,
             "stack": stack,
         }
-        super().__init__(actions=[name for name, act in possible.items() if act is not None])
+        actions = [name for name, act in possible.items() if act is not None]
+        super().__init__(actions=actions, folds_when_done=folds_when_done)
         if record is not None:
             self.update(record, results)
 
@@ -164,6 +175,10 @@ class RunView(View):
         with self._lock, self.hold_sync():
             if self._is_closed:
                 return False
+            self._whole, record = record, by_lines(record)
+            if record.cell is not None and self._must_begin_anew(record):
+                self._changes, self.base, self._placing = StepChanges(), None, _Pace()
+                self._drawn, self._count = None, 0
             self._record, self._results = record, results or {}
             self._updated_s = time.monotonic()
             if len(record.table) < self._count:
@@ -186,6 +201,13 @@ class RunView(View):
             self._show_state()
             # The bars of running steps grow.
             return not has_details or (record.status is RunStatus.RUNNING and self.shows("Timeline"))
+
+    def _must_begin_anew(self, record: RunRecord) -> bool:
+        """Whether the boxes of a cell change: a helper step has failed, or they gain or lose the cache's reasons."""
+        before = self._record
+        names = before.table.names
+        has_moved = record.table.names[: len(names)] != names
+        return has_moved or (record.status is not before.status and bool(record.table.cache or before.table.cache))
 
     def close(self) -> None:
         """Close the widget. Later updates call none of its callbacks, whose run may have been released."""
@@ -231,7 +253,7 @@ class RunView(View):
                 return
             self._refresh()
             has_all = len(self._record.table) <= _SMALL_STEPS or (self._has_all_details and not wanted.steps)
-            if has_all and wanted.window == before.window:
+            if has_all and not self._withholds_values and wanted.window == before.window:
                 return
             if not self._is_placed:
                 self._place()
@@ -278,7 +300,7 @@ class RunView(View):
                 case "result" if self._fetch is not None:
                     return {"result": msgspec.to_builtins(self._fetch(step.name))}
                 case "stack" if self._stack is not None:
-                    return {"stack": plain(self._stack(row))}
+                    return {"stack": plain(self._stack(self._row_in_run(row)))}
                 case "alive":
                     return {}
                 case "printed":
@@ -316,12 +338,22 @@ class RunView(View):
             return False
         return count <= _SMALL_STEPS or (self._record.duration_s or 0.0) >= count * _ALL_DETAILS_S
 
+    @property
+    def _withholds_values(self) -> bool:
+        """Whether results and arguments are only sent after a click."""
+        return self._record.cell is not None and not self._record.cell.shows_results
+
+    def _row_in_run(self, row: int) -> int:
+        if self._record is self._whole:
+            return row
+        return self._whole.table.names.index(self._record.table.names[row])
+
     def _place(self) -> None:
         record = self._record
         self._count, self._groups = len(record.table), (record.other_groups, record.items)
         self._broken = has_surrogates("".join(_names(record)))
         self._drawn = page_scene(record, self._chosen, self._drawn)
-        workflow = self._workflow() if self._count <= _SMALL_STEPS else None
+        workflow = self._workflow() if self._count <= _SMALL_STEPS and not self._withholds_values else None
         self.scene = self._sendable(picture(record, workflow, self._drawn))
         self._folded = {i: box.steps for i, box in enumerate(self._drawn.nodes) if box.tiles}
         self._squares = {}
@@ -368,10 +400,13 @@ class RunView(View):
             )
         # A user who looks at a chart accepts more load.
         with self._detailing.working(_DETAIL_EVERY_S, _REST / 2 if wanted.parts else _REST):
-            found = summary.detail(self._record, self._results, wanted, self._step_at, self._drawn)
+            record, results = self._record, self._results
+            found = summary.detail(record, results, wanted, self._step_at, self._drawn, has_output=self.has_output)
             self.detail = self._sendable(found)
 
-    def _step_of_workflow(self, row: int) -> Step | None:
+    def _step_at(self, row: int) -> Step | None:
+        if self._step_of_run is not None:
+            return self._step_of_run(self._row_in_run(row))
         workflow = self._workflow()
         name = self._record.table.names[row]
         return next((step for step in workflow.steps if step.name == name), None) if workflow else None

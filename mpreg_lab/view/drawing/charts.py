@@ -577,7 +577,7 @@ def _draw_text(
         place = f"translate({x + 2:g} {top + 2:g}) scale(.75)"
         chart.add("path", class_="m", d=MARK_PATH[bar.status], stroke=shade.stroke, transform=place)
         left, colour = x + _BAR + 2, shade.fill
-    name = line(record.label(bar.step) or bar.step) if bar.count == 1 else f"{bar.count:,} steps"
+    name = line(record.label(bar.step) or record.title(bar.step)) if bar.count == 1 else f"{bar.count:,} steps"
     if text_width(name, _TEXT_PX) < x + width - left - 3:
         chart.add("text", name, x=left, y=top + 12, fill=ink_on(colour))
 

@@ -14,7 +14,9 @@ import msgspec
 from mpreg_lab.types import FunctionName
 from mpreg_lab.view.formats.style import BOLD, counted, function_colours, line, shorten_end, state_css, text_width, wrap
 from mpreg_lab.view.formats.values import Argument, arguments
+from mpreg_lab.view.summaries.cell_lines import code_of
 from mpreg_lab.view.summaries.outlook import Freshness
+from mpreg_lab.view.summaries.reasons import reason_on_box
 from mpreg_lab.view.summaries.row_texts import warned_rows
 from mpreg_lab.view.summaries.step_states import MOST_LISTED
 from mpreg_lab.view.summaries.stretches import has_dependencies, value_counts
@@ -152,6 +154,8 @@ _NARROW_WIDTHS = (92.0, 108.0, 124.0, 140.0, 156.0, 172.0, 188.0, 204.0)
 _NARROW_GAP = 28.0
 _MEMBER_PX = 124.0
 """The minimum width of a step of an expanded fan-out, whose name is displayed above it."""
+_CODE_PX = 140.0
+"""In a crowded graph, the code of a line is shortened to fit this width."""
 _HEIGHT = 44.0
 """The minimum height of a box."""
 _ABOVE_TEXT = 14.0
@@ -311,7 +315,8 @@ def _is_crowded(before: Drawing, contents: Sequence[_Content]) -> bool:
 
 def _placed(contents: Sequence[_Content], edges: Sequence[Edge]) -> Layout:
     """Return the layout that needs less scaling, preferably the left-to-right one."""
-    width = _width(contents, _WIDTHS)
+    # Code is only shortened if the graph would not fit the page otherwise.
+    width = _width([msgspec.structs.replace(content, is_code=False) for content in contents], _WIDTHS)
     sizes = [content.size(width) for content in contents]
     layer = layers(len(sizes), edges)
     if len(sizes) > PAGE_BOXES:
@@ -351,6 +356,8 @@ class _Content(msgspec.Struct, frozen=True):
     columns: int = 0
     rows: int = 0
     least_px: float = 0.0
+    is_code: bool = False
+    """Whether the texts are the code of a line. The cell above has all of it, so they may be shortened."""
 
     def lines(self, width: float) -> tuple[str, ...]:
         return wrap(self.name, width - TEXT_LEFT - (_SIGN_PX if self.columns else _TEXT_RIGHT), LABEL_PX * BOLD)
@@ -360,10 +367,14 @@ class _Content(msgspec.Struct, frozen=True):
         first, *second = self.lines(width)
         if width < self.least_px:
             return False
+        if self.is_code and width >= _CODE_PX and not self.name.isidentifier():
+            return True
         if second and (first + second[0]).replace(" ", "") != self.name.replace(" ", ""):
             return False
         if second and first[-1:].isalnum() and self.name[len(first) : len(first) + 1].isalnum():
             return False
+        if self.is_code:
+            return width >= _CODE_PX or all(text_width(text, SUBLABEL_PX) <= _room(width) for text in self.below)
         return all(text_width(text, SUBLABEL_PX) <= _room(width) for text in self.whole_below)
 
     @property
@@ -394,6 +405,15 @@ def _content(record: RunRecord, box: Fold) -> _Content:
     needed = value_counts(table.resources, box.steps)
     resources = list(dict.fromkeys(name for names in needed for name in sorted(names)))
     name, below = box.name, ", ".join(functions[:3])
+    where = "@ " + ", ".join(resources[:3]) if resources else ""
+    caption = record.cell.lines.get(name) if record.cell is not None else None
+    reason = "" if record.cell is None else reason_on_box(record, box.steps)
+    if caption is not None and count == 1:
+        texts = tuple(line(text, 500) for text in (caption.below, where, reason) if text)
+        return _Content(line(caption.label, 500), texts, is_code=True)
+    if caption is not None:
+        texts = f"{count:,} \N{MULTIPLICATION SIGN} {below}", where, reason
+        return _Content(line(caption.label, 500), tuple(line(text, 500) for text in texts if text), *_grid(record, box))
     if box.similar:
         name, below = functions[0] if len(functions) == 1 else "steps", name
     if count > 1:
@@ -404,12 +424,18 @@ def _content(record: RunRecord, box: Fold) -> _Content:
         name, below = differs, both if is_short and not name.startswith(below.lstrip("_")) else name
     elif name.startswith(below):  # A call without a name of its own: `load`, `load 2`.
         below = ""
-    if not _Content(line(name, 500), ()).fits(_WIDTHS[-1]) and box.name == name and _is_code(name):
+    if (
+        record.cell is None
+        and not _Content(line(name, 500), ()).fits(_WIDTHS[-1])
+        and box.name == name
+        and _is_code(name)
+    ):
         name = _brief(name)
-    if text_width(below, SUBLABEL_PX) > _room(_WIDTHS[-1]) and any(map(_is_code, functions[:3])):
+    is_long = text_width(below, SUBLABEL_PX) > _room(_WIDTHS[-1])
+    if record.cell is None and is_long and any(map(_is_code, functions[:3])):
         kind = _statements(functions[0]) or "expression"
         below = kind if count == 1 else f"{count:,} \N{MULTIPLICATION SIGN} {kind}"
-    lines = below, "@ " + ", ".join(resources[:3]) if resources else ""
+    lines = below, where, reason
     least_px = _MEMBER_PX if count == 1 and box.name.endswith("]") else 0.0
     grid = _grid(record, box) if count > 1 else (0, 0)
     return _Content(line(name, 500), tuple(line(text, 500) for text in lines if text), *grid, least_px)
@@ -674,6 +700,9 @@ def _tooltip(node: PictureNode, counts: Counter[State], record: RunRecord) -> st
         return f"{node.name}: {_states(counts)}"
     plan = record.table.plan(node.steps[0])
     where = f" @ {', '.join(plan.resources)}" if plan.resources else ""
+    if record.cell is not None and (caption := record.cell.lines.get(plan.name)) is not None:
+        code = caption.title or " = ".join(filter(None, (caption.label, caption.below)))
+        return line(f"{code}{where}, {_group_state(counts)}", 500)
     return line(f"{record.title(plan.name)}: {plan.function}{where}, {_group_state(counts)}", 500)
 
 
@@ -833,7 +862,7 @@ def picture_steps(
     for row in rows:
         name = table.names[row]
         label = line(record.label(name) or item_at(row), 200)
-        title = line(f"{name} ({label})" if label else name, 200)
+        title = line(f"{name} ({label})" if label else code_of(record, name), 200)
         resources = tuple(map(line, sorted(table.resources[row])))
         needs = tuple(filter(node_of.__contains__, table.needs[row]))
         given = written.get(name, ())

@@ -31,6 +31,8 @@ RICH_METHODS = {
 """The methods that a notebook calls to get a value as a MIME type. The first one returns several types."""
 _CELL = 80
 _COLUMNS = 12
+_FRAME_COLUMNS = 20
+"""Of a wider DataFrame, the first and the last columns are shown, as pandas does."""
 _ROWS = 10
 _FEW_ITEMS = 6
 _ITEM_WIDTH = 200
@@ -212,12 +214,25 @@ def _preview(value: object, limit: int) -> Preview:
 
 def _frame(value: Any, limit: int) -> Preview:
     frame = value if hasattr(value, "columns") else value.to_frame()
-    head = frame.iloc[:_ROWS, : _COLUMNS - 1]
-    named = any(name is not None for name in frame.index.names)
-    index = ["" if name is None else name for name in frame.index.names] if named else [""]
-    rows = (head.reset_index(allow_duplicates=True) if named else head).itertuples(index=not named, name=None)
+    head = frame.iloc[:_ROWS]
+    half = _FRAME_COLUMNS // 2
+    is_wide = frame.shape[1] > _FRAME_COLUMNS
+    if is_wide:
+        head = head.iloc[:, [*range(half), *range(-half, 0)]]
+    levels = frame.index.nlevels if any(name is not None for name in frame.index.names) else 1
+    index = ["" if name is None else str(name) for name in frame.index.names][:levels]
+    if axis := ", ".join(str(name) for name in frame.columns.names if name is not None):
+        index[-1] = f"{index[-1]} \\ {axis}".lstrip()
+    columns = list(head.columns)
+    rows = []
+    for label, *cells in head.itertuples(name=None):
+        if is_wide:
+            cells.insert(half, "…")
+        rows.append((*(label if levels > 1 else (label,)), *cells))
+    if is_wide:
+        columns.insert(half, "…")
     note = f"{counted(len(frame), 'row')}, {counted(frame.shape[1], 'column')}"
-    return _table(value, [*index, *head.columns], rows, note, frame.shape != head.shape, limit)
+    return _table(value, [*index, *columns], rows, note, frame.shape != head.shape, limit)
 
 
 def _mapping(value: Mapping[Any, Any], limit: int) -> Preview:

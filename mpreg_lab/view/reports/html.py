@@ -17,6 +17,7 @@ from mpreg_lab.view.formats.full_tables import MOST_COLUMNS, MOST_ROWS, full_tab
 from mpreg_lab.view.formats.style import MARK, clip, counted, duration, line, listed
 from mpreg_lab.view.formats.tracebacks import folded_trace, own_frame, trace_parts
 from mpreg_lab.view.formats.values import PICTURES, POLICY, Preview, data_uri, is_picture, rendered, result_preview
+from mpreg_lab.view.summaries.cell_lines import code_of
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
 from mpreg_lab.view.summaries.outlook import FRESHNESS_MARK, Outlook, reason_rows
 from mpreg_lab.view.summaries.reasons import reason_of, reasons_without_time, time_saved
@@ -110,6 +111,7 @@ def run_html(
     begun: bool = True,
     rich: bool = False,
     outlook: Outlook | None = None,
+    is_folded: bool = False,
 ) -> str:
     """Render the headline, graph, errors, results and collapsed details of a run.
 
@@ -120,6 +122,7 @@ def run_html(
         rich: Whether each result is displayed in its own way, with tables and figures. Otherwise, results are shown as
             previews to save space, except figures.
         outlook: Which steps would run, if the run has not begun.
+        is_folded: Whether a run that has succeeded shows only its first line until it is clicked.
 
     Returns:
         One `<div class="mpreg-run-static">`. Data that differs between runs is in an `<img class="mpreg-timing" …>` or
@@ -130,8 +133,8 @@ def run_html(
     failures = failure_groups(record)
     time = "" if record.duration_s is None else f" {timing(took(record))}"
     head = outlook.headline if outlook else headline(record) if begun else planned(record)
+    first_line = f"<b>{escape(head)}</b>{time}"
     parts = [
-        f"<div><b>{escape(head)}</b>{time}</div>",
         f'<div style="{_WARNING}">{escape(lacking)}</div>' if (lacking := partial_line(record)) else "",
         _why(record) if begun else "",
         _graph(record, outlook) if steps else "",
@@ -140,14 +143,19 @@ def run_html(
         _more(len(failures) - _RESULTS, "error"),
         *(_shown(name, value, rich=rich) for name, value in islice(labelled.items(), _RESULTS)),
         _more(len(results) - _RESULTS, "result"),
+    ]
+    sections = [
         _steps_table(record, steps, outlook),
         _printed(record),
         _faults(record),
         _times(record),
         _events(record) if begun else "",
-        HIDE_WIDGET_ERRORS,
     ]
-    return single_line(f'<div class="mpreg-run-static">{without_math("".join(parts))}</div>')
+    if is_folded and record.status is RunStatus.DONE and not record.partial:
+        body = f"<details><summary>{first_line}</summary>{''.join(parts + sections)}</details>"
+    else:
+        body = f"<div>{first_line}</div>{''.join(parts)}{_folded('Details', ''.join(sections))}"
+    return single_line(f'<div class="mpreg-run-static">{without_math(body + HIDE_WIDGET_ERRORS)}</div>')
 
 
 def timing(text: str) -> str:
@@ -157,7 +165,8 @@ def timing(text: str) -> str:
 
 def _graph(record: RunRecord, outlook: Outlook | None) -> str:
     states = outlook.states if outlook else shown_states(record)
-    first = [f"{line(name)} {state}" for name, state in zip(record.table.names[:50], states, strict=False)]
+    names = record.table.names[:50]
+    first = [f"{line(code_of(record, name))} {state}" for name, state in zip(names, states, strict=False)]
     told = listed([*first, *record.table.names[50:]], 50, "step")
     picture = data_uri(svg(page_scene(record), record, states=states))
     return f'<div style="margin-top:4px"><img alt="Dependency graph: {escape(told)}" src="{picture}"></div>'
@@ -272,6 +281,10 @@ def _folded(summary: str, body: str) -> str:
     return f"<details><summary>{escape(summary)}</summary>{body}</details>"
 
 
+def _section(title: str, body: str) -> str:
+    return f'<div style="margin-top:12px"><b>{escape(title)}</b></div>{body}'
+
+
 def _more(count: int, noun: str) -> str:
     return f"<div><small>and {counted(count, f'more {noun}')}</small></div>" if count > 0 else ""
 
@@ -295,7 +308,7 @@ def _steps_table(record: RunRecord, shown: list[StepRecord], outlook: Outlook | 
     columns = {name: cells for name, cells in every.items() if any(cells)}
     align = ["right" if name == "Attempts" else "left" for name in columns]
     table = html_table(columns, zip(*columns.values(), strict=True), align)
-    return _folded("Steps", table + _more(len(record.table) - _STEPS, "step"))
+    return _section("Steps", table + _more(len(record.table) - _STEPS, "step"))
 
 
 def _printed(record: RunRecord) -> str:
@@ -304,7 +317,7 @@ def _printed(record: RunRecord) -> str:
     texts = (
         f"<div><b>{escape(line(record.title(s.name)))}</b></div>{_pre(clip(plain(s.printed), _TEXT))}" for s in shown
     )
-    return _folded("Printed", "".join(texts)) if shown else ""
+    return _section("Printed", "".join(texts)) if shown else ""
 
 
 def _faults(record: RunRecord) -> str:
@@ -312,13 +325,13 @@ def _faults(record: RunRecord) -> str:
     shown = faults[:_STEPS]
     rows = ((timing(when(fault.now_s)), escape(f"{FAULT_MARK[fault.kind]} {line(fault.text)}")) for fault in shown)
     table = html_table(("At", "Fault"), rows, ["right", "left"])
-    return _folded("Faults", table + _more(len(faults) - _STEPS, "fault")) if shown else ""
+    return _section("Faults", table + _more(len(faults) - _STEPS, "fault")) if shown else ""
 
 
 def _events(record: RunRecord) -> str:
     """Return the events as preformatted text. All of it differs between runs."""
     if len(record.table) > _CHARTED:
-        return _folded("Events", "There are too many to show here: run.events() has all.")
+        return _section("Events", f"There are too many to show here: {_code_for(record, 'events')} has all.")
     rows = event_rows(record)
     shown = [
         (duration(row.at_s), row.what, line(row.step or "", 40), line(row.node or "", 40), line(row.text, 120))
@@ -326,8 +339,15 @@ def _events(record: RunRecord) -> str:
     ]
     widths = [max(map(len, column)) for column in zip(*shown, strict=True)]
     told = ("  ".join(text.ljust(width) for text, width in zip(row, widths, strict=True)).rstrip() for row in shown)
-    cut = f"(the last {_EVENTS} of {len(rows):,}: run.events() has all)\n" if len(rows) > _EVENTS else ""
-    return _folded("Events", f'<pre style="margin:4px 0">{timing(cut + chr(10).join(told))}</pre>')
+    cut = ""
+    if len(rows) > _EVENTS:
+        cut = f"(the last {_EVENTS} of {len(rows):,}: {_code_for(record, 'events')} has all)\n"
+    return _section("Events", f'<pre style="margin:4px 0">{timing(cut + chr(10).join(told))}</pre>')
+
+
+def _code_for(record: RunRecord, part: str) -> str:
+    """Return the code for a table of a run. That of a cell need not be in a variable."""
+    return f"run.{part}()" if record.cell is None else f"%mpreg run --only {part}"
 
 
 def _times(record: RunRecord) -> str:
@@ -335,11 +355,12 @@ def _times(record: RunRecord) -> str:
     if record.status is RunStatus.RUNNING or not any(step.ran_s is not None for step in steps):
         return ""
     if len(record.table) > _CHARTED:
-        told = f"{len(record.table):,} steps are too many for a timeline here. Use run.frame() for their times."
+        frame = _code_for(record, "frame")
+        told = f"{len(record.table):,} steps are too many for a timeline here. Use {frame} for their times."
         return f'<div style="margin-top:8px">{told}</div>'
     charts = (("Timeline", timeline_svg(record)), ("Latency", latency_svg(record)))
     return "".join(
-        _folded(name, f'<img class="mpreg-timing" alt="{name} of the steps" src="{data_uri(chart)}">')
+        _section(name, f'<img class="mpreg-timing" alt="{name} of the steps" src="{data_uri(chart)}">')
         for name, chart in charts
     )
 

@@ -29,6 +29,7 @@ from mpreg_lab.view.drawing.legend import outdated_results
 from mpreg_lab.view.formats.style import clip, counted, duration, line, listed
 from mpreg_lab.view.formats.tracebacks import TracePart, own_frame, trace_parts
 from mpreg_lab.view.formats.values import PICTURES, Argument, Preview, arguments, call_text, is_picture, result_preview
+from mpreg_lab.view.summaries.cell_lines import code_of, visible_results
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
 from mpreg_lab.view.summaries.reasons import cache_texts, changed_lines, reason_of, reasons_line
 from mpreg_lab.view.summaries.row_texts import alignment_warnings, warned_rows
@@ -216,12 +217,14 @@ class Result(msgspec.Struct, frozen=True):
 
     Attributes:
         pictures: The rows of its first steps whose results are figures or images.
+        is_below_graph: Whether the view shows it without a click.
     """
 
     name: str
     key: str
     preview: Preview
     pictures: list[int]
+    is_below_graph: bool
 
 
 class SlowStep(msgspec.Struct, frozen=True):
@@ -240,6 +243,7 @@ class RunDetail(msgspec.Struct, frozen=True):
         steps: The details of the steps, by index as a string. Steps without details are omitted.
         reasons: Why steps ran, for the header. Empty if the run uses no cache.
         results: The first 50 results.
+        withholds_results: Whether there are further ones, which are only sent while their tab is open.
         failures: The first 50 groups of equal errors.
         critical: The steps of the critical path.
         timeline, latency, events: None if no page shows them. See Wanted.
@@ -253,6 +257,7 @@ class RunDetail(msgspec.Struct, frozen=True):
     steps: dict[str, StepDetail]
     reasons: str
     results: list[Result]
+    withholds_results: bool
     failures: list[FailureGroup]
     critical: tuple[StepName, ...] | None
     timeline: Timeline | None
@@ -349,19 +354,27 @@ def detail(
     wanted: Wanted = _EVERYTHING,
     step_at: Callable[[int], Step | None] = lambda _: None,
     scene: Scene | None = None,
+    *,
+    has_output: bool = False,
 ) -> dict[str, Any]:
     """Return the details of a run as plain JSON: a RunDetail.
 
     Args:
         step_at: Returns the step of a row, with its arguments. None: they are not available.
         scene: The graph of the run. Without it, there are no plans.
+        has_output: See `visible_results`.
     """
 
     def wants(part: str) -> bool:
         return wanted.everything or part in wanted.parts
 
     table = record.table
-    of_step = results_of_steps(record, results)
+    visible = visible_results(record, results, has_output=has_output)
+    # Notebooks can be saved with the state of their widgets.
+    withholds_results = record.cell is not None and not record.cell.shows_results and "Results" not in wanted.parts
+    of_opened = results_of_steps(record, results)
+    results = visible if withholds_results else results
+    of_step = results_of_steps(record, results) if withholds_results else of_opened
     shown = labelled_results(record, results)
     failures = failure_groups(record)[:_RESULTS]
     events, earlier_events, with_events = last_events(record, _EVENTS) if wants("Events") else ((), 0, [])
@@ -376,8 +389,9 @@ def detail(
     elif wants("Steps"):
         rows.update(table.failure, table.because, table.cache, table.waits_for, table.fallback, table.usage)
     limit = max(500, min(20_000, _TEXT_LIMIT // max(1, len(rows))))
-    steps = {row: _step_detail(record, StepRecord(table, row), of_step, limit) for row in rows}
+    steps = {row: _step_detail(record, StepRecord(table, row), of_step, limit) for row in rows.difference(opened)}
     for row in opened:
+        steps[row] = _step_detail(record, StepRecord(table, row), of_opened, limit)
         if (step := step_at(row)) is not None:
             position = {table.names[need]: need for need in table.needs[row]}
             steps[row] = msgspec.structs.replace(steps[row] or StepDetail(), arguments=arguments(step, position))
@@ -389,10 +403,8 @@ def detail(
     found = RunDetail(
         steps={str(row): found for row, found in steps.items() if found is not None},
         reasons=reasons_line(record),
-        results=[
-            Result(line(name), name, result_preview(value, 4000), _pictures(record, name, of_step))
-            for name, value in islice(shown.items(), _RESULTS)
-        ],
+        results=_results(record, shown, of_step, list(visible)),
+        withholds_results=withholds_results,
         failures=failures,
         critical=tuple([table.names[row] for row in path]) if has_path else None,
         timeline=timeline(record, wanted.window or WHOLE) if wants("Timeline") else None,
@@ -411,6 +423,20 @@ def detail(
     return _plain_json(found)
 
 
+def _results(
+    record: RunRecord, shown: Mapping[str, object], of_step: Mapping[str, object], visible: Sequence[str]
+) -> list[Result]:
+    """Describe the first results. Of the visible ones, the last and all figures are below the graph."""
+    first = dict(islice(shown.items(), _RESULTS))
+    visible = [name for name in visible if name in first]
+    found = []
+    for name, value in first.items():
+        pictures = _pictures(record, name, of_step)
+        is_below_graph = name in visible and (bool(pictures) or name == visible[-1])
+        found.append(Result(line(code_of(record, name)), name, result_preview(value, 4000), pictures, is_below_graph))
+    return found
+
+
 def _slow_steps(record: RunRecord, step_at: Callable[[int], Step | None]) -> list[SlowStep]:
     found = []
     for ran_s, row in slowest(record.table, _SLOWEST):
@@ -418,7 +444,7 @@ def _slow_steps(record: RunRecord, step_at: Callable[[int], Step | None]) -> lis
         value = line(record.label(name), 200)
         if record.table.has_ranges or not value:  # The label of a long text or of an object is only its type.
             value = call_text(step_at(row)) or value
-        found.append(SlowStep(row, line(name), value, ran_s))
+        found.append(SlowStep(row, line(code_of(record, name)), value, ran_s))
     return found
 
 
@@ -446,7 +472,8 @@ def _pictures(record: RunRecord, name: str, results: Mapping[str, object]) -> li
     items = record.items
     members = items if items is not None and items.line == name else record.members(StepName(name))
     steps = [step for step in islice(members, PICTURES) if is_picture(results.get(step))]
-    return [record.table.names.index(step) for step in steps]
+    names = record.table.names
+    return [names.index(step) for step in steps if record.cell is None or step in names]  # A helper has no row.
 
 
 def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, object], limit: int) -> StepDetail | None:

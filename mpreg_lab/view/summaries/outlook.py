@@ -8,6 +8,7 @@ from enum import StrEnum
 import msgspec
 
 from mpreg_lab.view.formats.style import PALETTE, Colours, Shade, line, listed
+from mpreg_lab.view.summaries.cell_lines import code_of
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 
 
@@ -55,7 +56,7 @@ def reason_rows(record: RunRecord, reasons: Sequence[str]) -> list[ReasonRow]:
 def named_steps(record: RunRecord, rows: Sequence[int]) -> str:
     """Name some steps briefly: `tidy (40 steps), table`, or `raw (3 of 40 steps)`."""
     names = dict.fromkeys([record.table.names[row] for row in rows])
-    texts = {name: line(name, 60) for name in names}
+    texts = {name: line(code_of(record, name), 60) for name in names}
     for group in record.groups:
         members = [step for step in group.steps if step in names]
         if len(members) > 2:

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import counted, duration, line
 from mpreg_lab.workflow.cache_notes import ALWAYS_RUNS, CacheNote, ReasonKind
-from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepStatus
 from mpreg_lab.workflow.steps.text import plain
 
 _MOST_REASONS = 4
@@ -47,6 +47,8 @@ def reasons_without_time(record: RunRecord) -> str:
     for key, note in sorted(table.cache.copy().items()):
         if table.status[key] is StepStatus.REUSED and note.reasons:
             stale[table.names[key]] = note
+        elif record.cell is not None and note == ALWAYS_RUNS:
+            continue  # As for each line that only prints or draws.
         elif table.status[key] is not StepStatus.CACHED:
             for reason in note.reasons:
                 (inputs if reason.kind is ReasonKind.INPUT else causes)[reason.text] += 1
@@ -130,6 +132,16 @@ def changed_lines(step: StepRecord) -> str:
 def reason_of(step: StepRecord) -> str:
     """Return why a step ran, in one line. Empty if it did not, or uses no cache."""
     return "" if step.cache is None else line(step.cache.why, 300)
+
+
+def reason_on_box(record: RunRecord, rows: Sequence[int]) -> str:
+    """Return the most frequent reason why these steps ran. Empty before the end, when boxes must not move."""
+    table = record.table
+    if record.status is RunStatus.RUNNING or not table.cache:
+        return ""
+    notes = (table.cache.get(row) for row in rows if table.status[row] is not StepStatus.CACHED)
+    texts = Counter(note.reasons[0].text for note in notes if note and note.reasons and note != ALWAYS_RUNS)
+    return texts.most_common(1)[0][0].replace("`", "") if texts else ""
 
 
 def saved_s(step: StepRecord) -> float | None:

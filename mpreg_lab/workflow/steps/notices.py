@@ -30,6 +30,7 @@ class NoticeKind(StrEnum):
     INCOMPLETE_COPY = "incomplete copy"
     CHANGED_PROCESS = "changed process"
     NOT_CACHED = "not cached"
+    NO_OUTPUT = "no output"
     NOT_IN_KEY = "not in key"
     MISALIGNED = "misaligned"
     SHARED_GENERATORS = "shared generators"

@@ -34,7 +34,7 @@ MOST_FIGURES = 100
 
 
 def figure_mark(image: str) -> str:
-    """Return the line for a figure, given its PNG image in Base64. That is empty if nobody will see it."""
+    """Return the line for a figure, given the result of `image_of`. That is empty if nobody will see it."""
     return f"{FIGURE_MARK}{image}\x1b\\\n"
 
 

@@ -1,0 +1,131 @@
+"""The run of a workflow cell as its author sees it: without helper steps, and without values that it only assigns."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from mpreg_lab.types import StepName
+from mpreg_lab.view.formats.values import is_picture, is_rich
+from mpreg_lab.workflow.cell_lines import CellLines
+from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus, StepTable
+from mpreg_lab.workflow.steps.names import line_of
+from mpreg_lab.workflow.steps.text import DISPLAY_MARK, FIGURE_MARK
+
+_MOST_NEEDS = 50
+"""A helper with more inputs passes on one of each fan-out. Between two fan-outs, all of them would be too many."""
+
+
+class LinesRecord(RunRecord):
+    """A record for views, whose steps have the code of their lines as titles."""
+
+    def title(self, step: StepName) -> str:
+        code = code_of(self, step)
+        return super().title(step) if code == step else code
+
+
+def code_of(record: RunRecord, step: str) -> str:
+    """Return the name of a step, or the code of its line if the user has not given it that name."""
+    found = record.cell.lines.get(step) if record.cell is not None else None
+    return found.title if found is not None and found.title else step
+
+
+def by_lines(record: RunRecord) -> RunRecord:
+    """Return the record of a cell without its helper steps, except those that have failed. Others are unchanged."""
+    cell = record.cell
+    if cell is None or isinstance(record, LinesRecord):
+        return record
+    still = record.copy()
+    table = still.table
+    helpers = set()
+    if any(line.is_helper for line in cell.lines.values()):
+        helpers = {row for row, name in enumerate(table.names) if cell.is_helper(name)} - table.failure.keys()
+    if len(helpers) == len(table):  # The list of a fan-out has no items, or none yet.
+        helpers = set()
+    shown = LinesRecord()
+    vars(shown).update(vars(still))
+    if helpers:
+        _lend_to_owners(table, helpers, cell)
+        shown.table = _without(table, helpers)
+        hidden = {table.names[row] for row in helpers}
+        shown.groups = tuple([group for group in still.groups if hidden.isdisjoint(group.steps)])
+    return shown
+
+
+def _lend_to_owners(table: StepTable, helpers: set[int], cell: CellLines) -> None:
+    """Give each line the times of its longest step, which may be one that computes an argument."""
+    rows = {name: row for row, name in enumerate(table.names)}
+    for helper in sorted(helpers):
+        name = table.names[helper]
+        line = cell.of(name)
+        if line is None or not line.owner:
+            continue
+        position = "" if name in cell.lines else name.removeprefix(line_of(name))
+        owner = rows.get(StepName(line.owner + position))
+        if owner is None:
+            continue
+        if helper in table.printed:
+            table.printed[owner] = table.printed[helper] + table.printed.get(owner, "")
+        is_running = table.status[helper] is StepStatus.RUNNING
+        is_longer = (StepRecord(table, helper).ran_s or 0.0) > (StepRecord(table, owner).ran_s or 0.0)
+        if is_running:
+            table.status[owner] = StepStatus.RUNNING
+        if is_running or (is_longer and table.status[owner] is StepStatus.DONE):
+            table.node[owner] = table.node[helper]
+            for times in (table.ready_s, table.sent_s, table.started_s, table.ended_s, table.known_s):
+                times[owner] = times[helper]
+            if helper in table.usage:
+                table.usage[owner] = table.usage[helper]
+
+
+def _without(table: StepTable, helpers: set[int]) -> StepTable:
+    """Return the other rows. Those that need a helper need its inputs instead."""
+    kept = [row for row in range(len(table)) if row not in helpers]
+    position = {row: index for index, row in enumerate(kept)}
+    passed_on: dict[int, Sequence[int]] = {}
+
+    def inputs(row: int) -> list[int]:
+        return list(dict.fromkeys(source for need in table.needs[row] for source in passed_on.get(need, (need,))))
+
+    todo = sorted(helpers, reverse=True)
+    while todo:
+        if missing := [need for need in table.needs[todo[-1]] if need in helpers and need not in passed_on]:
+            todo += missing
+            continue
+        helper = todo.pop()
+        sources = inputs(helper)
+        if len(sources) > _MOST_NEEDS:
+            sources = list({line_of(table.names[source]): source for source in sources}.values())
+        passed_on[helper] = sources
+    return table.selected(kept, [tuple([position[source] for source in inputs(row)]) for row in kept])
+
+
+def visible_results(record: RunRecord, results: Mapping[str, object], *, has_output: bool) -> Mapping[str, object]:
+    """Return the results that the view of a run shows without a click, and that a notebook is saved with.
+
+    Args:
+        has_output: Whether the cell of the view also has the figures of the steps and the value of the last line.
+    """
+    cell = record.cell
+    if cell is None:
+        return results
+    if not cell.shows_results:
+        return {} if has_output else {name: results[name] for name in cell.last if name in results}
+    if not has_output:
+        return results
+    shown = {}
+    for name, value in results.items():
+        # The table of a fan-out has its parameters, and a tuple shows tables and figures only as text.
+        adds_something = record.group(name) is not None or (len(cell.last) > 1 and is_rich(value))
+        if (name not in cell.last or adds_something) and not _is_drawn(record, name, value):
+            shown[name] = value
+    return shown
+
+
+def _is_drawn(record: RunRecord, name: str, value: object) -> bool:
+    """Whether a result is a figure, or a list of them, that its steps have put into their output."""
+    first = value[0] if type(value) is list and value else value
+    step = next(iter(record.members(StepName(name))), None)
+    if not is_picture(first) or step is None or step not in record.steps:
+        return False
+    printed = record.table.printed.get(record.steps[step]._key, "")
+    return FIGURE_MARK in printed or DISPLAY_MARK in printed

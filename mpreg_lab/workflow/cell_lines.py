@@ -1,0 +1,65 @@
+"""How the steps of a workflow belong to the lines of a notebook cell, in whose words views and the cache speak."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from .steps.names import line_of
+
+
+class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a step or a fan-out is in its cell.
+
+    Attributes:
+        place: Such as `line 3`, or `lines 3, 5` for a step of several.
+        label: What the line assigns, or else its code.
+        below: The code of the assigned value, or the lines that a step of several has. May be empty.
+        title: The code as one text. Empty: the name of the step is that of the user.
+        is_helper: Whether only the translation needs it, so that views leave it out.
+        is_part: Whether it is a helper that only takes a variable out of the result of several statements.
+        owner: For a helper that computes an argument, the step or fan-out that receives it.
+        is_code: Whether its function is the code of the line, so that the parameters are variables of the cell.
+        arguments: Otherwise, the code of the arguments that use variables, by their positions from 0 or their keywords.
+    """
+
+    place: str
+    label: str
+    below: str = ""
+    title: str = ""
+    is_helper: bool = False
+    is_part: bool = False
+    owner: str = ""
+    is_code: bool = False
+    arguments: dict[str, str] = {}
+
+
+class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The cell of a workflow.
+
+    Attributes:
+        lines: By the names of the steps and fan-outs.
+        identities: Texts by which the cache finds the earlier runs of this cell, the most reliable one first.
+        last: The steps and fan-outs whose results are in the value of its last line.
+        shows_results: Whether its view also shows results that it only assigns. They can be secrets.
+    """
+
+    lines: dict[str, CellLine]
+    identities: Annotated[tuple[str, ...], msgspec.Meta(max_length=2)] = ()
+    last: tuple[str, ...] = ()
+    shows_results: bool = False
+
+    def of(self, step: str) -> CellLine | None:
+        """Return the line of a step. None for a result of an earlier run."""
+        return self.lines.get(step) or self.lines.get(line_of(step))
+
+    def is_helper(self, step: str) -> bool:
+        """See `CellLine.is_helper`."""
+        found = self.of(step)
+        return found is not None and found.is_helper
+
+    def is_part(self, step: str) -> bool:
+        """See `CellLine.is_part`."""
+        found = self.lines.get(step)
+        return found is not None and found.is_part
