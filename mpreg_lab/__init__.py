@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from mpreg_lab.cluster.dask import DaskCluster
     from mpreg_lab.cluster.local import LocalCluster, find_cluster, running_clusters
     from mpreg_lab.engine.inline import InlineEngine
-    from mpreg_lab.engine.per_node import per_node
+    from mpreg_lab.engine.per_node import per_node, per_thread
     from mpreg_lab.errors import (
         MpregError,
         NoStepError,
@@ -96,6 +96,7 @@ __all__ = [
     "parallel_map",
     "parse_workflow",
     "per_node",
+    "per_thread",
     "register_class",
     "results_so_far",
     "running_clusters",
@@ -120,7 +121,7 @@ _MODULES = {
     "cluster.dask": ("DaskCluster",),
     "cluster.local": ("LocalCluster", "find_cluster", "running_clusters"),
     "engine.inline": ("InlineEngine",),
-    "engine.per_node": ("per_node",),
+    "engine.per_node": ("per_node", "per_thread"),
     "protocol.mpreg": ("RPCCommand",),
     "step_context": ("CurrentStep", "current_step"),
     "store": ("Store",),

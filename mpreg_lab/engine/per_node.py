@@ -1,4 +1,4 @@
-"""The decorator `per_node`: a value that each node builds once, such as a model or a connection."""
+"""The decorators `per_node` and `per_thread`: a value that is built once, such as a model or a connection."""
 
 from __future__ import annotations
 
@@ -91,6 +91,36 @@ def per_node(function: Callable[..., Any], /) -> Callable[..., Any]:
     return wrapper
 
 
+@overload
+def per_thread(function: Callable[P, Generator[T, None, None]], /) -> Callable[P, T]: ...  # type: ignore[overload-overlap]
+@overload
+def per_thread(function: Callable[P, Closable], /) -> Callable[P, Closable]: ...
+@overload
+def per_thread(function: Callable[P, Iterator[T]], /) -> Callable[P, T]: ...
+@overload
+def per_thread(function: Callable[P, T], /) -> Callable[P, T]: ...
+def per_thread(function: Callable[..., Any], /) -> Callable[..., Any]:
+    """Like `per_node`, but each thread builds its own value, as a connection of sqlite3 requires.
+
+    The code after `yield` runs on the thread that has built the value, at the latest when that ends.
+
+    Raises:
+        FunctionError: If the object is not callable, or is an async function.
+    """
+    if not callable(function):
+        raise FunctionError(f"per_thread needs a function that builds the value, not {function!r:.60}")
+    if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+        raise FunctionError("per_thread needs a function without async, as async calls share a thread. Use per_node")
+
+    # As in `per_node`.
+    def value(*args: Any, **kwargs: Any) -> Any:
+        return _value(function, args, kwargs, is_per_thread=True)
+
+    wrapper = functools.update_wrapper(value, function, updated=())
+    setattr(wrapper, _MARK, True)
+    return wrapper
+
+
 class PerNode(Protocol):
     """The type of `per_node` as a method. Of a function in `staticmethod`, type checkers keep only one overload."""
 
@@ -118,8 +148,10 @@ def clear_here(family: str | None) -> None:
     _place()[0].clear(family)
 
 
-def _value(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    request = _Request(function, args, kwargs, None)
+def _value(
+    function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any], *, is_per_thread: bool = False
+) -> Any:
+    request = _Request(function, args, kwargs, None, runtime.current_thread() if is_per_thread else None)
     while (entry := request.entry) is None:
         with request.claim() as (claimed, builds):
             if builds:
@@ -159,11 +191,13 @@ class _Request:
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
         loop: asyncio.AbstractEventLoop | None,
+        thread: runtime.Thread | None = None,
     ) -> None:
+        self._thread = thread
         self._function, self._args, self._kwargs, self._loop = function, args, kwargs, loop
         self._values, self._use = _place()
         given: Hashable = (args, tuple(map(type, args)), tuple(sorted(kwargs.items())))
-        self._call = function if inspect.isfunction(function) else id(function), given, loop
+        self._call = function if inspect.isfunction(function) else id(function), given, loop, thread
         try:
             hash(given)
         except TypeError as error:
@@ -181,7 +215,7 @@ class _Request:
         """Yield the entry, and whether to build its value. The block ends when the set-up has ended."""
         began_s = runtime.monotonic()
         self._arguments = ArgumentsKey(self._function, self._args, self._kwargs)
-        entry, builds = self._values.claim(self._function, self._arguments, self._use, self._loop)
+        entry, builds = self._values.claim(self._function, self._arguments, self._use, self._loop, self._thread)
         takes_time = builds or not entry.ready.is_set()
         is_reported = takes_time and is_in_step() and not _building.get()
         try:

@@ -37,7 +37,7 @@ _HINTS = {
     "total leave unit unit_scale ncols position mininterval miniters smoothing bar_format tqdm_class description": (
         "The progress line has the options desc= and progress=False."
     ),
-    "initializer initargs": "To set something up once on each node, use mpreg_lab.per_node.",
+    "initializer initargs": "To set something up once on each node, use mpreg_lab.per_node, or per_thread.",
     "maxtasksperchild max_tasks_per_child": "Nodes keep running. cluster.restart(name) restarts one.",
     "backend prefer require mp_context context use_memory_fs shm_size_mb": (
         "To run the calls on threads of this process, write threads=True. Otherwise, the cluster decides how they run."

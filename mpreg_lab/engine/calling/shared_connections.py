@@ -50,7 +50,8 @@ def use_connections(given: Any, known: Known) -> Callable[[], None] | None:
             warn_once(
                 connection,
                 f"several steps use the {noun} {name!r} at the same time, so they can mix up each other's data. Open "
-                "one in each step, guard it with a threading.Lock, or run the steps with limit(1)",
+                "one in each step or in a helper with @mpreg_lab.per_thread, guard it with a threading.Lock, or run "
+                "the steps with limit(1)",
             )
     except BaseException:  # The warning is an error.
         _release(call, found)

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Protocol
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.output import Printed, capture_with
+from mpreg_lab.engine.set_ups.per_node_values import WorkerValues
 from mpreg_lab.loop_thread import uninterrupted
 
 _MOST_IDLE = 16
@@ -100,8 +102,19 @@ class WorkerThreads:
         thread.start()
 
     def _work(self, inbox: _Inbox) -> None:
+        values = WorkerValues(inbox.put)
+        try:
+            self._run_tasks(inbox)
+        finally:
+            values.end()
+
+    def _run_tasks(self, inbox: _Inbox) -> None:
         printed = Printed()
         while (task := inbox.get()) is not None:
+            if isinstance(task, partial):
+                _call(task)
+                del task  # as below
+                continue
             with self._lock:
                 # This thread has time to start another one, but the next caller of `put` may not.
                 self._keep_one_idle()
@@ -142,8 +155,8 @@ class WorkerThreads:
         return added[0] if added else None
 
 
-_Inbox = runtime.SimpleQueue[Task | None]
-"""Receives the tasks of one thread, and None if the thread must end."""
+_Inbox = runtime.SimpleQueue[Task | partial[None] | None]
+"""Receives the tasks of one thread, the clean-ups of its values, and None if the thread must end."""
 
 
 def _execute(task: Task, printed: Printed) -> Callable[[], object]:

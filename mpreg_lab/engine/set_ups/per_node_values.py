@@ -13,6 +13,7 @@ from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Hashable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from types import TracebackType
 from typing import Any, NamedTuple
 
@@ -31,6 +32,8 @@ Attempt = tuple[RunId, StepName, int]
 POLL_S = 0.005
 _MOST_RUNS = 64
 _MOST_READINGS = 4
+_OTHER_THREADS_S = 1.0
+"""How long `clear` waits for the threads that clean up their own values. They may be busy with other steps."""
 
 
 class Use(NamedTuple):
@@ -75,6 +78,8 @@ class Entry:
         files: None: the value has not been built.
         clean_up: Returns a coroutine if the set-up is async.
         checked: The steps for which its files are current, or for which its failure stands.
+        thread: The thread of a value with `per_thread`.
+        worker: The same, if it is a worker thread. Only that thread then cleans the value up.
     """
 
     definition: Definition
@@ -89,6 +94,34 @@ class Entry:
     error: Exception | None = None
     frames: TracebackType | None = None
     checked: _Submissions = field(default_factory=_Submissions)
+    thread: runtime.Thread | None = None
+    worker: WorkerValues | None = None
+
+
+class WorkerValues:
+    """The values with `per_thread` of one worker thread. That thread creates the object, and calls `end` at its end.
+
+    Args:
+        call_soon: Lets the thread call a function when it is idle.
+
+    Attributes:
+        entries: Those that have not been cleaned up, each with its node and its key there.
+    """
+
+    def __init__(self, call_soon: Callable[[partial[None]], object]) -> None:
+        self.call_soon = call_soon
+        self.entries: dict[Entry, tuple[PerNodeValues, Hashable]] = {}
+        self._thread = runtime.current_thread()
+        _workers[self._thread] = self
+
+    def end(self) -> None:
+        """Clean up the values of this thread."""
+        del _workers[self._thread]
+        for entry, (node, key) in reversed(self.entries.copy().items()):
+            with _lock:
+                if node._entries.get(key) is entry:
+                    node._retire([key])
+            node._clean(entry)
 
 
 @dataclass
@@ -104,6 +137,7 @@ holding: dict[Attempt, _Held] = {}
 """The running steps that have asked for values. Call `end_step` for each."""
 nodes_here: WeakSet[PerNodeValues] = WeakSet()
 """The values of the running nodes of this process."""
+_workers: dict[runtime.Thread, WorkerValues] = {}
 _lock = runtime.RLock()
 _readings: defaultdict[str, deque[tuple[Definition, _Submissions]]] = defaultdict(lambda: deque(maxlen=_MOST_READINGS))
 """The latest readings by the name of the function. Nodes on threads share them, as they share the variables."""
@@ -127,7 +161,12 @@ class PerNodeValues:
         return None if held is None else held.entries.get(call)
 
     def claim(
-        self, function: Callable[..., Any], arguments: Hashable, use: Use | None, loop: asyncio.AbstractEventLoop | None
+        self,
+        function: Callable[..., Any],
+        arguments: Hashable,
+        use: Use | None,
+        loop: asyncio.AbstractEventLoop | None,
+        thread: runtime.Thread | None = None,
     ) -> tuple[Entry, bool]:
         """Return the entry of a value, and whether the caller must run its set-up and then call `finish`.
 
@@ -135,13 +174,16 @@ class PerNodeValues:
         """
         with _lock:
             definition = self._read(function, use)
-            key = definition.key, arguments, loop
+            key = definition.key, arguments, loop, thread
             entry = self._entries.get(key)
             if entry is not None and self._stands(entry, use):
                 entry.users += 1
                 return entry, False
             retired = self._retire([key, *self._replaced_by(definition, use)])
-            entry = Entry(definition, loop, 0 if use is None else use.attempt[2], runtime.Event())
+            entry = Entry(definition, loop, 0 if use is None else use.attempt[2], runtime.Event(), thread=thread)
+            if thread in _workers:
+                entry.worker = _workers[thread]
+                entry.worker.entries[entry] = self, key
             entry.checked.add(use)
             definition.set_ups += 1
             if self._is_closed:
@@ -187,8 +229,13 @@ class PerNodeValues:
 
     def clear(self, family: str | None = None) -> None:
         """Clean up the values of one function, or of all. Those that are in use follow when their steps end."""
-        for entry in self._take(family):
+        entries = self._take(family)
+        for entry in entries:
             self._clean(entry)
+        of_workers = [entry for entry in entries if entry.worker is not None]
+        until_s = runtime.monotonic() + _OTHER_THREADS_S
+        while not self._cleaning.isdisjoint(of_workers) and runtime.monotonic() < until_s:
+            runtime.sleep(POLL_S)
 
     def close(self) -> None:
         """Clean up all values in the background, because the node ends."""
@@ -255,7 +302,7 @@ class PerNodeValues:
         return True
 
     def _replaced_by(self, definition: Definition, use: Use | None) -> list[Hashable]:
-        """Return the keys of earlier versions of a function, and of values whose event loops have ended."""
+        """Return the keys of earlier versions of a function, and of values whose event loops or threads have ended."""
         run = None if use is None else use.attempt[0]
         # If one run uses both versions, they would replace each other again and again.
         replaces = run is None or self._replaced_in.get(definition.key) != run
@@ -266,7 +313,8 @@ class PerNodeValues:
             )
             if is_earlier and run is not None:
                 self._replaced_in[entry.definition.key] = run
-            if is_earlier or (entry.loop is not None and entry.loop.is_closed()):
+            has_ended = entry.thread is not None and not entry.thread.is_alive()
+            if is_earlier or has_ended or (entry.loop is not None and entry.loop.is_closed()):
                 found.append(key)
         return found
 
@@ -280,6 +328,11 @@ class PerNodeValues:
         return unused
 
     def _clean(self, entry: Entry) -> None:
+        if entry.worker is not None:
+            if entry.thread is not runtime.current_thread():
+                entry.worker.call_soon(partial(self._clean, entry))  # If the thread ends first, it cleans up anyway.
+                return
+            entry.worker.entries.pop(entry, None)
         clean_up, entry.clean_up, entry.value = entry.clean_up, None, None
         if clean_up is not None and entry.loop is not None and not entry.loop.is_closed():
             ended = asyncio.run_coroutine_threadsafe(clean_up(), entry.loop)
